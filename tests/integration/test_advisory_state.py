@@ -240,6 +240,51 @@ def test_a_shard_moves_while_the_writer_runs() -> None:
             assert number(connection, "select count(*) from t") == 20_000
 
 
+def absent_heir_body(version: int) -> Json:
+    """A shard map of one new shard, whose page server does not run."""
+    heir = {"shard": 9, "generation": 0, "begin": 0, "end": 1 << 32, "pages": f"127.0.0.1:{free_port()}"}
+    return {"version": version, "shards": [heir]}
+
+
+def test_the_status_shows_a_map_once_the_former_shards_are_not_needed() -> None:
+    """The operator stops former shards when the status shows the new map. While an heir does not answer, they serve the reads."""
+    with LocalCluster(page_service=PageServiceSettings(shards=2, evict="always")) as cluster:
+        cluster.expect_log("no connection to the page server", "not with the page service", "is not renewed yet")
+        writer = cluster.start_writer({"shared_buffers": "1MB"})
+        with writer.connect() as connection:
+            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 5000) i")
+            before, fills = writer.status()["shard_map"], writer.figure("block_fills_total")
+            merged = absent_heir_body(1)
+
+            assert writer.admin.call("PUT", "/v1/shards", merged).status == 200
+
+            assert number(connection, "select count(*) from t") == 5000
+            assert writer.figure("block_fills_total") > fills
+            assert writer.status()["shard_map"] == before
+            wait_for("the limit of the handover", lambda: writer.status()["shard_map"] == merged)
+            assert writer.admin.call("PUT", "/v1/shards", shards_body(cluster, 2)).status == 200
+            assert number(connection, "select count(*) from t") == 5000
+            assert writer.status()["shard_map"] == shards_body(cluster, 2)
+
+
+def test_a_stopping_writer_takes_the_map_that_its_last_files_need() -> None:
+    """Regression: the agent took no shard map while it uploaded files at a stop, so they went to a shard that took none."""
+    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+        cluster.expect_log("no connection to the page server", "not with the page service", "is not renewed yet")
+        writer = cluster.start_writer(_PARAMETERS)
+        with writer.connect() as connection:
+            assert writer.admin.call("PUT", "/v1/shards", absent_heir_body(1)).status == 200
+            connection.execute("alter system set work_mem = '30MB'")
+        assert writer.admin.call("POST", "/v1/stop").status == 202
+        wait_for("the end of PostgreSQL", lambda: "PostgreSQL was shut down cleanly" in writer.process.log_text())
+
+        assert writer.admin.call("PUT", "/v1/shards", shards_body(cluster, 2)).status == 200
+
+        writer.process.wait_end()
+        with cluster.start_writer(_PARAMETERS).connect() as connection:
+            assert value(connection, "show work_mem") == "30MB"
+
+
 def test_a_replica_that_is_made_anew_finds_shards_that_have_moved() -> None:
     """The agent had got the new addresses once, and a restarted PostgreSQL used the old ones again: the replica never started."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:

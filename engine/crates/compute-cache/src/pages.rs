@@ -92,7 +92,11 @@ pub enum PagesCommand {
         reply: SyncSender<Result<Vec<Vec<u8>>, BaseBackupError>>,
     },
     /// Replaces the shard map, for this attempt and later ones.
-    ReplaceShards(Vec<ShardAddress>),
+    ReplaceShards {
+        shards: Vec<ShardAddress>,
+        /// Called once nothing is read from shards outside this map any more. Must not block.
+        on_handed_over: Box<dyn FnOnce() + Send>,
+    },
     /// PostgreSQL is about to start: serves the blocks that it requests.
     Serve(Box<CacheSetup>),
     /// PostgreSQL has ended: stops serving blocks.
@@ -281,14 +285,20 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
                 end(&mut cache);
                 cache = client.clone().map(|client| Cache::start(client, *setup));
             }
-            PagesCommand::ReplaceShards(shards) => {
-                if let Some(client) = &client {
-                    if let Err(error) = client.replace_shards(shards.clone()) {
-                        unreachable!("the shard map was checked when it came: {error}");
-                    }
-                    client.connect();
+            PagesCommand::ReplaceShards { shards, on_handed_over } => {
+                let Some(client) = &client else {
+                    on_handed_over();
+                    continue;
+                };
+                if let Err(error) = client.replace_shards(shards.clone()) {
+                    unreachable!("the shard map was checked when it came: {error}");
                 }
                 cache.iter().for_each(|cache| cache.replace_shards(&shards));
+                let handed_over = client.handed_over();
+                driver::spawn(async move {
+                    handed_over.await;
+                    on_handed_over();
+                });
             }
             PagesCommand::StopServing => end(&mut cache),
             PagesCommand::CheckEnd { at, reply } => {
@@ -410,8 +420,8 @@ impl AttemptFiles {
     }
 }
 
-/// Uploads all files again after each new connection to their shard, which may have restarted and lost them. A file that the
-/// shard still has is not stored again.
+/// Uploads all files again after each new connection to their shard, which may have restarted and lost them, or may be an
+/// heir that lacks the newest. A file that the shard still has is not stored again.
 async fn reupload_after_reconnect(client: Rc<PageClient>, attempt_files: Rc<AttemptFiles>, published: Arc<AtomicU64>) {
     let mut known = client.metadata_connections();
     published.store(known, Relaxed);

@@ -16,6 +16,7 @@ mod replay_rate;
 mod replica;
 mod run;
 mod run_end;
+mod shards;
 mod standby_feedback;
 
 use std::{
@@ -49,7 +50,6 @@ use crate::{
     metrics::Metrics,
     page_service_config::PageServiceConfig,
     routes::{GrantRefused, Request},
-    shard_map::{ShardConfig, ShardMap, ShardMapRefused},
     status::{Role, State, Status},
 };
 
@@ -696,23 +696,6 @@ impl Agent {
             }
             _ => {}
         }
-    }
-
-    /// Replaces the shard map, for this attempt and later ones.
-    fn take_shards(&mut self, map: ShardMap) -> Result<(), ShardMapRefused> {
-        let Source::PageService(service) = &mut self.settings.source else {
-            return Err(ShardMapRefused::NoPageService);
-        };
-        let mut current = service.shard_map();
-        if !current.replace(map)? {
-            return Ok(());
-        }
-        tracing::info!(version = current.version, shards = current.shards.len(), "the shard map was replaced");
-        service.version = current.version;
-        service.shards.clone_from(&current.shards);
-        self.status.fields().shard_map = Some(current.clone());
-        let addresses = current.shards.iter().map(ShardConfig::address).collect();
-        self.send_to_pages(PagesCommand::ReplaceShards(addresses)).map_err(|_| ShardMapRefused::Stopping)
     }
 
     fn take_grant(&mut self, grant: Grant, predecessor_ended: bool) -> Result<(), GrantRefused> {

@@ -98,6 +98,12 @@ impl ShardMap {
         *self = later;
         Ok(true)
     }
+
+    /// Whether this map has every shard of `earlier`, with any owner.
+    pub fn keeps_shards(&self, earlier: &ShardMap) -> bool {
+        let numbers: BTreeSet<ShardId> = self.shards.iter().map(|shard| shard.shard).collect();
+        earlier.shards.iter().all(|shard| numbers.contains(&shard.shard))
+    }
 }
 
 /// Refuses shards that do not cover all hash values exactly once.
@@ -175,6 +181,16 @@ mod tests {
         assert_eq!(ShardMapRefused::StaleVersion { offered: 5, known: 5 }, refused);
         assert!(current.replace(map(4, [1, 2])).is_err(), "an old call that comes late");
         assert_eq!(map(5, [1, 3]), current);
+    }
+
+    #[test]
+    fn later_map_may_have_other_shards_and_ranges() {
+        let mut merged = map(6, [1, 2]);
+        merged.shards.truncate(1);
+        (merged.shards[0].shard, merged.shards[0].end) = (ShardId(8), HASHES);
+        assert!(map(5, [1, 3]).keeps_shards(&map(0, [1, 2])), "a shard has moved");
+        assert!(!merged.keeps_shards(&map(0, [1, 2])));
+        assert_eq!(Ok(true), map(0, [1, 2]).replace(merged));
     }
 
     #[test]

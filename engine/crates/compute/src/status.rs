@@ -107,7 +107,7 @@ pub struct StatusFields {
     pub start_error: Option<String>,
     /// The record that the engine does not support, and because of which PostgreSQL was killed.
     pub unsupported_record: Option<String>,
-    /// The shard map, if the page service is used.
+    /// The newest shard map outside which no shard is needed any more, if the page service is used.
     pub shard_map: Option<ShardMap>,
     /// Why the present replica makes no progress.
     pub replica_trouble: Option<String>,

@@ -19,7 +19,8 @@ use wire::{
 use crate::{
     config::{ClientConfig, ShardAddress},
     error::{BlockRead, Cause, PageError, RequestName},
-    link::{AttemptError, Link},
+    handover::{Handover, first_answer},
+    link::{AttemptError, Link, joint_progress},
     request::{Answer, Request},
     shard_map::{ShardMap, ShardMapError},
     sizes::{self, ForkLengths},
@@ -68,6 +69,11 @@ pub struct Shared {
     pub role: Cell<ReaderRole>,
     /// Set when a shard has made progress.
     pub progressed: Event,
+    /// See [`PageClient::most_ingested`].
+    pub most_ingested: Cell<Lsn>,
+    /// See [`PageClient::metadata_connections`].
+    pub metadata_connections: Cell<u64>,
+    pub handover: Handover,
     map: RefCell<Option<Rc<ShardMap>>>,
     /// Set when the shard map was replaced.
     moved: Event,
@@ -76,7 +82,7 @@ pub struct Shared {
 }
 
 impl Shared {
-    fn map(&self) -> Rc<ShardMap> {
+    pub fn map(&self) -> Rc<ShardMap> {
         Rc::clone(self.map.borrow().as_ref().expect("set by new, for the client's life"))
     }
 
@@ -113,6 +119,9 @@ impl PageClient {
             role: Cell::new(config.role),
             config,
             progressed: Event::new(),
+            most_ingested: Cell::new(Lsn::INVALID),
+            metadata_connections: Cell::new(0),
+            handover: Handover::default(),
             map: RefCell::new(None),
             moved: Event::new(),
             term_over: RefCell::new(None),
@@ -127,7 +136,8 @@ impl PageClient {
         self.shared.map().links().iter().for_each(Link::start);
     }
 
-    /// Replaces the shard map. Unchanged shards keep their connections; requests to all others go to the new owners.
+    /// Replaces the shard map, and connects to its new owners. Unchanged shards keep their connections; requests to all others go
+    /// to the new owners. Shards that are not in the new map answer reads until their heirs do: see [`PageClient::handed_over`].
     ///
     /// # Errors
     /// As [`PageClient::new`]; the old map stays.
@@ -139,13 +149,17 @@ impl PageClient {
         })?;
         let map = Rc::new(map);
         *self.shared.map.borrow_mut() = Some(Rc::clone(&map));
-        for link in old.links() {
-            if !map.links().iter().any(|kept| Rc::ptr_eq(kept, link)) {
-                link.close();
-            }
-        }
+        Handover::begin(&self.shared, &old, &map);
         self.shared.moved.set();
+        self.connect();
         Ok(())
+    }
+
+    /// Ends when the client is connected to no shard that has left the shard map so far; at most ten seconds after the map was
+    /// replaced. The future does not keep the client alive.
+    pub fn handed_over(&self) -> impl Future<Output = ()> + use<> {
+        let (shared, parents) = (Rc::clone(&self.shared), self.shared.handover.parents());
+        async move { shared.handover.changed.until(|| parents.iter().all(|link| link.is_closed()).then_some(())).await }
     }
 
     /// Changes the reader's role. Page servers learn of it through new connections, over which pending requests are sent again.
@@ -156,8 +170,15 @@ impl PageClient {
         let map = ShardMap::new(shards, |shard| Link::new(shard, Rc::clone(&self.shared)));
         *self.shared.map.borrow_mut() = Some(Rc::new(map.expect("the same shards as before")));
         old.links().iter().for_each(|link| link.close());
+        // A page server checks a writer's term only on connections that were opened in that role.
+        self.shared.handover.end();
         self.shared.moved.set();
         self.connect();
+    }
+
+    /// The shards of the present map, in the order of their ranges.
+    pub fn shards(&self) -> Vec<ShardId> {
+        self.shared.map().links().iter().map(|link| link.address().shard).collect()
     }
 
     /// The shard that has this block of a relation.
@@ -288,33 +309,23 @@ impl PageClient {
     }
 
     /// Progress of the whole page service: the lowest ingested and durable positions of all shards, and their highest horizon.
-    /// `None` until every shard was connected once ([`PageClient::connect`]).
+    /// `None` until every shard was connected once ([`PageClient::connect`]). After the shard map was replaced, the former owners
+    /// stand in for a new one until it has answered. Each position may then move backwards.
     pub fn progress(&self) -> Option<PageProgress> {
-        let map = self.shared.map();
-        let mut progresses = map.links().iter().map(|link| link.progress());
-        let first = progresses.next()??;
-        progresses.try_fold(first, |all, one| {
-            let one = one?;
-            Some(PageProgress {
-                ingested_lsn: all.ingested_lsn.min(one.ingested_lsn),
-                durable_lsn: all.durable_lsn.min(one.durable_lsn),
-                horizon_lsn: all.horizon_lsn.max(one.horizon_lsn),
-            })
-        })
+        joint_progress(self.shared.map().links())
     }
 
-    /// The highest position that any shard has ingested, among those that were connected once. The log is committed up to there.
+    /// The highest position that any shard has reported as ingested, also shards of earlier maps. The log is committed up to
+    /// there.
     pub fn most_ingested(&self) -> Lsn {
-        let map = self.shared.map();
-        let ingested = map.links().iter().filter_map(|link| Some(link.progress()?.ingested_lsn));
-        ingested.max().unwrap_or(Lsn::INVALID)
+        self.shared.most_ingested.get()
     }
 
-    /// How many connections were opened to the shard that keeps the advisory files. If that shard restarts, it may lose files
-    /// that it got since its last layer, and a new connection is the only sign of that. Each change sets
-    /// [`PageClient::progressed`].
+    /// How many connections were opened to shards that keep the advisory files, under all maps. If that shard restarts or is
+    /// replaced, it may lose files that it got since its last layer, and a new connection is the only sign of that. Each change
+    /// sets [`PageClient::progressed`].
     pub fn metadata_connections(&self) -> u64 {
-        self.shared.map().link(0).connections()
+        self.shared.metadata_connections.get()
     }
 
     /// Set when [`PageClient::progress`] may have changed.
@@ -328,7 +339,8 @@ impl PageClient {
         Ref::filter_map(self.shared.term_over.borrow(), |text| text.as_deref()).ok()
     }
 
-    /// Sends the request to all shards at once, and again if the shard map changes meanwhile.
+    /// Sends the request to all shards at once, and again if the shard map changes meanwhile: answers from the shards of two maps
+    /// may cover some hashes twice and others not at all.
     async fn call_all(
         &self,
         request: &Request<'_>,
@@ -360,6 +372,7 @@ impl PageClient {
     ) -> Result<Answer, PageError> {
         let mut last = None;
         let mut pause = PAUSE_MIN;
+        let mut at_parent = None;
         loop {
             let map = self.shared.map();
             let link = map.link(hash);
@@ -373,23 +386,33 @@ impl PageClient {
             if deadline.since(driver::now()).is_zero() {
                 return Err(late(last));
             }
+            if at_parent.is_none() && !link.is_connected() {
+                at_parent = self.shared.handover.ask_parent(hash, request);
+            }
             let parts = Rc::new(Cell::new(None));
-            let mut answer = pin!(link.call(request, parts.clone()));
-            let outcome = loop {
-                let heard: Option<Instant> = parts.get();
-                let until = heard.map_or(deadline, |at| deadline.max(at.after(PARTS_LIMIT)));
-                let left = until.since(driver::now());
-                if left.is_zero() {
-                    break None;
-                }
-                if let Some(outcome) = driver::timeout(left, answer.as_mut()).await {
-                    break Some(outcome);
+            let outcome = {
+                let attempt = pin!(link.call(request, parts.clone()));
+                let mut answer = pin!(first_answer(attempt, &mut at_parent));
+                loop {
+                    let heard: Option<Instant> = parts.get();
+                    let until = heard.map_or(deadline, |at| deadline.max(at.after(PARTS_LIMIT)));
+                    let left = until.since(driver::now());
+                    if left.is_zero() {
+                        break None;
+                    }
+                    if let Some(outcome) = driver::timeout(left, answer.as_mut()).await {
+                        break Some(outcome);
+                    }
                 }
             };
             let cause = match outcome {
                 Some(Ok(answer)) => return Ok(answer),
                 Some(Err(AttemptError::Final(cause))) => return Err(self.error(link, name, cause)),
                 Some(Err(AttemptError::Moved)) => continue,
+                Some(Err(AttemptError::Leaving(sent))) => {
+                    at_parent = Some(sent);
+                    continue;
+                }
                 Some(Err(AttemptError::Again(cause))) => cause,
                 None => return Err(late(last)),
             };
@@ -417,6 +440,7 @@ impl PageClient {
 impl Drop for PageClient {
     fn drop(&mut self) {
         // Links and `Shared` refer to each other: break the cycle.
+        self.shared.handover.end();
         if let Some(map) = self.shared.map.borrow_mut().take() {
             map.links().iter().for_each(|link| link.close());
         }

@@ -7,13 +7,14 @@
 //!
 //! It promises that each request ends with a complete answer or an error. It may not know about caches and PGDATA, nor choose a
 //! shard's owner: the caller supplies the shard map. Protocol: `docs/formats/page-protocol.md`. Read next: `client.rs`, then
-//! `link.rs`.
+//! `link.rs`; `handover.rs` for a map with other shards.
 #![forbid(unsafe_code)]
 
 mod client;
 mod config;
 mod conversation;
 mod error;
+mod handover;
 mod link;
 mod request;
 mod shard_map;

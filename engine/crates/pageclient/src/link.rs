@@ -32,12 +32,13 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 const CAUSES_MAX: usize = 8;
 
 /// Why an attempt to send a request gave no answer.
-#[derive(Debug)]
 pub enum AttemptError {
     /// A later attempt may succeed.
     Again(Cause),
     /// The shard map was replaced: another link has the shard now.
     Moved,
+    /// The shard has left the shard map, but may still answer this read.
+    Leaving(Sent),
     /// No later attempt can succeed.
     Final(Cause),
 }
@@ -48,7 +49,14 @@ struct Pending {
     gather: Gather,
     /// Time at which the last part of the answer arrived, while more parts follow.
     parts: Rc<Cell<Option<Instant>>>,
-    reply: oneshot::Sender<Result<Answer, AttemptError>>,
+    reply: oneshot::Sender<Reply>,
+}
+
+/// What the sender of a request is told.
+enum Reply {
+    Outcome(Result<Answer, AttemptError>),
+    /// The shard has left the shard map. The outcome follows through this channel.
+    Follows(oneshot::Receiver<Reply>),
 }
 
 /// The link to one shard.
@@ -70,6 +78,8 @@ pub struct Link {
     closer: RefCell<Option<Closer>>,
     started: Cell<bool>,
     closed: Cell<bool>,
+    /// The shard has left the shard map. The link ends with its present connection.
+    leaving: Cell<bool>,
     /// When the server last sent something, or began to owe an answer.
     heard: Cell<Instant>,
     progress: Cell<Option<PageProgress>>,
@@ -77,12 +87,31 @@ pub struct Link {
     shared: Rc<Shared>,
 }
 
-/// Cancels a request when its future is dropped.
-struct Guard<'a>(&'a Link, u64);
+/// A request that a link has taken. Dropping it cancels the request.
+pub struct Sent {
+    link: Rc<Link>,
+    id: u64,
+    answer: oneshot::Receiver<Reply>,
+}
 
-impl Drop for Guard<'_> {
+impl Sent {
+    /// Waits for the outcome; `None` if the shard leaves the shard map first, which happens at most once. The future can be
+    /// dropped without losing the outcome.
+    pub async fn outcome(&mut self) -> Option<Result<Answer, AttemptError>> {
+        match (&mut self.answer).await {
+            Ok(Reply::Outcome(outcome)) => Some(outcome),
+            Ok(Reply::Follows(answer)) => {
+                self.answer = answer;
+                None
+            }
+            Err(oneshot::Canceled) => Some(Err(AttemptError::Moved)),
+        }
+    }
+}
+
+impl Drop for Sent {
     fn drop(&mut self) {
-        self.0.take(self.1);
+        self.link.take(self.id);
     }
 }
 
@@ -101,6 +130,7 @@ impl Link {
             closer: RefCell::default(),
             started: Cell::new(false),
             closed: Cell::new(false),
+            leaving: Cell::new(false),
             heard: Cell::new(Instant(0)),
             progress: Cell::new(None),
             last_error: RefCell::default(),
@@ -112,8 +142,11 @@ impl Link {
         &self.address
     }
 
-    pub fn progress(&self) -> Option<PageProgress> {
-        self.progress.get()
+    /// Takes the progress of the shard's predecessors as its own, until the shard has welcomed the client.
+    pub fn inherit_progress(&self, progress: Option<PageProgress>) {
+        if self.connections.get() == 0 && progress.is_some() {
+            self.progress.set(progress);
+        }
     }
 
     /// The last error of the connection since it was open.
@@ -136,11 +169,27 @@ impl Link {
         parts: Rc<Cell<Option<Instant>>>,
     ) -> Result<Answer, AttemptError> {
         self.start();
-        let place = || (self.closed.get() || !self.crowded.get()).then_some(());
-        self.room.until(place).await;
-        if self.closed.get() {
+        let has_left = || self.closed.get() || self.leaving.get();
+        self.room.until(|| (has_left() || self.has_room()).then_some(())).await;
+        if has_left() {
             return Err(AttemptError::Moved);
         }
+        let mut sent = self.send(request, parts)?;
+        let outcome = sent.outcome().await;
+        outcome.unwrap_or(Err(AttemptError::Leaving(sent)))
+    }
+
+    /// Whether the link takes a further request now.
+    pub fn has_room(&self) -> bool {
+        !self.crowded.get()
+    }
+
+    /// Takes a request, for which there must be room. `parts` as for [`Link::call`].
+    pub fn send(
+        self: &Rc<Self>,
+        request: &Request<'_>,
+        parts: Rc<Cell<Option<Instant>>>,
+    ) -> Result<Sent, AttemptError> {
         let id = self.next_id.get();
         self.next_id.set(id + 1);
         let frame = request.encode(id).map_err(|error| AttemptError::Final(error.into()))?;
@@ -154,8 +203,7 @@ impl Link {
         }
         self.pending.borrow_mut().insert(id, Pending { frame, gather: request.gather(), parts, reply });
         self.crowded.set(self.pending.borrow().len() >= REQUESTS_MAX);
-        let _guard = Guard(self, id);
-        answer.await.unwrap_or(Err(AttemptError::Moved))
+        Ok(Sent { link: Rc::clone(self), id, answer })
     }
 
     fn take(&self, id: u64) -> Option<Pending> {
@@ -166,13 +214,16 @@ impl Link {
         if has_room && self.crowded.replace(false) {
             self.room.set();
         }
+        if self.leaving.get() && self.is_idle() {
+            self.shared.handover.changed.set();
+        }
         pending
     }
 
     fn finish(&self, id: u64, result: Result<Answer, AttemptError>) {
         // The request may have been cancelled, or its future may be dropped at this moment: nothing waits for the answer then.
         if let Some(pending) = self.take(id) {
-            let _ = pending.reply.send(result);
+            let _ = pending.reply.send(Reply::Outcome(result));
         }
     }
 
@@ -225,7 +276,7 @@ impl Link {
     pub fn fail_all(&self, setback: impl Fn() -> AttemptError) {
         for (_, pending) in self.pending.take() {
             // The request's future may be dropped already.
-            let _ = pending.reply.send(Err(setback()));
+            let _ = pending.reply.send(Reply::Outcome(Err(setback())));
         }
         self.crowded.set(false);
         self.room.set();
@@ -248,6 +299,10 @@ impl Link {
             outbox.extend_from_slice(&pending.frame);
         }
         drop(outbox);
+        if self.address.range.begin == 0 {
+            self.shared.metadata_connections.set(self.shared.metadata_connections.get() + 1);
+        }
+        self.shared.handover.changed.set();
         let PageWelcome { ingested_lsn, durable_lsn, horizon_lsn, .. } = *welcome;
         self.set_progress(PageProgress { ingested_lsn, durable_lsn, horizon_lsn });
         self.changed.set();
@@ -259,6 +314,9 @@ impl Link {
         self.connection.set(0);
         *self.closer.borrow_mut() = None;
         self.changed.set();
+        if self.leaving.get() {
+            self.close();
+        }
     }
 
     /// Closes the connection, so that the link opens another.
@@ -274,6 +332,36 @@ impl Link {
         self.hang_up();
         self.fail_all(|| AttemptError::Moved);
         self.changed.set();
+        self.shared.handover.changed.set();
+    }
+
+    /// Notes that the shard has left the shard map. All pending requests go to its heirs; reads of pages stay here, too.
+    pub fn leave(&self) {
+        self.leaving.set(true);
+        for (id, mut pending) in self.pending.take() {
+            let (reply, answer) = oneshot::channel();
+            let caller = std::mem::replace(&mut pending.reply, reply);
+            let news = match pending.gather {
+                Gather::Pages { .. } => {
+                    self.pending.borrow_mut().insert(id, pending);
+                    Reply::Follows(answer)
+                }
+                _ => Reply::Outcome(Err(AttemptError::Moved)),
+            };
+            // The request's future may be dropped already.
+            let _ = caller.send(news);
+        }
+        self.room.set();
+    }
+
+    /// Whether no request waits for an answer.
+    pub fn is_idle(&self) -> bool {
+        self.pending.borrow().is_empty()
+    }
+
+    /// Whether a page server has welcomed the client, and the connection is still open.
+    pub fn is_connected(&self) -> bool {
+        self.connection.get() != 0
     }
 
     pub fn is_closed(&self) -> bool {
@@ -285,13 +373,12 @@ impl Link {
         self.connection.get()
     }
 
-    /// Number of connections that were opened so far.
-    pub fn connections(&self) -> u64 {
-        self.connections.get()
-    }
-
     pub fn set_progress(&self, progress: PageProgress) {
         self.progress.set(Some(progress));
+        self.shared.most_ingested.set(self.shared.most_ingested.get().max(progress.ingested_lsn));
+        if self.leaving.get() && !self.closed.get() {
+            self.shared.handover.pass_on_progress(&self.shared.map(), self.address.range);
+        }
         self.shared.progressed.set();
     }
 
@@ -317,6 +404,21 @@ impl Link {
     pub fn swap_outbox(&self, empty: Vec<u8>) -> Vec<u8> {
         self.outbox.replace(empty)
     }
+}
+
+/// The lowest ingested and durable positions of these links' shards, and their highest horizon. `None` without links, or if the
+/// progress of one shard is unknown.
+pub fn joint_progress<'a>(links: impl IntoIterator<Item = &'a Rc<Link>>) -> Option<PageProgress> {
+    let mut progresses = links.into_iter().map(|link| link.progress.get());
+    let first = progresses.next()??;
+    progresses.try_fold(first, |all, one| {
+        let one = one?;
+        Some(PageProgress {
+            ingested_lsn: all.ingested_lsn.min(one.ingested_lsn),
+            durable_lsn: all.durable_lsn.min(one.durable_lsn),
+            horizon_lsn: all.horizon_lsn.max(one.horizon_lsn),
+        })
+    })
 }
 
 /// Keeps the link connected until it is closed.

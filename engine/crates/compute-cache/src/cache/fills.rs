@@ -9,7 +9,7 @@ use std::{io, os::unix::fs::FileExt, pin::pin, rc::Rc, time::Duration};
 use compute_postgres::Futex;
 use futures_util::future::select;
 use layers::ShardId;
-use pageclient::{BlockRead, Cause, PageError};
+use pageclient::{BlockRead, Cause, PageError, ShardAddress};
 use pgtypes::{Instant, Lsn};
 use vfs_abi::blocks::{BLOCK_BYTES, FILE_BLOCKS_MAX, FileKey, FileRef, FillRequest, Purpose};
 use wal::{Fork, RelFileLocator};
@@ -197,6 +197,16 @@ fn send(cache: &Rc<Cache>, group: Group) {
     };
     cache.queues.borrow_mut().push(shard, Fill { group, began, reader }, count);
     begin_fills(cache, shard);
+}
+
+/// After the shard map was replaced: moves each queued fill to the queue of the shard that has its first block now. In the queue
+/// of a former shard, fills of an heir that answers would wait behind those of an heir that does not.
+pub(super) fn regroup(cache: &Rc<Cache>, shards: &[ShardAddress]) {
+    cache.queues.borrow_mut().regroup(|Fill { group, .. }| {
+        group.shard = cache.shard_of(&group.requests[0].key, group.requests[0].block);
+        group.shard
+    });
+    shards.iter().for_each(|shard| begin_fills(cache, shard.shard));
 }
 
 /// Begins the fills of a shard that may go now.

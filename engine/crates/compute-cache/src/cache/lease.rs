@@ -19,9 +19,17 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(10);
 /// How long one renewal may take.
 const RENEW_LIMIT: Duration = Duration::from_secs(5);
 
-/// Regularly renews the lease by which page servers keep the pages that replicas need, until the cache ends.
+/// Regularly renews the lease by which page servers keep the pages that replicas need, until the cache ends. New shards get the
+/// lease at once, because they do not inherit the leases of their parents.
 pub(super) async fn renew(cache: Rc<Cache>) {
-    while !cache.sleep_or_end(RENEW_INTERVAL).await {
+    let mut shards = cache.client.shards();
+    loop {
+        let is_due = || (cache.ended.get() || cache.client.shards() != shards).then_some(());
+        driver::timeout(RENEW_INTERVAL, cache.lease_due.until(is_due)).await;
+        if cache.ended.get() {
+            return;
+        }
+        shards = cache.client.shards();
         let is_writer = cache.setup.area.is_writer();
         let wanted = match is_writer {
             true => checkpoint_redo(&cache.setup.pgdata),

@@ -77,6 +77,8 @@ pub struct Cache {
     filled: Event,
     /// Set when the cache has more blocks than it should.
     over_limit: Event,
+    /// Set when the shard map was replaced, and when the cache ends.
+    lease_due: Event,
     ended: Cell<bool>,
     ending: Event,
     stale: Cell<bool>,
@@ -95,6 +97,7 @@ impl Cache {
             answers: Cell::new(0),
             filled: Event::new(),
             over_limit: Event::new(),
+            lease_due: Event::new(),
             ended: Cell::new(false),
             ending: Event::new(),
             stale: Cell::new(false),
@@ -109,9 +112,11 @@ impl Cache {
         cache
     }
 
-    /// Notes which shards exist from now on.
-    pub fn replace_shards(&self, shards: &[ShardAddress]) {
+    /// Notes which shards exist from now on. The page client must have them already.
+    pub fn replace_shards(self: &Rc<Self>, shards: &[ShardAddress]) {
         self.outages.borrow_mut().replace_shards(shards);
+        fills::regroup(self, shards);
+        self.lease_due.set();
     }
 
     /// Ends the cache after PostgreSQL has ended: no block is filled or evicted any more.
@@ -120,6 +125,7 @@ impl Cache {
         self.ending.set();
         self.filled.set();
         self.over_limit.set();
+        self.lease_due.set();
     }
 
     /// Sleeps for `duration`, or until the cache ends; true if it has ended.

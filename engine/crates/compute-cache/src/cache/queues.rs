@@ -70,6 +70,20 @@ impl<F> Queues<F> {
         Some(fill)
     }
 
+    /// Queues all waiting fills again, each for the shard that `shard_of` returns, and forgets the shards without fills. Fills on
+    /// their way still count for the shard that they were sent to.
+    pub fn regroup(&mut self, mut shard_of: impl FnMut(&mut F) -> ShardId) {
+        let mut waiting = Vec::new();
+        self.shards.retain(|_, queue| {
+            waiting.extend(queue.waiting.drain(..));
+            self.taken -= std::mem::take(&mut queue.waiting_blocks);
+            queue.filling > 0
+        });
+        for (mut fill, blocks) in waiting {
+            self.push(shard_of(&mut fill), fill, blocks);
+        }
+    }
+
     /// Notes that a fill of `blocks` blocks has ended, with or without success.
     pub fn note_end(&mut self, shard: ShardId, blocks: u32) {
         if let Some(queue) = self.shards.get_mut(&shard) {
@@ -105,6 +119,20 @@ mod tests {
         assert_eq!(Some(100), queues.poll(HEALTHY));
         queues.note_end(SILENT, 64);
         assert_eq!((Some(16), None), (queues.poll(SILENT), queues.poll(SILENT)));
+    }
+
+    #[test]
+    fn regrouping_keeps_the_count_and_forgets_former_shards() {
+        let (parent, heirs) = (ShardId(7), [SILENT, HEALTHY]);
+        let mut queues = Queues::default();
+        (0..5).for_each(|fill| queues.push(parent, fill, 64));
+        assert_eq!(Some(0), queues.poll(parent));
+        queues.regroup(|fill| heirs[*fill % 2]);
+        let gone = heirs.map(|heir| std::iter::from_fn(|| queues.poll(heir)).collect::<Vec<_>>());
+        assert_eq!(([vec![2, 4], vec![1, 3]], None, 5 * 64), (gone, queues.poll(parent), queues.taken));
+        queues.note_end(parent, 64);
+        queues.regroup(|_| unreachable!("no fill waits"));
+        assert_eq!((vec![&SILENT, &HEALTHY], 4 * 64), (queues.shards.keys().collect(), queues.taken));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::SeqCst},
-        mpsc::channel,
+        mpsc::{channel, sync_channel},
     },
     thread,
     time::Duration,
@@ -22,12 +22,12 @@ use pageclient::{ClientConfig, PageClient};
 use pgtypes::{LogId, Lsn, SystemId, Term};
 use vfs_abi::blocks::{FileKey, FileRef, Kind, Layout, Purpose};
 use wire::page::{
-    GetPages, NEWEST, PageErrorCode, PageFailed, PageFrameReader, PageMessage, PageWelcome, Pages, ReaderRole, decode,
-    encode_to_vec,
+    AdvisoryTaken, GetPages, LeaseGranted, NEWEST, PageErrorCode, PageFailed, PageFrameReader, PageMessage,
+    PageWelcome, Pages, ReaderRole, decode, encode_to_vec,
 };
 
 use super::{files::relation_path, *};
-use crate::limits::Evict;
+use crate::{AdvisoryFiles, PagesCommand, PagesThread, limits::Evict};
 
 const BASE: u64 = 0x100_0000;
 const KEY: FileKey = FileKey { tablespace: 1663, database: 5, relation: 16384, fork: 0, segment: 0 };
@@ -46,6 +46,9 @@ type Answers = Rc<RefCell<dyn FnMut(&GetPages) -> Say>>;
 struct Server {
     range: HashRange,
     asked: Rc<RefCell<Vec<GetPages>>>,
+    /// The positions of all leases, and the names of all advisory files, that the server has taken.
+    leases: Rc<RefCell<Vec<Lsn>>>,
+    files: Rc<RefCell<Vec<String>>>,
     say: Answers,
 }
 
@@ -57,7 +60,8 @@ impl Server {
     fn start_shard(range: HashRange, say: impl FnMut(&GetPages) -> Say + 'static) -> (Server, String) {
         let listener = Listener::listen("127.0.0.1:0").expect("listening");
         let address = listener.local_address().expect("bound").to_string();
-        let server = Server { range, asked: Rc::default(), say: Rc::new(RefCell::new(say)) };
+        let say = Rc::new(RefCell::new(say));
+        let server = Server { range, asked: Rc::default(), leases: Rc::default(), files: Rc::default(), say };
         let accepting = server.clone();
         drop(driver::spawn(async move {
             while let Ok(connection) = listener.accept().await {
@@ -102,6 +106,16 @@ impl Server {
                         };
                         out.extend(answer.expect("encoded"));
                     }
+                    PageMessage::TakeLease(take) => {
+                        self.leases.borrow_mut().push(take.lsn);
+                        let granted = LeaseGranted { id: take.id, lsn: take.lsn, seconds: take.seconds };
+                        out.extend(encode_to_vec(&PageMessage::LeaseGranted(granted)).expect("encoded"));
+                    }
+                    PageMessage::PutAdvisory(file) => {
+                        self.files.borrow_mut().push(file.name.to_owned());
+                        let taken = AdvisoryTaken { id: file.id, lsn: Lsn(BASE) };
+                        out.extend(encode_to_vec(&PageMessage::AdvisoryTaken(taken)).expect("encoded"));
+                    }
                     message => panic!("unexpected {message:?}"),
                 }
             }
@@ -115,6 +129,36 @@ impl Server {
             }
         }
     }
+}
+
+const HALVES: [HashRange; 2] = [HashRange { begin: 0, end: 1 << 31 }, HashRange { begin: 1 << 31, end: 1 << 32 }];
+
+/// Shards with these ranges and addresses, numbered from `first` on.
+fn numbered(first: u32, shards: &[(HashRange, &str)]) -> Vec<ShardAddress> {
+    let shard = |(number, (range, address)): (u32, &(HashRange, &str))| ShardAddress {
+        shard: ShardId(number),
+        generation: ShardGeneration(0),
+        range: *range,
+        address: (*address).to_owned(),
+    };
+    (first..).zip(shards).map(shard).collect()
+}
+
+fn client_config(shards: &[(HashRange, &str)]) -> ClientConfig {
+    ClientConfig {
+        log: LogId::default(),
+        system_id: SystemId::default(),
+        role: ReaderRole::Writer { term: Term(1) },
+        striping: Striping::DEFAULT,
+        shards: numbered(0, shards),
+        tls: None,
+    }
+}
+
+/// The first block of a stripe that the shard with this range has.
+fn block_in(range: HashRange) -> u32 {
+    let is_there = |stripe: &u32| (range.begin..range.end).contains(&stripe_hash(KEY.relation, *stripe).into());
+    2048 * (0..32).find(is_there).expect("one of 32")
 }
 
 struct Fixture {
@@ -139,6 +183,16 @@ impl Fixture {
     }
 
     fn with_shards(shards: &[(HashRange, &str)], blocks: u32, cache_bytes: u64, fill_timeout: Duration) -> Self {
+        Self::with_role(vfs_abi::ROLE_WRITER, shards, blocks, cache_bytes, fill_timeout)
+    }
+
+    fn with_role(
+        role: u32,
+        shards: &[(HashRange, &str)],
+        blocks: u32,
+        cache_bytes: u64,
+        fill_timeout: Duration,
+    ) -> Self {
         static NUMBER: AtomicUsize = AtomicUsize::new(0);
         let number = NUMBER.fetch_add(1, SeqCst);
         let pgdata = std::env::temp_dir().join(format!("lakebase-cache-{}-{number}", std::process::id()));
@@ -148,26 +202,12 @@ impl Fixture {
         let shared = SharedBlocks::create(Layout::new(64, 64).expect("sizes")).expect("memory");
         shared.map().initialise(BASE, BASE);
         let file = shared.map().add_file(KEY, blocks, false, &Futex).expect("room");
-        let shard = |(number, (range, address)): (u32, &(HashRange, &str))| ShardAddress {
-            shard: ShardId(number),
-            generation: ShardGeneration(0),
-            range: *range,
-            address: (*address).to_owned(),
-        };
-        let shards: Vec<ShardAddress> = (0..).zip(shards).map(shard).collect();
-        let client = PageClient::new(ClientConfig {
-            log: LogId::default(),
-            system_id: SystemId::default(),
-            role: ReaderRole::Writer { term: Term(1) },
-            striping: Striping::DEFAULT,
-            shards,
-            tls: None,
-        });
+        let client = PageClient::new(client_config(shards));
         let stale: Arc<Mutex<Vec<String>>> = Arc::default();
         let told = stale.clone();
         let setup = CacheSetup {
             blocks: shared,
-            area: SharedArea::create(16 << 20, vfs_abi::ROLE_WRITER, 1000).expect("memory"),
+            area: SharedArea::create(16 << 20, role, 1000).expect("memory"),
             pgdata: pgdata.clone(),
             user: None,
             limits: CacheLimits { cache_bytes, evict: Evict::AsNeeded, fill_timeout },
@@ -189,6 +229,13 @@ impl Fixture {
             self.cache.setup.blocks.doorbell().ring();
         }
         assert_eq!(None, requested.ring_full);
+    }
+
+    /// Replaces the shard map by shards with new numbers.
+    fn reshard(&self, heirs: &[(HashRange, &str)]) {
+        let heirs = numbered(10, heirs);
+        self.cache.client.replace_shards(heirs.clone()).expect("a map");
+        self.cache.replace_shards(&heirs);
     }
 
     fn kinds(&self, blocks: impl IntoIterator<Item = u32>) -> Vec<Kind> {
@@ -412,20 +459,77 @@ fn blocks_ahead_of_a_scan_are_fetched() {
 #[test]
 fn silent_shard_delays_no_reads_of_other_shards() {
     on_core(async {
-        let halves = [HashRange { begin: 0, end: 1 << 31 }, HashRange { begin: 1 << 31, end: 1 << 32 }];
-        let (silent, silent_address) = Server::start_shard(halves[0], |_| Say::Nothing);
-        let (_well, address) = Server::start_shard(halves[1], |_| Say::Pages);
-        let shards = [(halves[0], &*silent_address), (halves[1], &*address)];
+        let (silent, silent_address) = Server::start_shard(HALVES[0], |_| Say::Nothing);
+        let (_well, address) = Server::start_shard(HALVES[1], |_| Say::Pages);
+        let shards = [(HALVES[0], &*silent_address), (HALVES[1], &*address)];
         let fixture = Fixture::with_shards(&shards, 32 * 2048, 0, Duration::from_secs(60));
-        let [away, here] = halves.map(|half| {
-            let is_there = |stripe: &u32| (half.begin..half.end).contains(&stripe_hash(KEY.relation, *stripe).into());
-            2048 * (0..32).find(is_there).expect("one of 32")
-        });
+        let [away, here] = HALVES.map(block_in);
         fixture.request(away, away + 2048);
         wait_for("requests to the silent one", || !silent.asked.borrow().is_empty()).await;
         fixture.request(here, here + 1);
         wait_for("the block", || fixture.kinds([here]) == [Kind::Present]).await;
         assert_eq!(vec![Kind::Filling; 2048], fixture.kinds(away..away + 2048));
+    });
+}
+
+/// The read waits in the parent's queue, behind more blocks of the silent heir than may be on their way.
+#[test]
+fn silent_heir_delays_no_queued_reads_of_other_heirs() {
+    on_core(async {
+        let (_parent, parent_address) = Server::start(|_| Say::Nothing);
+        let (_silent, silent_address) = Server::start_shard(HALVES[0], |_| Say::Nothing);
+        let (_well, address) = Server::start_shard(HALVES[1], |_| Say::Pages);
+        let fixture = Fixture::new(&parent_address, 32 * 2048, 0, Duration::from_secs(600));
+        let [away, here] = HALVES.map(block_in);
+        fixture.request(away, away + 2048);
+        fixture.request(here, here + 1);
+        wait_for("a full queue", || !fixture.cache.queues.borrow().has_room(ShardId(0))).await;
+        fixture.reshard(&[(HALVES[0], &silent_address), (HALVES[1], &address)]);
+        wait_for("the block", || fixture.kinds([here]) == [Kind::Present]).await;
+        assert_eq!(vec![Kind::Filling; 2048], fixture.kinds(away..away + 2048));
+    });
+}
+
+#[test]
+fn heirs_get_the_lease_of_a_replica_at_once() {
+    on_core(async {
+        let (_parent, address) = Server::start(|_| Say::Pages);
+        let [(left, left_address), (right, right_address)] =
+            HALVES.map(|half| Server::start_shard(half, |_| Say::Pages));
+        let shards = [(HashRange::ALL, &*address)];
+        let fixture = Fixture::with_role(vfs_abi::ROLE_REPLICA, &shards, 64, 0, Duration::from_secs(60));
+        wait_for("the first block, which a replica fetches", || fixture.kinds([0]) == [Kind::Present]).await;
+        fixture.reshard(&[(HALVES[0], &left_address), (HALVES[1], &right_address)]);
+        let leased = wait_for("leases", || [&left, &right].iter().all(|heir| *heir.leases.borrow() == [Lsn(BASE)]));
+        driver::timeout(Duration::from_secs(5), leased).await.expect("before the next regular renewal");
+    });
+}
+
+/// The heir may have read the parent's files before the parent took the newest one.
+#[test]
+fn heir_gets_the_files_that_its_parent_has_taken() {
+    on_core(async {
+        let [(parent, parent_address), (heir, heir_address)] = [(); 2].map(|()| Server::start(|_| Say::Pages));
+        let pgdata = std::env::temp_dir().join(format!("lakebase-heir-{}", std::process::id()));
+        fs::create_dir_all(&pgdata).expect("created");
+        let mut advisory = AdvisoryFiles::after_cold_start(&pgdata, None).expect("read");
+        fs::write(pgdata.join("pg_hba.conf"), "changed").expect("written");
+        let files = advisory.changed_configuration().expect("read");
+        fs::remove_dir_all(pgdata).expect("removed");
+        let mut pages = PagesThread::start().expect("a thread");
+        pages.send(PagesCommand::Begin(Box::new(client_config(&[(HashRange::ALL, &parent_address)])))).expect("sent");
+        let (reply, uploaded) = sync_channel(1);
+        pages.send(PagesCommand::UploadFiles { files, reply }).expect("sent");
+        wait_for("the upload", || uploaded.try_recv().is_ok()).await;
+        assert!(!parent.files.borrow().is_empty());
+
+        let (tell, handed_over) = channel();
+        let shards = numbered(10, &[(HashRange::ALL, &heir_address)]);
+        let on_handed_over = Box::new(move || tell.send(()).expect("heard"));
+        pages.send(PagesCommand::ReplaceShards { shards, on_handed_over }).expect("sent");
+        wait_for("the end of the handover", || handed_over.try_recv().is_ok()).await;
+        wait_for("the file", || heir.files.borrow().contains(&"pg_hba.conf".to_owned())).await;
+        assert_eq!(2, pages.metadata_connections());
     });
 }
 

@@ -365,7 +365,7 @@ impl Agent {
         if !files.is_empty() {
             let (reply, answer) = sync_channel(1);
             self.send_to_pages(PagesCommand::UploadFiles { files, reply })?;
-            let (taken, trouble) = answer.recv().map_err(|_| ThreadEnded)?;
+            let (taken, trouble) = self.wait_for_upload(&answer, None).map_err(|_| ThreadEnded)?;
             self.metrics.files_kept.inc_by(taken.len() as u64);
             uploader.note(&taken, trouble);
         }

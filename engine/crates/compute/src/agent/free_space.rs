@@ -66,11 +66,7 @@ impl Agent {
             return;
         }
         uploader.next_check = Instant::now() + MAPS_INTERVAL;
-        let connections = self.pages.as_ref().map(|pages| pages.metadata_connections());
-        if uploader.connections.is_some() && uploader.connections != connections {
-            uploader.maps.forget();
-        }
-        uploader.connections = connections;
+        self.forget_maps_after_reconnect(uploader);
         let round = uploader.maps.scan_after_checkpoint().and_then(|()| uploader.maps.next_round());
         self.metrics.maps_left_out.set(uploader.maps.left_out() as i64);
         let maps = match round {
@@ -86,10 +82,20 @@ impl Agent {
         }
     }
 
+    /// Marks all maps as not uploaded if there is a new connection to their shard, which may have restarted or be an heir.
+    fn forget_maps_after_reconnect(&self, uploader: &mut MapUploader) {
+        let connections = self.pages.as_ref().map(|pages| pages.metadata_connections());
+        if uploader.connections.is_some() && uploader.connections != connections {
+            uploader.maps.forget();
+        }
+        uploader.connections = connections;
+    }
+
     /// After a clean stop: uploads all maps that the page service does not have yet.
     pub(super) fn finish_maps(&mut self, uploader: &mut MapUploader) {
         let until = Instant::now() + STOP_LIMIT;
         let mut handed_in = 0;
+        self.forget_maps_after_reconnect(uploader);
         let mut result = uploader.maps.scan().map_err(|error| error.to_string());
         while result.is_ok() && Instant::now() < until {
             let maps = match uploader.maps.next_round() {
@@ -102,8 +108,7 @@ impl Agent {
             };
             let (reply, answer) = sync_channel(1);
             let sent = self.send_to_pages(PagesCommand::UploadMaps { maps, reply });
-            let wait = until.saturating_duration_since(Instant::now());
-            result = match sent.ok().and_then(|()| answer.recv_timeout(wait).ok()) {
+            result = match sent.ok().and_then(|()| self.wait_for_upload(&answer, Some(until)).ok()) {
                 Some((taken, trouble)) => {
                     handed_in += taken.len();
                     trouble.map_or(Ok(()), Err)
