@@ -3,7 +3,7 @@
 use layers::ShardId;
 use pageserver::api::{Layer, LayerDump};
 use pgtypes::{BranchId, ClusterId, LogId};
-use remote_storage::{RemoteStorage, ShardStore, block_on};
+use remote_storage::{RemoteStorage, ShardMapJson, ShardStore, block_on};
 
 use crate::{
     CommandResult, LogArguments,
@@ -20,6 +20,8 @@ pub(crate) enum Command {
     Lakebase(LakebaseArguments),
     /// Print who owns the shards of a lakebase in object storage, and what was written there last, as JSON
     Shards(ShardsArguments),
+    /// Print which shards serve, and which join or leave in a split or merge, as JSON
+    ShardMap(ShardsArguments),
 }
 
 #[derive(clap::Args)]
@@ -85,6 +87,11 @@ pub(crate) fn run(command: &Command) -> CommandResult {
             println!("{}", serde_json::to_string_pretty(&description)?);
             return Ok(());
         }
+        Command::ShardMap(arguments) => {
+            let (_, map) = store::read_with_map(&arguments.object_storage, arguments.log, store::OF_OPERATOR)?;
+            println!("{}", serde_json::to_string_pretty(&ShardMapJson::from(&map))?);
+            return Ok(());
+        }
         Command::Shards(arguments) => {
             println!("{}", serde_json::to_string_pretty(&stored_shards(arguments)?)?);
             return Ok(());
@@ -110,7 +117,8 @@ fn stored_shards(arguments: &ShardsArguments) -> Result<Vec<StoredShard>, Box<dy
         let claim = block_on(store.newest_claim())?;
         let manifest = block_on(store.newest_manifest())?
             .ok_or_else(|| format!("{url}: shard {} of {log} has no manifest there", range.shard))?;
-        let newest = manifest.layers.iter().map(|layer| layer.id).max_by_key(|id| (id.generation, id.number));
+        // Heirs have higher numbers than their parents, so an inherited layer is never the newest beside one of the shard's own.
+        let newest = manifest.layers.iter().map(|layer| layer.id).max();
         found.push(StoredShard {
             shard: range.shard,
             generation: claim.unwrap_or_default().0,

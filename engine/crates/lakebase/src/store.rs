@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use pgtypes::ClusterId;
-use remote_storage::{ClusterDescription, ClusterError, RemoteStorage, RetryPolicies, RetryPolicy, block_on};
+use remote_storage::{
+    ClusterDescription, ClusterError, RemoteStorage, RetryPolicies, RetryPolicy, ShardMaps, ShardRange, block_on,
+};
+use shardstore::ShardMap;
 
 use crate::LogArguments;
 
@@ -30,11 +33,7 @@ pub(crate) fn read_description(
     cluster: ClusterId,
     patience: Duration,
 ) -> Result<ClusterDescription, Box<dyn std::error::Error>> {
-    let policies = RetryPolicies::default();
-    let attempt_timeout = patience.min(policies.read.attempt_timeout);
-    let read = RetryPolicy { budget: patience, attempt_timeout, ..policies.read };
-    let storage = RemoteStorage::open_with(url, RetryPolicies { read, ..policies })?;
-    match block_on(ClusterDescription::get(&storage, cluster)) {
+    match block_on(ClusterDescription::get(&open(url, patience)?, cluster)) {
         Err(ClusterError::Storage(error)) if error.is_not_found() => {
             Err(NoLakebase { url: url.to_owned(), cluster }.into())
         }
@@ -42,20 +41,41 @@ pub(crate) fn read_description(
     }
 }
 
-/// Like [`read_description`], but also checks the branch.
+/// Like [`read_with_map`], with the shards that serve today in place of those of the import.
 ///
 /// # Errors
-/// Those of [`read_description`], or the lakebase has another branch.
+/// Those of [`read_with_map`].
 pub(crate) fn read_cluster(
     url: &str,
     log: LogArguments,
     patience: Duration,
 ) -> Result<ClusterDescription, Box<dyn std::error::Error>> {
+    let (description, map) = read_with_map(url, log, patience)?;
+    Ok(ClusterDescription { shards: map.serving.into_iter().map(ShardRange::from).collect(), ..description })
+}
+
+/// Like [`read_description`], but also checks the branch, and reads its newest shard map.
+///
+/// # Errors
+/// Those of [`read_description`], the lakebase has another branch, or the shard map is damaged.
+pub(crate) fn read_with_map(
+    url: &str,
+    log: LogArguments,
+    patience: Duration,
+) -> Result<(ClusterDescription, ShardMap), Box<dyn std::error::Error>> {
     let description = read_description(url, log.cluster, patience)?;
     if description.branch != log.branch {
         return Err(
             format!("{url}: lakebase {} has branch {}, not {}", log.cluster, description.branch, log.branch).into()
         );
     }
-    Ok(description)
+    let map = block_on(ShardMaps::new(open(url, patience)?, description.log()).current(&description))?;
+    Ok((description, map))
+}
+
+fn open(url: &str, patience: Duration) -> Result<RemoteStorage, remote_storage::OpenError> {
+    let policies = RetryPolicies::default();
+    let attempt_timeout = patience.min(policies.read.attempt_timeout);
+    let read = RetryPolicy { budget: patience, attempt_timeout, ..policies.read };
+    RemoteStorage::open_with(url, RetryPolicies { read, ..policies })
 }

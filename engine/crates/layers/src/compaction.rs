@@ -17,7 +17,7 @@ use alloc::{
 use pgtypes::Lsn;
 
 use crate::{
-    identity::{LayerDescription, LayerId, LayerKind, LsnRange},
+    identity::{LayerDescription, LayerId, LayerKind, LsnRange, PieceId},
     index::Values,
     key::{Key, KeyKind, KeyRange, Slru},
     map::LayerMap,
@@ -71,8 +71,9 @@ pub enum Choice {
 /// Delta layers to merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergeTask {
-    /// Oldest first. Together they cover exactly `keys` and `lsns`.
-    pub layers: Vec<LayerId>,
+    /// Oldest first. Together they cover exactly `keys` and `lsns`. Read only the values that each one
+    /// [covers](LayerDescription::covers).
+    pub layers: Vec<LayerDescription>,
     /// The keys that the new layers cover.
     pub keys: KeyRange,
     /// The LSNs that the new layers cover.
@@ -102,7 +103,7 @@ pub fn new_bytes(map: &LayerMap, choice: &Choice) -> u64 {
     let mut layers = BTreeSet::new();
     match choice {
         Choice::Nothing => {}
-        Choice::Merge(task) => layers.extend(task.layers.iter().copied()),
+        Choice::Merge(task) => layers.extend(task.layers.iter().map(LayerDescription::piece)),
         Choice::Images { keys, lsn } => {
             for partition in map.partitions_in(*keys) {
                 let image = partition.image_at(*lsn);
@@ -114,7 +115,7 @@ pub fn new_bytes(map: &LayerMap, choice: &Choice) -> u64 {
             }
         }
     }
-    layers.iter().filter_map(|id| map.layer(*id)).map(|layer| layer.file_bytes).sum()
+    layers.iter().filter_map(|id| map.piece(*id)).map(|layer| layer.file_bytes).sum()
 }
 
 fn level0_task(map: &LayerMap, limits: &Limits, lost: &BTreeSet<LayerId>) -> Option<MergeTask> {
@@ -126,18 +127,19 @@ fn level0_task(map: &LayerMap, limits: &Limits, lost: &BTreeSet<LayerId>) -> Opt
     layers.sort_by_key(|layer| layer.lsns);
     // Merge only the layers below a lost layer: merged layers above it would never be compacted further, and would pile up.
     layers.truncate(layers.iter().position(|layer| lost.contains(&layer.id)).unwrap_or(layers.len()));
-    // Layers of a former shard (before a split or merge) have other keys, or leave a gap: merge them separately.
+    // Layers of former shards (before a split or merge) have other keys, or leave a gap: merge them separately.
     let keys = layers.first()?.keys;
-    let run = layers.windows(2).take_while(|pair| pair[1].keys == keys && pair[0].lsns.through == pair[1].lsns.after);
+    layers.retain(|layer| layer.keys == keys);
+    let run = layers.windows(2).take_while(|pair| pair[0].lsns.through == pair[1].lsns.after);
     let count = (1 + run.count()).min(limits.merge_layers_max.max(2) as usize);
     let lsns = LsnRange { after: layers[0].lsns.after, through: layers[count - 1].lsns.through };
-    let layers = layers[..count].iter().map(|layer| layer.id).collect();
+    let layers = layers[..count].iter().copied().copied().collect();
     let keys = keys.intersection(&map.keys());
     let cuts = tiles(map).map(|tile| tile.keys.begin).filter(|cut| keys.contains(*cut) && *cut > keys.begin).collect();
     // Do not extend the newest compacted layer of a key range that is due for a new image. Such a range gets a new layer even
     // without values, because an image is made only above two or more compacted layers.
     let at_rest = tiles(map).filter(|tile| !tile.is_worn(map, limits));
-    let newest = at_rest.filter_map(|tile| tile.bands.last().and_then(|(_, id)| map.layer(*id)).copied());
+    let newest = at_rest.filter_map(|tile| tile.bands.last().and_then(|(_, id)| map.piece(*id)).copied());
     let beneath = newest.filter(|band| band.lsns.through == lsns.after);
     let beneath = beneath.map(|band| (band.keys.begin, band)).collect();
     Some(MergeTask { layers, keys, lsns, cuts, beneath, chain_max: limits.chain_max })
@@ -150,7 +152,7 @@ struct Tile<'a> {
     /// The compacted delta layers above the tile's image, in all its partitions, up to the first layer that is not merged yet.
     /// The layers of a copied database count as compacted, but are left out while unmerged layers lie below them: a new image
     /// would hide those layers in this tile only, and their merge would then lack the older values that it builds on.
-    bands: BTreeSet<(Lsn, LayerId)>,
+    bands: BTreeSet<(Lsn, PieceId)>,
     /// The position up to which the whole tile is covered by compacted delta layers (*bands*).
     through: Lsn,
     /// The most compacted delta layers above any key of the tile.
@@ -165,16 +167,16 @@ fn tiles(map: &LayerMap) -> impl Iterator<Item = Tile<'_>> + '_ {
             let newest = |partition: &crate::map::Partition| partition.images.last_key_value().map(|(_, id)| *id);
             let (keys, partition) = partitions.peek()?;
             let id = newest(partition);
-            if tile.as_ref().is_some_and(|tile| Some(tile.image.id) != id) {
+            if tile.as_ref().is_some_and(|tile| Some(tile.image.piece()) != id) {
                 return tile;
             }
-            if let Some(image) = id.and_then(|id| map.layer(id)) {
+            if let Some(image) = id.and_then(|id| map.piece(id)) {
                 let above = partition
                     .deltas
                     .range((core::ops::Bound::Excluded(image.lsns.through), core::ops::Bound::Unbounded));
                 let above: Vec<_> = above
                     .map(|(through, (_, id))| (*through, *id))
-                    .take_while(|(_, id)| map.layer(*id).is_some_and(|layer| layer.level > 0))
+                    .take_while(|(_, id)| map.piece(*id).is_some_and(|layer| layer.level > 0))
                     .collect();
                 let through = above.last().map_or(image.lsns.through, |(through, _)| *through);
                 let tile = tile.get_or_insert(Tile { keys: *keys, image, bands: BTreeSet::new(), through, height: 0 });
@@ -194,7 +196,7 @@ fn tiles(map: &LayerMap) -> impl Iterator<Item = Tile<'_>> + '_ {
 impl Tile<'_> {
     /// Whether the compacted delta layers above the tile's image have so many values or bytes that a new image pays.
     fn is_worn(&self, map: &LayerMap, limits: &Limits) -> bool {
-        let bands = || self.bands.iter().filter_map(|(_, id)| map.layer(*id));
+        let bands = || self.bands.iter().filter_map(|(_, id)| map.piece(*id));
         let values: u64 = bands().map(|band| band.values).sum();
         let is_large = bands().map(|band| band.file_bytes).sum::<u64>() >= self.image.file_bytes;
         values > 0 && (is_large || values >= self.image.values.saturating_mul(limits.values_per_page_max()))
@@ -205,7 +207,7 @@ impl Tile<'_> {
         if self.height < 2 || self.through <= self.image.lsns.through {
             return None;
         }
-        let bands: Vec<_> = self.bands.iter().filter_map(|(_, id)| map.layer(*id)).collect();
+        let bands: Vec<_> = self.bands.iter().filter_map(|(_, id)| map.piece(*id)).collect();
         let is_high = self.height > limits.bands_max as usize;
         let aligned = bands.iter().all(|band| band.keys.intersection(&map.keys()) == self.keys);
         let connected = bands.windows(2).all(|pair| pair[0].lsns.through == pair[1].lsns.after);
@@ -222,7 +224,7 @@ impl Tile<'_> {
         let is_high = bands.len() > limits.bands_max as usize;
         let bands = &bands[first_to_merge(bands, is_high, limits)?..];
         Some(Choice::Merge(MergeTask {
-            layers: bands.iter().map(|band| band.id).collect(),
+            layers: bands.iter().copied().copied().collect(),
             keys: self.keys,
             lsns: LsnRange { after: bands[0].lsns.after, through: bands[bands.len() - 1].lsns.through },
             cuts: BTreeSet::new(),
@@ -263,8 +265,8 @@ impl MergeTask {
         let mut chain = below.value_count() as u32;
         let mut due = Vec::new();
         for layer in &self.layers {
-            let index = indexes.index(*layer).ok_or(PlanError::IndexNeeded(*layer))?;
-            for value in index.values_of(key) {
+            let index = indexes.index(layer.id).ok_or(PlanError::IndexNeeded(layer.id))?;
+            for value in index.values_of(key).take_while(|value| layer.covers(key, value.lsn)) {
                 chain = if value.kind.starts_page() { 1 } else { chain + 1 };
                 if chain > self.chain_max.max(1) {
                     due.push(value.lsn);
@@ -297,9 +299,9 @@ pub fn image_keys(
         layers.extend(above.filter(|(_, (after, _))| *after < lsn).map(|(_, (_, id))| *id));
     }
     let mut found = BTreeSet::new();
-    for layer in layers {
-        let index = indexes.index(layer).ok_or(PlanError::IndexNeeded(layer))?;
-        let mine = map.layer(layer).map_or(keys, |layer| layer.keys.intersection(&keys));
+    for layer in layers.into_iter().filter_map(|piece| map.piece(piece)) {
+        let index = indexes.index(layer.id).ok_or(PlanError::IndexNeeded(layer.id))?;
+        let (mine, lsn) = (layer.keys.intersection(&keys), lsn.min(layer.lsns.through));
         let here = index.keys_from(mine.begin).take_while(|(key, _)| *key < mine.end);
         let begins_by = |values: &Values<'_>| values.clone().next().is_some_and(|oldest| oldest.lsn <= lsn);
         found.extend(here.filter(|(_, values)| begins_by(values)).map(|(key, _)| key).take(count_max));

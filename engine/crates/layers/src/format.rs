@@ -176,8 +176,17 @@ impl LayerFile {
         if range.is_empty() || !(lsns.after < lsns.through || kind == LayerKind::Image && lsns.after == lsns.through) {
             return Err(LayerError::Malformed("layer trailer: ranges"));
         }
-        let description =
-            LayerDescription { id: identity.id, kind, level, keys: range, lsns, file_bytes, values, chain_max };
+        let description = LayerDescription {
+            id: identity.id,
+            kind,
+            level,
+            keys: range,
+            lsns,
+            file_bytes,
+            values,
+            chain_max,
+            is_cut: false,
+        };
         Ok(LayerFile { identity, description, index, keys, seed })
     }
 }

@@ -46,6 +46,11 @@ impl Leases {
         Leases { period, quiet_until: now.after(period), readers: BTreeMap::new() }
     }
 
+    /// Keeps all history for one more period from `now` on, while readers move their leases from one shard to another.
+    pub fn hold(&mut self, now: Instant) {
+        self.quiet_until = now.after(self.period);
+    }
+
     /// Grants or renews the lease of `reader` for `lsn` and all later positions. `horizon` is that of the layer map.
     ///
     /// # Errors
@@ -88,7 +93,7 @@ pub fn collect(map: &LayerMap) -> Edit {
         lowest <= map.horizon()
             && partitions.all(|partition| partition.images.range(lowest..=map.horizon()).next().is_some())
     };
-    Edit { remove: map.layers().filter(hidden).map(|layer| layer.id).collect(), add: Default::default() }
+    Edit { remove: map.layers().filter(hidden).map(LayerDescription::piece).collect(), add: Default::default() }
 }
 
 #[cfg(test)]

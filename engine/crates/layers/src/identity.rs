@@ -4,7 +4,7 @@ use core::fmt;
 
 use pgtypes::{LogId, Lsn};
 
-use crate::key::KeyRange;
+use crate::key::{Key, KeyRange};
 
 /// Number of a shard. The operator's planner assigns it and never reuses it. It is not the shard's place in the hash space.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -29,6 +29,14 @@ impl fmt::Display for LayerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}/{:016x}-{:016x}", self.shard.0, self.generation.0, self.number)
     }
+}
+
+/// Name of one entry of a layer map. A shard that was merged from others may use several pieces of one layer, with different keys.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct PieceId {
+    pub layer: LayerId,
+    /// The first key of the piece.
+    pub begin: Key,
 }
 
 /// Identity of a layer file. All checksums of the file are seeded with it, so that no part of another layer can pass for one of
@@ -85,15 +93,28 @@ pub struct LayerDescription {
     /// The longest chain of a key in the layer: values that a read needs, back to one that starts the page or to the layer's
     /// beginning.
     pub chain_max: u32,
+    /// Whether only a piece of the file counts, because a split or merge cut it: the file may have values outside `keys` and
+    /// behind `lsns`, which readers must skip ([`LayerDescription::covers`]). Sizes and counts are those of the whole file.
+    pub is_cut: bool,
 }
 
 impl LayerDescription {
+    pub fn piece(&self) -> PieceId {
+        PieceId { layer: self.id, begin: self.keys.begin }
+    }
+
+    /// Whether a value of the file belongs to this piece of it.
+    pub fn covers(&self, key: Key, lsn: Lsn) -> bool {
+        self.keys.contains(key) && lsn <= self.lsns.through
+    }
+
     /// Whether a manifest's description belongs to the layer whose file describes itself as `file`. A delta layer may be extended
-    /// to later positions at which its keys did not change: this changes the manifest and not the file.
+    /// to later positions at which its keys did not change, and any layer may be cut: both change the manifest and not the file.
     pub fn is_of(&self, file: &LayerDescription) -> bool {
-        let is_longer = self.kind == LayerKind::Delta && self.lsns.through >= file.lsns.through;
-        let through = if is_longer { self.lsns.through } else { file.lsns.through };
-        *self == LayerDescription { lsns: LsnRange { through, ..file.lsns }, ..*file }
+        let may_end_there = self.kind == LayerKind::Delta && (self.is_cut || self.lsns.through >= file.lsns.through);
+        let through = if may_end_there { self.lsns.through } else { file.lsns.through };
+        let keys = if self.is_cut { self.keys.intersection(&file.keys) } else { file.keys };
+        *self == LayerDescription { keys, lsns: LsnRange { through, ..file.lsns }, is_cut: self.is_cut, ..*file }
     }
 }
 
@@ -130,7 +151,7 @@ impl ValueKind {
 /// A value with its key, as merges read it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    pub key: crate::Key,
+    pub key: Key,
     /// End of the value's WAL record.
     pub lsn: Lsn,
     pub kind: ValueKind,

@@ -339,6 +339,11 @@ impl HashRange {
         (self.begin..self.end).contains(&u64::from(key.hash()))
     }
 
+    /// Whether the two ranges have a hash in common.
+    pub fn overlaps(&self, other: &HashRange) -> bool {
+        self.begin < other.end && other.begin < self.end
+    }
+
     /// The shard's keys. They form one range, because the hash comes first in a key.
     pub fn keys(&self) -> KeyRange {
         let bound = |hash: u64| u32::try_from(hash).map_or(Key::MAX, Key::first_of_hash);

@@ -4,6 +4,7 @@
 //! [`Manifest::through`] on. Knows nothing about where manifests are stored: see `remote-storage`.
 
 use alloc::vec::Vec;
+use core::num::NonZeroU64;
 
 use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgTimeline, SystemId};
 use thiserror::Error;
@@ -15,14 +16,16 @@ use crate::{
     key::{HashRange, KEY_BYTES, Key, KeyRange},
 };
 
-/// The version that is written, and the only one that can be read.
-pub const MANIFEST_VERSION: u16 = 1;
+/// The highest version that can be read. It is written only by shards that took part in a split or merge; all others write 1.
+pub const MANIFEST_VERSION: u16 = 2;
 /// The most layers that a manifest names. Their manifest has 120 MB; compaction leaves far fewer. A shard with more has to be
 /// compacted or split before it can write another manifest.
 pub const MANIFEST_LAYERS_MAX: usize = 1 << 20;
 
 const MAGIC: &[u8; 8] = b"LBMANIF\0";
 const HEADER_BYTES: usize = 160;
+/// Version 2 has [`Manifest::map_version`] behind the header of version 1.
+const MAP_VERSION_BYTES: usize = 8;
 const LAYER_BYTES: usize = 112;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -51,7 +54,11 @@ pub struct Manifest {
     pub through: FrameSummary,
     /// Number of this owner's next layer: higher than that of every layer it ever wrote, including those that no manifest names.
     pub next_layer: u64,
-    /// The layers, each once. After a split or merge other shards' layers are among them. [`Manifest::decode`] sorts them by
+    /// Version of the shard map that began the last split or merge in which the shard took part; 0 if there was none. A parent
+    /// tells its heirs with it that it knows of them. Above 0 the format is version 2, so that an engine that knows no shared
+    /// layers refuses the shard instead of removing them.
+    pub map_version: u64,
+    /// The layers, each piece once. After a split or merge other shards' layers are among them. [`Manifest::decode`] sorts them by
     /// their identities.
     pub layers: Vec<LayerDescription>,
 }
@@ -63,7 +70,7 @@ pub enum ManifestError {
     NotAManifest,
     /// Another version of the engine wrote the manifest.
     #[error(
-        "manifest format {found} is not known: this engine reads {MANIFEST_VERSION}; \
+        "manifest format {found} is not known: this engine reads 1 to {MANIFEST_VERSION}; \
          use a version of lakebase that reads format {found}"
     )]
     UnknownVersion {
@@ -110,11 +117,11 @@ impl Manifest {
     /// [`MANIFEST_LAYERS_MAX`] layers.
     pub fn encode(&self) -> Result<Vec<u8>, ManifestError> {
         let mut layers: Vec<&LayerDescription> = self.layers.iter().collect();
-        layers.sort_unstable_by_key(|layer| layer.id);
+        layers.sort_unstable_by_key(|layer| layer.piece());
         self.check(layers.iter().copied())?;
         let mut bytes = Vec::with_capacity(HEADER_BYTES + layers.len() * LAYER_BYTES + CHECKSUM_BYTES);
         bytes.extend_from_slice(MAGIC);
-        put(&mut bytes, MANIFEST_VERSION);
+        put(&mut bytes, if self.map_version == 0 { 1 } else { MANIFEST_VERSION });
         put(&mut bytes, u8::from(self.checksums));
         put(&mut bytes, 0u8);
         put(&mut bytes, self.shard.0);
@@ -137,6 +144,9 @@ impl Manifest {
         put(&mut bytes, self.next_layer);
         // The rest of the header stays zero: it counts the branches that share layers with this one, and this version has none.
         bytes.resize(HEADER_BYTES, 0);
+        if self.map_version > 0 {
+            put(&mut bytes, self.map_version);
+        }
         for layer in layers {
             put_layer(&mut bytes, layer);
         }
@@ -156,10 +166,11 @@ impl Manifest {
         }
         // Check the version before length and checksum, because a later version may have both elsewhere.
         let found = u16::from_le_bytes([bytes[8], bytes[9]]);
-        if found != MANIFEST_VERSION {
+        if !(1..=MANIFEST_VERSION).contains(&found) {
             return Err(ManifestError::UnknownVersion { found });
         }
-        let least = HEADER_BYTES + CHECKSUM_BYTES;
+        let header_bytes = if found == 1 { HEADER_BYTES } else { HEADER_BYTES + MAP_VERSION_BYTES };
+        let least = header_bytes + CHECKSUM_BYTES;
         if bytes.len() < least {
             return Err(ManifestError::Length { found: bytes.len() as u64, expected: expected(least) });
         }
@@ -167,7 +178,7 @@ impl Manifest {
         if crc != wal::crc32c(0, summed).to_le_bytes() {
             return Err(ManifestError::Checksum);
         }
-        let (header, described) = summed.split_at(HEADER_BYTES);
+        let (header, described) = summed.split_at(header_bytes);
         let (mut manifest, count) = decode_header(header)?;
         // Checks the number of layers against the bytes before it allocates memory for them.
         let length = (count as u64).saturating_mul(LAYER_BYTES as u64);
@@ -200,12 +211,17 @@ impl Manifest {
         if self.horizon > self.through.record_end {
             return malformed("the horizon is ahead of the log");
         }
-        let mut before: Option<LayerId> = None;
+        let mut before: Option<&LayerDescription> = None;
         for layer in layers {
-            if before.is_some_and(|before| before >= layer.id) {
+            let is_next_piece =
+                |before: &LayerDescription| before.is_cut && layer.is_cut && before.keys.end <= layer.keys.begin;
+            if before.is_some_and(|before| before.id > layer.id || before.id == layer.id && !is_next_piece(before)) {
                 return malformed("layers are out of order or named twice");
             }
-            before = Some(layer.id);
+            before = Some(layer);
+            if layer.is_cut && self.map_version == 0 {
+                return malformed("reserved bytes");
+            }
             let (keys, lsns) = (layer.keys, layer.lsns);
             let image = layer.kind == LayerKind::Image;
             if keys.is_empty() || !(lsns.after < lsns.through || image && lsns.after == lsns.through) {
@@ -258,6 +274,10 @@ fn decode_header(header: &[u8]) -> Result<(Manifest, u32), ManifestError> {
     if sources != 0 || dependants != 0 {
         return Err(ManifestError::SharedLayers);
     }
+    let map_version = match fields.0.is_empty() {
+        true => 0,
+        false => NonZeroU64::new(fields.u64()?).ok_or(ManifestError::Malformed("version of the shard map"))?.get(),
+    };
     let manifest = Manifest {
         log,
         shard,
@@ -271,6 +291,7 @@ fn decode_header(header: &[u8]) -> Result<(Manifest, u32), ManifestError> {
         horizon,
         through,
         next_layer,
+        map_version,
         layers: Vec::new(),
     };
     Ok((manifest, count))
@@ -291,7 +312,7 @@ fn put_layer(bytes: &mut Vec<u8>, layer: &LayerDescription) {
     put(bytes, layer.chain_max);
     bytes.extend_from_slice(&layer.keys.begin.to_bytes());
     bytes.extend_from_slice(&layer.keys.end.to_bytes());
-    bytes.extend_from_slice(&[0; 8]);
+    put(bytes, u64::from(layer.is_cut));
 }
 
 fn decode_layer(bytes: &[u8]) -> Result<LayerDescription, ManifestError> {
@@ -310,8 +331,10 @@ fn decode_layer(bytes: &[u8]) -> Result<LayerDescription, ManifestError> {
     if log != [0; 2] {
         return Err(ManifestError::Malformed("log of a layer"));
     }
-    if fields.0.iter().any(|byte| *byte != 0) {
-        return Err(ManifestError::Malformed("reserved bytes"));
-    }
-    Ok(LayerDescription { id, kind, level, keys, lsns, file_bytes, values, chain_max })
+    let is_cut = match fields.u64()? {
+        0 => false,
+        1 => true,
+        _ => return Err(ManifestError::Malformed("reserved bytes")),
+    };
+    Ok(LayerDescription { id, kind, level, keys, lsns, file_bytes, values, chain_max, is_cut })
 }

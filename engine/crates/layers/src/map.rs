@@ -13,7 +13,7 @@ use pgtypes::Lsn;
 use thiserror::Error;
 
 use crate::{
-    identity::{LayerDescription, LayerId, LayerKind, LsnRange},
+    identity::{LayerDescription, LayerId, LayerKind, LsnRange, PieceId},
     key::{Key, KeyRange},
 };
 
@@ -22,24 +22,23 @@ use crate::{
 pub struct Edit {
     /// Layers that are no longer needed, or that `add` describes again with a longer range. The objects of those that
     /// [`Edit::gone`] returns may be removed once the manifest without them is durable.
-    pub remove: Vec<LayerId>,
+    pub remove: Vec<PieceId>,
     /// New layers, whose files are durable.
     pub add: Vec<LayerDescription>,
 }
 
 impl Edit {
     /// Replaces `removed` by the layers in `made`, and extends existing layers to the positions in `longer`.
-    pub fn replace(mut removed: Vec<LayerId>, made: Vec<LayerDescription>, longer: &[LayerDescription]) -> Edit {
-        removed.extend(longer.iter().map(|layer| layer.id));
+    pub fn replace(removed: &[LayerDescription], made: Vec<LayerDescription>, longer: &[LayerDescription]) -> Edit {
+        let remove = removed.iter().chain(longer).map(LayerDescription::piece).collect();
         let mut add = made;
         add.extend(longer);
-        Edit { remove: removed, add }
+        Edit { remove, add }
     }
 
-    /// The layers whose files are not needed after the edit.
-    pub fn gone(&self) -> Vec<LayerId> {
-        let stay: BTreeSet<LayerId> = self.add.iter().map(|layer| layer.id).collect();
-        self.remove.iter().copied().filter(|id| !stay.contains(id)).collect()
+    /// The layers whose files are not needed after the edit: `edited`, the map with this edit applied, has no piece of them.
+    pub fn gone(&self, edited: &LayerMap) -> BTreeSet<LayerId> {
+        self.remove.iter().map(|piece| piece.layer).filter(|layer| edited.layer(*layer).is_none()).collect()
     }
 }
 
@@ -64,19 +63,19 @@ pub enum MapError {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Partition {
     /// By their `through`; they never overlap.
-    pub deltas: BTreeMap<Lsn, (Lsn, LayerId)>,
-    pub images: BTreeMap<Lsn, LayerId>,
+    pub deltas: BTreeMap<Lsn, (Lsn, PieceId)>,
+    pub images: BTreeMap<Lsn, PieceId>,
 }
 
 impl Partition {
     /// The delta layer that covers `lsn`, and its range.
-    pub fn delta_at(&self, lsn: Lsn) -> Option<(LsnRange, LayerId)> {
+    pub fn delta_at(&self, lsn: Lsn) -> Option<(LsnRange, PieceId)> {
         let (through, (after, id)) = self.deltas.range(lsn..).next()?;
         (*after < lsn).then_some((LsnRange { after: *after, through: *through }, *id))
     }
 
     /// The newest image layer at or below `lsn`.
-    pub fn image_at(&self, lsn: Lsn) -> Option<(Lsn, LayerId)> {
+    pub fn image_at(&self, lsn: Lsn) -> Option<(Lsn, PieceId)> {
         self.images.range(..=lsn).next_back().map(|(lsn, id)| (*lsn, *id))
     }
 }
@@ -86,7 +85,7 @@ impl Partition {
 pub struct LayerMap {
     keys: KeyRange,
     horizon: Lsn,
-    layers: BTreeMap<LayerId, LayerDescription>,
+    layers: BTreeMap<PieceId, LayerDescription>,
     /// By first key; the first partition begins with the shard's first key.
     partitions: BTreeMap<Key, Partition>,
 }
@@ -118,12 +117,23 @@ impl LayerMap {
         self.layers.values().map(|layer| layer.lsns.through).max().unwrap_or(self.horizon)
     }
 
-    /// All layers. Together with [`LayerMap::horizon`] they are what a manifest stores of the map.
+    /// All layers, a cut one once for each of its pieces. Together with [`LayerMap::horizon`] they are what a manifest stores of the map.
     pub fn layers(&self) -> impl Iterator<Item = &LayerDescription> + '_ {
         self.layers.values()
     }
 
+    /// The first piece of a layer: enough to find and check its file.
     pub fn layer(&self, id: LayerId) -> Option<&LayerDescription> {
+        self.pieces_of(id).next()
+    }
+
+    /// All pieces of a layer, in the order of their keys. A layer that was never cut has one.
+    pub fn pieces_of(&self, id: LayerId) -> impl Iterator<Item = &LayerDescription> + '_ {
+        let from_first = self.layers.range(PieceId { layer: id, begin: Key::MIN }..).map(|(_, piece)| piece);
+        from_first.take_while(move |piece| piece.id == id)
+    }
+
+    pub fn piece(&self, id: PieceId) -> Option<&LayerDescription> {
         self.layers.get(&id)
     }
 
@@ -146,7 +156,8 @@ impl LayerMap {
         if keys.is_empty() || is_delta && layer.lsns.after >= layer.lsns.through {
             return Err(MapError::Empty(layer.id));
         }
-        if self.layers.insert(layer.id, *layer).is_some() {
+        let is_second_whole = self.pieces_of(layer.id).any(|other| !(other.is_cut && layer.is_cut));
+        if is_second_whole || self.layers.insert(layer.piece(), *layer).is_some() {
             return Err(MapError::Duplicate(layer.id));
         }
         self.cut(keys.begin);
@@ -156,20 +167,20 @@ impl LayerMap {
             let other = if is_delta {
                 let next = partition.deltas.range(Lsn(after.0 + 1)..).next();
                 let other = next.filter(|(_, (other, _))| *other < through).map(|(_, (_, id))| *id);
-                partition.deltas.insert(through, (after, layer.id));
+                partition.deltas.insert(through, (after, layer.piece()));
                 other
             } else {
-                partition.images.insert(through, layer.id)
+                partition.images.insert(through, layer.piece())
             };
             if let Some(other) = other {
-                return Err(MapError::Overlap(other, layer.id));
+                return Err(MapError::Overlap(other.layer, layer.id));
             }
         }
         Ok(())
     }
 
-    fn remove(&mut self, id: LayerId) -> Result<(), MapError> {
-        let layer = self.layers.remove(&id).ok_or(MapError::Unknown(id))?;
+    fn remove(&mut self, id: PieceId) -> Result<(), MapError> {
+        let layer = self.layers.remove(&id).ok_or(MapError::Unknown(id.layer))?;
         let keys = layer.keys.intersection(&self.keys);
         for partition in self.partitions.range_mut(keys.begin..keys.end).map(|(_, partition)| partition) {
             match layer.kind {

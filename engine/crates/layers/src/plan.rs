@@ -101,13 +101,13 @@ impl LayerMap {
         let mut cursor = lsn;
         while cursor > floor {
             let image = partition.image_at(cursor);
-            if let Some((_, layer)) = image.filter(|(lsn, _)| *lsn == cursor) {
-                plan.visit(layer, (key, hash), floor, cursor, indexes)?;
+            if let Some((_, piece)) = image.filter(|(lsn, _)| *lsn == cursor) {
+                plan.visit(piece.layer, (key, hash), floor, cursor, indexes)?;
                 break;
             }
-            let (lsns, layer) = partition.delta_at(cursor).ok_or(PlanError::MissingLayer(cursor))?;
+            let (lsns, piece) = partition.delta_at(cursor).ok_or(PlanError::MissingLayer(cursor))?;
             let lowest = image.map_or(lsns.after, |(lsn, _)| lsn.max(lsns.after));
-            plan.visit(layer, (key, hash), lowest.max(floor), cursor, indexes)?;
+            plan.visit(piece.layer, (key, hash), lowest.max(floor), cursor, indexes)?;
             if plan.starts_page {
                 break;
             }

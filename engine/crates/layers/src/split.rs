@@ -126,10 +126,10 @@ impl SplitWriter {
     }
 
     /// The layer beneath the current one, extended to the row's positions; `None` if the current layer has values, or no layer
-    /// beneath has the same keys up to `end`.
+    /// beneath has the same keys up to `end`. A cut layer is never extended: the values behind its cut would count again.
     fn longer(&self, end: Key) -> Option<LayerDescription> {
         let keys = KeyRange { begin: self.current.1, end };
-        let beneath = self.split.beneath.get(&keys.begin)?;
+        let beneath = self.split.beneath.get(&keys.begin).filter(|layer| !layer.is_cut)?;
         let fits = beneath.keys == keys && beneath.lsns.through == self.lsns.after && self.writer.last_key().is_none();
         fits.then_some(LayerDescription {
             lsns: LsnRange { after: beneath.lsns.after, through: self.lsns.through },
@@ -196,6 +196,7 @@ mod tests {
             file_bytes: 500,
             values: 7,
             chain_max: 1,
+            is_cut: false,
         };
         let mut split = Split::uncut(KeyRange::ALL, 1 << 20);
         split.cuts.extend(&cuts);

@@ -173,6 +173,7 @@ impl LayerWriter {
             file_bytes: self.offset + framed.len() as u64 + TRAILER_BYTES as u64,
             values: u64::from(self.index.value_count()),
             chain_max: self.index.chain_max(),
+            is_cut: false,
         };
         let key_count = self.index.key_count();
         self.output.extend_from_slice(&framed);

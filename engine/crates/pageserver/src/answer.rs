@@ -367,7 +367,7 @@ fn lease(owner: &Owner, session: &Session, request: TakeLease) -> Result<(), Fai
     let period = owner.process.config.retention.lease_period;
     let lsn = if request.lsn == NEWEST { owner.ingested() } else { request.lsn };
     let horizon = owner.horizon();
-    let granted = owner.leases.borrow_mut().handle_lease(session.number, lsn, horizon, driver::now());
+    let granted = owner.tending.borrow_mut().leases.handle_lease(session.number, lsn, horizon, driver::now());
     granted.map_err(|refused| {
         let code = match refused {
             layers::LeaseRefused::BelowHorizon { .. } => PageErrorCode::BelowHorizon,
@@ -396,7 +396,12 @@ async fn advisory(owner: &Owner, session: &Session, id: u64, file: &Advisory) ->
             owner.put_file(file).map_err(|error| bad(&error))?;
         }
     } else if !owner.keep_file(file).await.map_err(|error| bad(&error))? {
-        return Err((PageErrorCode::Stopping, "this page server is stopping".to_owned()));
+        return Err(match owner.is_stopping() {
+            true => (PageErrorCode::Stopping, "this page server is stopping".to_owned()),
+            false => {
+                (PageErrorCode::WrongShardOwner, "a split or merge has moved the files to another shard".to_owned())
+            }
+        });
     }
     let lsn = owner.ingested();
     session.outbox.push(&PageMessage::AdvisoryTaken(AdvisoryTaken { id, lsn }));

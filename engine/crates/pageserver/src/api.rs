@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use admin::text;
 use layers::{LayerDescription, LayerKind};
 use pgtypes::{BranchId, ClusterId, Lsn};
+use remote_storage::{ShardMapJson, ShardRange};
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/status`.
@@ -80,6 +81,59 @@ pub struct Status {
     pub troubles: BTreeMap<String, String>,
     /// The problem among them that concerns object storage.
     pub storage_trouble: Option<StorageTrouble>,
+    pub standing: Standing,
+    /// The newest shard map that the page server has read; `None` if it knows of no split or merge.
+    pub shard_map: Option<ShardMapJson>,
+    /// Whether this owner has written a manifest, has no lost layer, and has fetched what it needs to take over readers.
+    pub is_ready: bool,
+    /// Bytes of layers that an heir has yet to fetch.
+    pub cold_bytes: u64,
+    /// Open connections of the page port.
+    pub readers: u64,
+    /// Processor time of the process over the last ten seconds; 1000 is one core.
+    pub busy_permille: u32,
+}
+
+/// The shard's place in the shard map.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Standing {
+    /// An heir that admits no readers yet.
+    Joining,
+    Serving,
+    Leaving,
+}
+
+impl From<shardstore::Standing> for Standing {
+    fn from(standing: shardstore::Standing) -> Standing {
+        match standing {
+            shardstore::Standing::Joining => Standing::Joining,
+            shardstore::Standing::Serving => Standing::Serving,
+            shardstore::Standing::Leaving => Standing::Leaving,
+        }
+    }
+}
+
+/// Body of `POST /v1/shard-map`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ShardMapStep {
+    /// Version of the map from which the step is taken.
+    pub after: u64,
+    pub step: StepName,
+    /// The new shards; only for `begin`.
+    #[serde(default)]
+    pub heirs: Vec<ShardRange>,
+}
+
+/// See [`shardstore::Step`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StepName {
+    Begin,
+    Switch,
+    GiveUp,
+    Finish,
 }
 
 /// Why object storage does not accept writes.

@@ -1,9 +1,9 @@
-//! Attaches to a shard: registers with safekeepers, claims the shard, reads its manifest, builds the layer map, and loads the
+//! Attaches to a shard: registers with safekeepers, claims the shard, reads or derives its manifest, builds the layer map, and loads the
 //! state of ingest.
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
+    collections::{BTreeMap, BTreeSet, HashMap},
     rc::Rc,
     sync::Arc,
     time::Duration,
@@ -12,6 +12,7 @@ use std::{
 use layers::{Edit, KeyKind, LayerId, LayerMap, Manifest};
 use remote_storage::{ClaimNonce, RemoteStorage, ShardError, ShardOwner, ShardStore};
 use shard::Ingest;
+use shardstore::{Answer, Attach, AttachError, Attaching, ShardMachine, Span, Standing, Start};
 
 use crate::{
     compaction::INDEX_SHARE_OF_COMPACTION,
@@ -36,6 +37,12 @@ const VALUES_AT_A_TIME: usize = 256;
 /// Pause before a request to object storage is repeated.
 const PAUSE: Duration = Duration::from_secs(1);
 
+/// First pause while an heir waits for its parents, which write a layer meanwhile. It grows up to [`PAUSE`].
+const PARENTS_PAUSE: Duration = Duration::from_millis(20);
+
+/// A longer wait for the parents is logged.
+const PARENTS_PATIENCE: Duration = Duration::from_secs(10);
+
 /// Takes the shard over. Waits as long as object storage or the safekeepers do not answer.
 ///
 /// # Errors
@@ -47,8 +54,8 @@ pub async fn attach(
 ) -> Result<Rc<Owner>, StartError> {
     let config = &process.config;
     let reader = ShardStore::new(storage, config.log(), config.shard());
-    let first = newest_manifest(process, &reader).await?;
-    check(process, &first)?;
+    // This first look only tells whether the shard exists, and what safekeepers have to be told of it.
+    let first = find_start(process, &reader).await?.manifest;
     // A page server that only reads object storage gets no WAL from safekeepers, and has no writer to fence.
     let registered = match config.safekeepers.is_empty() {
         true => Default::default(),
@@ -67,9 +74,9 @@ pub async fn attach(
     let (store, first_number) = claim(process, &reader, data_dir).await?;
     let store = Rc::new(store);
     // Read the manifest again: until the claim, an older owner could still write a newer manifest that counts.
-    let manifest = newest_manifest(process, &reader).await?;
-    check(process, &manifest)?;
-    let next_number = next_number(process, &store, &manifest, first_number).await?;
+    let start = find_start(process, &reader).await?;
+    let next_number = next_number(process, &store, &start.manifest, first_number).await?;
+    let manifest = &start.manifest;
 
     // Half of the memory is for blocks of layers, half for finished pages.
     let block_bytes = config.block_cache_bytes / 2;
@@ -83,7 +90,7 @@ pub async fn attach(
     let mut map = LayerMap::new(config.range().keys(), manifest.horizon);
     let edit = Edit { remove: Vec::new(), add: manifest.layers.clone() };
     map.apply(&edit).map_err(|error| StartError::Manifest(error.to_string()))?;
-    take_stock(data_dir, &manifest, &files)?;
+    take_stock(data_dir, manifest, &files)?;
     tracing::info!(
         generation = manifest.generation.0,
         sequence = manifest.sequence,
@@ -92,23 +99,27 @@ pub async fn attach(
         horizon = %manifest.horizon,
         "shard is attached"
     );
-    let layers = manifest.layers.clone();
+    let layers: BTreeSet<LayerId> = manifest.layers.iter().map(|layer| layer.id).collect();
     let index_bytes = config.index_cache_bytes - config.index_cache_bytes / INDEX_SHARE_OF_COMPACTION;
     let state = State::new(map, manifest.through.record_end, block_bytes, index_bytes);
     let metrics = &process.metrics;
     metrics.durable_lsn.set(manifest.through.record_end.0 as i64);
     metrics.ingested_lsn.set(manifest.through.record_end.0 as i64);
-    metrics.layers.set(layers.len() as i64);
-    let parts = Parts { process: process.clone(), store, files, manifest, state, next_number };
+    metrics.layers.set(manifest.layers.len() as i64);
+    let machine = ShardMachine::new(start, config.generation(), next_number);
+    let parts = Parts { process: process.clone(), store, files, machine, state };
     let owner = Rc::new(Owner::new(parts));
     // Sets the term before readers are accepted: a writer whose term is over must not be admitted just because no WAL has arrived
     // yet.
     owner.observe_log(registered.term, owner.commit_lsn());
     owner.source.borrow_mut().name = registered.first;
     owner.files.fetch_small().await;
-    load_indexes(&owner, layers.iter().map(|layer| layer.id).collect()).await?;
+    load_indexes(&owner, layers.into_iter().collect()).await?;
     load_ingest(&owner).await?;
-    kept_files::load(&owner).await?;
+    let standing = owner.machine.borrow().standing();
+    if standing != Standing::Joining {
+        kept_files::load(&owner).await?;
+    }
     Ok(owner)
 }
 
@@ -128,36 +139,40 @@ async fn pause(process: &Process, error: &ShardError) -> Result<(), StartError> 
     if process.is_stopping() { Err(StartError::Stopped) } else { Ok(()) }
 }
 
-async fn newest_manifest(process: &Process, store: &ShardStore) -> Result<Manifest, StartError> {
+/// Finds the manifest to start from. A new heir waits here for its parents.
+async fn find_start(process: &Process, store: &ShardStore) -> Result<Start, StartError> {
+    let config = &process.config;
+    let mut attach = Attach::new(Span { shard: config.shard(), range: config.range() });
+    let (begun, mut parents_pause) = (driver::now(), PARENTS_PAUSE);
     loop {
-        match store.newest_manifest().await {
-            Ok(Some(manifest)) => return Ok(manifest),
-            Ok(None) => {
-                let text = "object storage has no manifest of this shard: was the cluster imported there?".to_owned();
-                return Err(StartError::Manifest(text));
-            }
-            Err(error @ (ShardError::Manifest { .. } | ShardError::WrongManifest { .. })) => {
+        let answer = match store.read(attach.request()).await {
+            Ok(answer) => answer,
+            Err(error @ (ShardError::Manifest { .. } | ShardError::WrongManifest { .. } | ShardError::Map { .. })) => {
                 return Err(StartError::Manifest(error.to_string()));
             }
-            Err(error) => pause(process, &error).await?,
+            Err(error) => {
+                pause(process, &error).await?;
+                Answer::Failed
+            }
+        };
+        match attach.handle_answer(answer) {
+            Ok(Attaching::Continue) => {}
+            Ok(Attaching::Wait(reason)) => {
+                if driver::now().since(begun) > PARENTS_PATIENCE {
+                    note(process, "this shard cannot be derived from its parents yet", &reason);
+                }
+                driver::sleep(parents_pause).await;
+                parents_pause = (parents_pause * 5 / 4).min(PAUSE);
+            }
+            Ok(Attaching::Ready(start)) if start.manifest.generation > config.generation() => {
+                let text = format!("generation {} wrote the newest manifest", start.manifest.generation.0);
+                return Err(StartError::Superseded(text));
+            }
+            Ok(Attaching::Ready(start)) => return Ok(*start),
+            Err(error @ AttachError::Retired) => return Err(StartError::Superseded(error.to_string())),
+            Err(error) => return Err(StartError::Manifest(error.to_string())),
         }
     }
-}
-
-fn check(process: &Process, manifest: &Manifest) -> Result<(), StartError> {
-    let config = &process.config;
-    if manifest.range != config.range() {
-        let text = format!(
-            "the manifest is of hashes {} to {}, the configuration says {} to {}",
-            manifest.range.begin, manifest.range.end, config.begin, config.end
-        );
-        return Err(StartError::Manifest(text));
-    }
-    if manifest.generation > config.generation() {
-        let text = format!("generation {} wrote the newest manifest", manifest.generation.0);
-        return Err(StartError::Superseded(text));
-    }
-    Ok(())
 }
 
 /// Claims the shard for this generation, or continues the claim that this disk made before. Also returns the first layer number
@@ -213,7 +228,9 @@ async fn next_number(
 /// Registers the manifest's layers, and removes local files that the manifest does not name.
 fn take_stock(data_dir: &DataDir, manifest: &Manifest, files: &LayerFiles) -> Result<(), StartError> {
     let local: HashMap<LayerId, u64> = data_dir.take_stock().map_err(StartError::DataDir)?.into_iter().collect();
-    for layer in &manifest.layers {
+    // Pieces of one layer have one file.
+    let layers: BTreeMap<LayerId, _> = manifest.layers.iter().map(|layer| (layer.id, layer)).collect();
+    for layer in layers.into_values() {
         let is_local = local.get(&layer.id) == Some(&layer.file_bytes);
         files.add_uploaded(layer, is_local);
     }
@@ -258,7 +275,7 @@ async fn load_ingest(owner: &Owner) -> Result<(), StartError> {
                 // The lost layer may hold changes of the length up to its end.
                 let lost = match &value {
                     Err(ReadFault::Layer(LayerFault::Lost { layer, .. })) => {
-                        owner.state.borrow().map().layer(*layer).map(|layer| layer.lsns.through)
+                        owner.state.borrow().map().pieces_of(*layer).map(|piece| piece.lsns.through).max()
                     }
                     _ => None,
                 };
@@ -287,7 +304,10 @@ async fn load_ingest(owner: &Owner) -> Result<(), StartError> {
     owner.ingest.replace(ingest.into_inner());
     let state = owner.state.borrow();
     let lost = owner.files.lost();
-    let lacks_index = lost.keys().any(|layer| state.indexes().get(*layer).is_none() && state.is_needed(*layer, lsn));
+    let lacks_index = !lost.is_empty()
+        && state
+            .needed_layers(lsn)
+            .any(|layer| lost.contains_key(&layer.id) && state.indexes().get(layer.id).is_none());
     owner.hold_uploads.set(lacks_index || !can_go_on.get());
     Ok(())
 }

@@ -4,7 +4,7 @@
 //! needs few. Compaction keeps all of these records as long as the history. Times rise with positions, except for short periods
 //! ([`SKEW`]), because PostgreSQL takes the time before it writes the record.
 
-use layers::{Key, KeyKind, LayerDescription, LayerId, LayerKind, Metadata, Slru, ValueKind};
+use layers::{Key, KeyKind, LayerDescription, LayerKind, Metadata, Slru, ValueKind};
 use metadata::Counters;
 use pgtypes::Lsn;
 use shard::Rebuilt;
@@ -36,7 +36,7 @@ fn is_end(key: Key, kind: ValueKind) -> bool {
 }
 
 /// Commits and aborts in memory, and the layer files that have further ones above the horizon.
-fn transaction_ends(state: &State) -> (Vec<(Lsn, Key)>, Vec<LayerId>) {
+fn transaction_ends(state: &State) -> (Vec<(Lsn, Key)>, Vec<LayerDescription>) {
     let mut ends = Vec::new();
     for layer in std::iter::once(state.open()).chain(state.frozen().iter().map(|frozen| &frozen.layer)) {
         for key in layer.keys().filter(|key| key.hash() == 0) {
@@ -47,7 +47,7 @@ fn transaction_ends(state: &State) -> (Vec<(Lsn, Key)>, Vec<LayerId>) {
     let has_more = |layer: &&LayerDescription| {
         layer.kind == LayerKind::Delta && layer.keys.begin.hash() == 0 && layer.lsns.through > state.map().horizon()
     };
-    (ends, state.map().layers().filter(has_more).map(|layer| layer.id).collect())
+    (ends, state.map().layers().filter(has_more).copied().collect())
 }
 
 /// The time at which a transaction ended according to its record, in microseconds since 2000. `None` for other records.
@@ -112,10 +112,11 @@ impl Owner {
         let ((mut ends, mut files), mut newest) = look();
         let horizon = self.horizon();
         while let Some(layer) = files.pop() {
-            match self.need_index(layer).await {
+            match self.need_index(layer.id).await {
                 Ok(index) => {
                     for (key, values) in index.keys_from(Key::MIN).take_while(|(key, _)| key.hash() == 0) {
                         let here = values.filter(|value| is_end(key, value.kind) && value.lsn > horizon);
+                        let here = here.filter(|value| layer.covers(key, value.lsn));
                         ends.extend(here.map(|value| (value.lsn, key)));
                     }
                 }

@@ -1,4 +1,4 @@
-//! Compaction, images and garbage collection: carries out the decisions of `layers` on a thread beside the core.
+//! Compaction, images and garbage collection: carries out the decisions of `shardstore` and `layers` on a thread beside the core.
 //!
 //! One task does one thing after the other: it reads layers, writes new ones, uploads them, adds them to the manifest, and then
 //! removes the old ones. Layers that are not uploaded yet take no part.
@@ -7,10 +7,11 @@ use std::{collections::BTreeSet, fs, rc::Rc, sync::Arc, time::Duration};
 
 use layers::{
     Choice, Edit, Index, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerMap, LayerOutput, Limits, Merge,
-    MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, choose, collect, image_keys, new_bytes,
+    MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, image_keys, new_bytes,
 };
 use pgtypes::Lsn;
 use shard::Poisoned;
+use shardstore::{Change, Work};
 
 use crate::{
     data_dir::layer_path,
@@ -21,7 +22,6 @@ use crate::{
     layer_reader::{Image, LayerReader},
     metrics::ReasonLabels,
     owner::{FAULTS_SHOWN, NUMBERS_RESERVED, Owner},
-    ownership::ownership_lost,
     start_error::StartError,
 };
 
@@ -30,9 +30,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 /// Pause after a failed compaction. A lost layer stays lost, but object storage may be reachable again.
 const PAUSE: Duration = Duration::from_secs(30);
-
-/// The horizon is raised in steps of this fraction of the history, because each step writes a manifest.
-const HORIZON_STEPS: u64 = 16;
 
 /// Compaction gets one part in this many of the memory for indexes; readers get the rest.
 pub const INDEX_SHARE_OF_COMPACTION: u64 = 4;
@@ -126,33 +123,28 @@ impl Owner {
     /// [`CompactionError`].
     pub async fn compact_once(self: &Rc<Self>, limits: &Limits) -> Result<CompactionOutcome, CompactionError> {
         let _turn = self.begin_compaction().await;
-        // Garbage first: under a steady load there is always something to compact.
-        match self.collect_garbage().await {
-            CompactionOutcome::Nothing => {}
-            done => return Ok(done),
-        }
-        let map = self.durable_map();
-        let choice = choose(&map, limits, &self.lost_layers(&map));
+        let lost = self.lost_layers();
+        let work = self.tending.borrow_mut().next_work(&self.machine.borrow(), limits, &lost, driver::now());
+        let (choice, map) = match work {
+            Work::Nothing => return Ok(CompactionOutcome::Nothing),
+            Work::Collect { edit, horizon } => return Ok(self.collect_garbage(edit, horizon).await),
+            Work::Compact { choice, map } => (choice, map),
+        };
         let bytes = new_bytes(&map, &choice).max(self.compaction_bytes.get());
-        let (kind, inputs) = match choice {
+        let (kind, removed, inputs) = match choice {
             Choice::Nothing => return Ok(CompactionOutcome::Nothing),
             Choice::Merge(task) => {
-                let is_level0 = task.layers.first().and_then(|id| map.layer(*id)).is_some_and(|layer| layer.level == 0);
-                let kind = if is_level0 { "level 0" } else { "bands" };
-                (kind, Work::Merge(task))
+                let kind = if task.layers.first().is_some_and(|layer| layer.level == 0) { "level 0" } else { "bands" };
+                (kind, task.layers.clone(), Task::Merge(task))
             }
-            Choice::Images { keys, lsn } => ("images", Work::Images { keys, lsn }),
-        };
-        let removed = match &inputs {
-            Work::Merge(task) => task.layers.clone(),
-            Work::Images { .. } => Vec::new(),
+            Choice::Images { keys, lsn } => ("images", Vec::new(), Task::Images { keys, lsn }),
         };
         // Layers without a local file are read from object storage. Fetching their files would evict what readers use.
-        let pins: Vec<_> = removed.iter().map(|layer| self.files.pin(*layer)).collect::<Result<_, _>>()?;
+        let pins: Vec<_> = removed.iter().map(|layer| self.files.pin(layer.id)).collect::<Result<_, _>>()?;
         self.files.reserve(bytes)?;
-        let first = self.identity(self.take_numbers(NUMBERS_RESERVED));
+        let first = self.take_identities(NUMBERS_RESERVED);
         let job = Job {
-            source: self.layer_reader(map),
+            source: self.layer_reader(*map),
             first,
             layer_bytes_target: self.process.config.ingest.layer_bytes_target,
         };
@@ -190,7 +182,7 @@ impl Owner {
         self.process.metrics.compaction_values.inc_by(made.values_applied);
         made.poisoned.iter().for_each(|page| self.count_poisoned(page));
         fault_point::pass("compacted layers written");
-        let done = self.replace(removed, made).await;
+        let done = self.replace(&removed, made).await;
         if done {
             self.process.metrics.compactions.get_or_create(&ReasonLabels { reason: kind }).inc();
         }
@@ -198,11 +190,11 @@ impl Owner {
     }
 
     /// Layers that readers or a compaction found to be lost. Tasks that need them wait until the next start.
-    fn lost_layers(&self, map: &LayerMap) -> BTreeSet<LayerId> {
+    fn lost_layers(&self) -> BTreeSet<LayerId> {
         const TROUBLE: &str = "compaction leaves out what needs a lost layer";
         let mut lost = self.not_compacted.borrow().clone();
         lost.extend(self.files.lost().into_keys());
-        lost.retain(|layer| map.layer(*layer).is_some());
+        lost.retain(|layer| self.state.borrow().map().layer(*layer).is_some());
         match lost.first() {
             Some(layer) => self.report(TROUBLE, &format!("{layer}: put its object back, and restart the server")),
             None => self.solved(TROUBLE),
@@ -228,7 +220,7 @@ impl Owner {
     }
 
     /// Replaces layers by new ones, whose files are on the local disk.
-    async fn replace(&self, removed: Vec<LayerId>, made: CompactionOutput) -> bool {
+    async fn replace(&self, removed: &[LayerDescription], made: CompactionOutput) -> bool {
         for (layer, _) in &made.layers {
             self.files.add_written(layer);
         }
@@ -244,78 +236,40 @@ impl Owner {
         self.commit_edit(edit, indexes, COMPACTED).await
     }
 
-    /// Writes an edit to the manifest, applies it to the layer map, and removes the layers that it replaced.
+    /// Applies an edit to the layer map, writes it to the manifest, and removes the layers that it replaced.
     async fn commit_edit(&self, edit: Edit, indexes: Vec<(LayerId, Arc<Index>)>, steps: Steps) -> bool {
-        let removed: BTreeSet<LayerId> = edit.remove.iter().copied().collect();
-        let horizon = self.horizon();
-        let committed = self
-            .commit(|manifest| {
-                manifest.layers.retain(|layer| !removed.contains(&layer.id));
-                manifest.layers.extend(&edit.add);
-                // The manifest takes the layer map's horizon, but not beyond the end of the durable layers.
-                manifest.horizon = manifest.horizon.max(horizon.min(manifest.through.record_end));
-            })
-            .await;
-        if !committed {
-            return false;
-        }
-        fault_point::pass(steps[0]);
+        // Readers leave the replaced layers first. Another shard may remove them as soon as the manifest arrives in object storage,
+        // which can be long before this process hears of it.
         if let Err(error) = self.state.borrow_mut().apply(&edit, &indexes) {
             self.fail(StartError::Internal(format!("compacted layers do not fit: {error}")));
             return false;
         }
-        let gone = edit.gone();
+        let gone = edit.gone(self.state.borrow().map());
         for layer in &gone {
             self.files.remove(*layer);
         }
         self.files.make_room(0);
-        self.remove_objects(&gone).await;
+        if !self.commit(Change::Compacted { edit, horizon: self.horizon() }).await {
+            return false;
+        }
+        fault_point::pass(steps[0]);
+        self.tell(|machine| machine.handle_unused(gone.iter().copied()));
+        self.until(|| self.machine.borrow().is_removal_idle()).await;
         fault_point::pass(steps[1]);
         self.process.metrics.collected.inc_by(gone.len() as u64);
         self.changed.set();
         true
     }
 
-    /// Removes objects that the durable manifest does not name. If this fails, they remain as orphans, which a later owner can
-    /// remove.
-    async fn remove_objects(&self, layers: &[LayerId]) {
-        const TROUBLE: &str = "objects of removed layers stay for now";
-        if layers.is_empty() {
-            return;
-        }
-        match self.store.delete_layers(layers).await {
-            Ok(()) => self.solved(TROUBLE),
-            Err(error) => match ownership_lost(&error) {
-                Some(failure) => self.fail(failure),
-                None => self.report(TROUBLE, &error),
-            },
-        }
-    }
-
-    /// Raises the horizon if no reader needs the older history, and removes the layers below it.
-    async fn collect_garbage(&self) -> CompactionOutcome {
-        let history = self.process.config.retention.history_bytes;
-        let retained = Lsn(self.durable().0.saturating_sub(history));
-        let Some(horizon) = self.leases.borrow().horizon(retained, driver::now()) else {
-            return CompactionOutcome::Nothing;
-        };
-        let before = self.manifest().horizon;
-        let is_due = horizon.bytes_since(before) > history / HORIZON_STEPS;
-        let mut map = self.durable_map();
-        if is_due {
-            // From here on, leases below the new horizon are refused.
-            self.state.borrow_mut().raise_horizon(horizon);
-        }
-        map.raise_horizon(self.horizon().max(before));
-        let edit = collect(&map);
-        if edit.remove.is_empty() && !is_due {
-            return CompactionOutcome::Nothing;
-        }
+    /// Raises the horizon, and removes the layers below it.
+    async fn collect_garbage(&self, edit: Edit, horizon: Lsn) -> CompactionOutcome {
+        // From here on, leases below the new horizon are refused.
+        self.state.borrow_mut().raise_horizon(horizon);
         // An edit that only raises the horizon passes no fault points: crash tests use those to interrupt the removal of layers.
         let mut steps = Steps::default();
         if !edit.remove.is_empty() {
             steps = COLLECTED;
-            tracing::info!(layers = edit.remove.len(), horizon = %map.horizon(), "removing layers");
+            tracing::info!(layers = edit.remove.len(), %horizon, "removing layers");
         }
         match self.commit_edit(edit, Vec::new(), steps).await {
             true => CompactionOutcome::Compacted,
@@ -324,7 +278,7 @@ impl Owner {
     }
 }
 
-enum Work {
+enum Task {
     Merge(MergeTask),
     Images { keys: KeyRange, lsn: Lsn },
 }
@@ -359,11 +313,11 @@ pub fn note_poisoned(poisoned: &mut Vec<Poisoned>, key: Key, image: &Image) {
 }
 
 impl Job {
-    fn run(self, work: Work) -> Result<CompactionOutput, CompactionError> {
+    fn run(self, task: Task) -> Result<CompactionOutput, CompactionError> {
         let mut files = LayerFileWriter::new(self.source.directory());
-        let made = match work {
-            Work::Merge(task) => self.merge(&task, &mut files),
-            Work::Images { keys, lsn } => self.images(keys, lsn, &mut files),
+        let made = match task {
+            Task::Merge(task) => self.merge(&task, &mut files),
+            Task::Images { keys, lsn } => self.images(keys, lsn, &mut files),
         }?;
         Ok(CompactionOutput { values_applied: self.source.values_applied(), ..made })
     }

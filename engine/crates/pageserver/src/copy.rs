@@ -80,12 +80,12 @@ impl Owner {
     ) -> Result<LayerDescription, CompactionError> {
         // Keeps compaction from removing layers that are read here.
         let _turn = self.begin_compaction().await;
-        let mut map = self.durable_map();
+        let mut map = self.machine.borrow().durable_map();
         map.apply(&Edit { remove: Vec::new(), add: vec![*layer] })
             .expect("it follows the layers of the manifest, as in the map of readers");
         let job = Job {
             reader: self.layer_reader(map).with_copies(copies.clone(), layer.id),
-            identity: self.identity(self.take_numbers(1)),
+            identity: self.take_identities(1),
             layer: *layer,
             copies: copies.clone(),
             piece,
@@ -97,7 +97,7 @@ impl Owner {
     /// Replaces `layer` by the row that [`Owner::write_copies`] made, after the manifest names it.
     pub fn end_copies(&self, layer: &LayerDescription, row: Vec<LayerDescription>) {
         // Reads load the indexes of the row when they need them, since all together may exceed their memory.
-        let edit = Edit { remove: vec![layer.id], add: row };
+        let edit = Edit { remove: vec![layer.piece()], add: row };
         match self.state.borrow_mut().end_copies(layer.lsns, &edit) {
             Ok(()) => self.files.remove(layer.id),
             Err(error) => self.fail(StartError::Internal(format!("a row with copied pages does not fit: {error}"))),
@@ -120,7 +120,7 @@ impl Job {
         let level = u8::from(self.piece != self.layer.keys);
         let mut writer = LayerWriter::delta(self.identity, level, self.piece.begin, self.layer.lsns);
         let mut file = LayerFileWriter::new(self.reader.directory());
-        let entries = self.reader.entries(self.layer.id, self.piece);
+        let entries = self.reader.entries(self.layer, self.piece);
         let value = |block: &shard::CopiedBlock| self.reader.copied(block);
         for entry in self.copies.merge(self.piece, entries, &value) {
             let entry = entry?;

@@ -379,7 +379,8 @@ fn check_behind(owner: &Owner, commit_lsn: Lsn, begun: Instant) -> Result<(), Fe
 async fn tell_progress(owner: Rc<Owner>, mut writer: Writer, closed: Rc<Cell<bool>>) {
     let mut told = None;
     loop {
-        let now = || FeedProgress { received: owner.ingested(), durable: owner.released() };
+        // Safekeepers never move a shard's position back, so the lowest one confirms nothing.
+        let now = || FeedProgress { received: owner.ingested(), durable: owner.released().unwrap_or(Lsn::INVALID) };
         let changed = owner.changed.until(|| match closed.get() {
             true => Some(None),
             false => Some(now()).filter(|now| Some(*now) != told).map(Some),

@@ -1,7 +1,7 @@
 //! Makes frozen layers durable: each is written to a local file, uploaded, and added to the manifest, in this order.
 //!
-//! Safe against crashes: a manifest names only uploaded layers. Safekeepers keep the WAL behind the durable position, from which
-//! all other layers can be made again. Read next: `compaction.rs`.
+//! Safekeepers keep the WAL behind the durable position, from which all layers that the manifest lacks can be made again. Read next:
+//! `storage.rs`.
 
 use std::{
     fs, io,
@@ -13,22 +13,20 @@ use std::{
     time::Duration,
 };
 
-use layers::{
-    FinishedLayer, Index, Key, LayerDescription, LayerId, LayerIdentity, LayerOutput, LayerWriter, Manifest, PutError,
-};
+use layers::{FinishedLayer, Index, Key, LayerDescription, LayerId, LayerIdentity, LayerOutput, LayerWriter, PutError};
 use member_files::sync_directory;
+use pgtypes::Lsn;
+use shardstore::Change;
 
 use crate::{
     data_dir::{layer_path, unfinished_path},
     fault_point,
     owner::{Owner, Waiting},
-    ownership::ownership_lost,
     start_error::StartError,
     state::Frozen,
-    verify::verify,
 };
 
-/// Pause before a write to the disk or to object storage is repeated. It doubles up to [`PAUSE_MAX`].
+/// Pause before a write to the disk is repeated. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
@@ -164,6 +162,7 @@ fn write_frozen(
 pub async fn watch_age(owner: Rc<Owner>) {
     while owner.pause(AGE_INTERVAL).await {
         owner.freeze_if_due();
+        owner.load.borrow_mut().sample(driver::now());
         owner.show();
     }
 }
@@ -178,7 +177,7 @@ pub async fn write(owner: Rc<Owner>) {
             false => owner.state.borrow().frozen().front().cloned().map(Some),
         });
         let Some(frozen): Option<Arc<Frozen>> = frozen.await else { return };
-        let identity = owner.identity(owner.take_numbers(1));
+        let identity = owner.take_identities(1);
         owner.files.make_room(frozen.layer.bytes());
         let (directory, end, of_thread) = (owner.files.directory().to_owned(), owner.keys().end, frozen.clone());
         match driver::unblock(move || write_frozen(&directory, &of_thread, identity, end)).await {
@@ -228,13 +227,7 @@ pub async fn upload(owner: Rc<Owner>) {
         };
         let Some(row) = row else { return };
         fault_point::pass("frozen layer uploaded");
-        let committed = owner
-            .commit(|manifest| {
-                manifest.layers.extend(&row);
-                manifest.through = summary;
-            })
-            .await;
-        if !committed {
+        if !owner.commit(Change::Flushed { layers: row.clone(), through: summary }).await {
             return;
         }
         fault_point::pass("frozen layer in the manifest");
@@ -250,100 +243,13 @@ pub async fn upload(owner: Rc<Owner>) {
 }
 
 impl Owner {
-    /// Uploads a layer's file, and repeats this until it succeeds; `false` if the process stops before. If the file is damaged
-    /// the process stops: the next start makes the layer again from durable data, from WAL or from other layers.
-    pub async fn upload_layer(&self, layer: LayerDescription) -> bool {
-        const TROUBLE: &str = "object storage does not take a layer";
-        let path = layer_path(self.files.directory(), layer.id);
-        let mut pause = PAUSE;
-        loop {
-            let begun = driver::now();
-            let put = self.store.put_layer(layer.id, &path).await;
-            if let Err(error) = &put {
-                if let Some(failure) = ownership_lost(error) {
-                    self.fail(failure);
-                }
-                if self.is_stopping() {
-                    return false;
-                }
-            }
-            // Checks the file after the upload, which may have taken long: damage that was there when the file was read is found.
-            // Also checks it after a failed upload: an unreadable file would be tried for ever, while safekeepers keep all WAL
-            // from its position on.
-            let of_thread = path.clone();
-            if let Err(damage) = driver::unblock(move || verify(&of_thread, &layer)).await {
-                // Stopping for the damaged file leads to a restart, which needs object storage. While that does not answer, keep
-                // serving what can be read here.
-                if put.is_err() && self.store.newest_claim().await.is_err() {
-                    self.report_storage(TROUBLE, &damage, false);
-                    self.pause(PAUSE_MAX).await;
-                    continue;
-                }
-                let text = format!(
-                    "{}: damaged on its way to object storage: {damage}; the next start makes this layer again; check the disk",
-                    path.display()
-                );
-                self.fail(StartError::Damaged(text));
-                return false;
-            }
-            match put {
-                Ok(()) => {
-                    let metrics = &self.process.metrics;
-                    metrics.uploads.inc();
-                    metrics.uploaded_bytes.inc_by(layer.file_bytes);
-                    metrics.upload_seconds.observe(driver::now().since(begun).as_secs_f64());
-                    self.solved(TROUBLE);
-                    return true;
-                }
-                Err(error) => {
-                    self.report_storage(TROUBLE, &error, error.is_denied());
-                    self.process.metrics.storage_retries.inc();
-                    self.pause(pause).await;
-                    pause = (pause * 2).min(PAUSE_MAX);
-                }
-            }
-        }
-    }
-
-    /// Changes the manifest and writes it to object storage; repeats this until it succeeds. `false` if the process stops before.
-    pub async fn commit(&self, change: impl FnOnce(&mut Manifest)) -> bool {
-        const TROUBLE: &str = "object storage does not take a manifest";
-        self.begin_commit().await;
-        let mut next = self.manifest().clone();
-        change(&mut next);
-        next.sequence = if next.generation == self.generation() { next.sequence + 1 } else { 1 };
-        next.generation = self.generation();
-        next.next_layer = self.next_number();
-        let mut pause = PAUSE;
-        loop {
-            if self.is_stopping() {
-                self.end_commit(None);
-                return false;
-            }
-            // Repeats the same bytes under the same name: if an earlier attempt succeeded without an answer, the manifest is
-            // still the same.
-            match self.store.write_manifest(&next).await {
-                Ok(()) => break,
-                Err(error) => match ownership_lost(&error) {
-                    Some(failure) => {
-                        self.fail(failure);
-                        self.end_commit(None);
-                        return false;
-                    }
-                    None => {
-                        self.report_storage(TROUBLE, &error, error.is_denied());
-                        self.process.metrics.storage_retries.inc();
-                        self.pause(pause).await;
-                        pause = (pause * 2).min(PAUSE_MAX);
-                    }
-                },
-            }
-        }
-        fault_point::pass("manifest written");
-        self.store.remove_old_manifests().await;
-        self.solved(TROUBLE);
-        self.end_commit(Some(next));
-        true
+    /// Makes everything durable that is ingested now. Returns the durable position then; `None` if the process stops before.
+    pub async fn flush(&self) -> Option<Lsn> {
+        let wanted = self.ingested();
+        // Waits for the end of the current batch, since a layer cannot be frozen within one.
+        self.until(|| self.is_between_batches()).await;
+        self.freeze();
+        self.until(|| self.durable() >= wanted).await.then(|| self.durable())
     }
 }
 

@@ -2,7 +2,10 @@
 //! with all kept files before it is confirmed. A moment later layers get the change, too, for the history.
 //!
 //! The object is never older than the layers, because a file is written there first. A new owner reads the object after its
-//! claim, and puts the files that differ from those in layers. Format: `docs/formats/kept-files.md`. Read next: `answer.rs`.
+//! claim, and puts the files that differ from those in layers. Format: `docs/formats/kept-files.md`.
+//!
+//! The heir of a split or merge reads its parent's object after the switch. The parent reads the shard map after each write, and
+//! confirms the write only if it still serves. So the heir has every confirmed file. Read next: `answer.rs`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,9 +13,10 @@ use std::{
     time::Duration,
 };
 
-use layers::ValueKind;
-use remote_storage::ShardStore;
+use layers::{ShardId, ValueKind};
+use remote_storage::{ManifestVersion, ShardError};
 use shard::{Advisory, AdvisoryError, KEPT_FILES_MAX, KeptFiles, Rebuilt};
+use shardstore::{ShardMap, Standing};
 
 use crate::{
     fault_point, layer_files::LayerFault, owner::Owner, ownership::ownership_lost, read::ReadFault,
@@ -38,7 +42,8 @@ pub struct Files {
 }
 
 impl Owner {
-    /// Keeps a file; returns once object storage has it and readers can see it. `false` if the process stops before.
+    /// Keeps a file; returns once object storage has it and readers can see it. `false` if the process stops before,
+    /// or the shard is leaving.
     ///
     /// # Errors
     /// There are too many files.
@@ -57,7 +62,7 @@ impl Owner {
         };
         self.changed.set();
         let is_kept = || self.kept_files.borrow().kept >= change;
-        self.changed.until(|| (is_kept() || self.is_stopping()).then_some(())).await;
+        self.until(|| is_kept() || self.standing() == Standing::Leaving).await;
         Ok(is_kept())
     }
 
@@ -101,23 +106,46 @@ impl Owner {
         (object, files.changed, dirty)
     }
 
-    /// Loads the newest object, whichever owner wrote it.
+    /// Loads the newest object, whichever owner wrote it. An heir that has none yet takes its parent's, and will write its own.
     ///
     /// # Errors
     /// The object is damaged, or belongs to another shard.
-    async fn load_files(&self, store: &ShardStore) -> Result<(), LoadError> {
-        let Some((version, key, bytes)) = store.newest_files().await? else { return Ok(()) };
+    async fn load_files(&self) -> Result<(), LoadError> {
+        let handover = self.machine.borrow().shard_map().and_then(ShardMap::metadata_handover);
+        // The parent's object is read first: it may be removed as soon as any owner of the heir has written one.
+        let mut found = None;
+        let parent = handover.filter(|(_, heir)| *heir == self.shard()).map(|(parent, _)| parent);
+        for shard in parent.into_iter().chain([self.shard()]) {
+            found = self.store.of_shard(shard).newest_files().await?.map(|object| (shard, object)).or(found);
+        }
+        if let Some((shard, (version, key, bytes))) = &found {
+            self.load_object(*shard, *version, key, bytes).await?;
+        }
+        if parent.is_some() && found.is_none_or(|(shard, _)| shard != self.shard()) {
+            self.kept_files.borrow_mut().changed += 1;
+        }
+        Ok(())
+    }
+
+    /// Takes the files of an object of `shard`. `key` names the object in errors.
+    async fn load_object(
+        &self,
+        shard: ShardId,
+        version: ManifestVersion,
+        key: &str,
+        bytes: &[u8],
+    ) -> Result<(), LoadError> {
         let broken = |what: String| LoadError::Broken(format!("{key}: {what}"));
-        let object = KeptFiles::decode(&bytes).map_err(|error| broken(error.to_string()))?;
+        let object = KeptFiles::decode(bytes).map_err(|error| broken(error.to_string()))?;
         let found = (object.log, object.shard, object.generation, object.sequence);
-        if found != (self.log(), self.shard(), version.generation, version.sequence) {
+        if found != (self.log(), shard, version.generation, version.sequence) {
             return Err(broken("it is of another shard or version".to_owned()));
         }
-        let is_mine = version.generation == self.generation();
+        let is_mine = (shard, version.generation) == (self.shard(), self.generation());
         for (name, contents) in &object.files {
             let file = Advisory { name: name.clone(), contents: contents.clone() };
             let value = file.to_bytes().map_err(|error| broken(error.to_string()))?;
-            let known = match self.value(file.key(), self.attached_at).await {
+            let known = match self.value(file.key(), self.ingested()).await {
                 Ok(Rebuilt::Bytes(bytes)) => bytes == value,
                 Ok(Rebuilt::Absent | Rebuilt::Page(_)) => file.contents.is_empty(),
                 Err(ReadFault::Layer(fault @ LayerFault::Unavailable { .. })) => return Err(fault.into()),
@@ -134,13 +162,20 @@ impl Owner {
         *self.kept_files.borrow_mut() = Files { contents: object.files, sequence, ..Files::default() };
         Ok(())
     }
+
+    /// Writes an object, and returns whether the shard still serves afterwards.
+    async fn put_object(&self, sequence: u64, bytes: Vec<u8>) -> Result<bool, ShardError> {
+        self.store.put_files(sequence, bytes).await?;
+        self.read_shard_map().await?;
+        Ok(self.standing() == Standing::Serving)
+    }
 }
 
 /// The newest object cannot be used.
 #[derive(Debug, thiserror::Error)]
 enum LoadError {
     #[error(transparent)]
-    Shard(#[from] remote_storage::ShardError),
+    Shard(#[from] ShardError),
     #[error(transparent)]
     Layer(#[from] LayerFault),
     #[error("{0}")]
@@ -153,13 +188,10 @@ enum LoadError {
 /// # Errors
 /// The object is damaged, and no older one is used instead; or the process has to stop.
 pub async fn load(owner: &Owner) -> Result<(), StartError> {
-    if owner.range().begin != 0 {
-        return Ok(());
-    }
     let mut pause = PAUSE;
-    loop {
-        match owner.load_files(&owner.store).await {
-            Ok(()) => return Ok(()),
+    while owner.range().begin == 0 {
+        match owner.load_files().await {
+            Ok(()) => break,
             Err(LoadError::Broken(what)) => return Err(StartError::Manifest(what)),
             Err(error) => {
                 if owner.process.notices.is_new("files outside WAL cannot be read", driver::now()) {
@@ -172,11 +204,24 @@ pub async fn load(owner: &Owner) -> Result<(), StartError> {
         }
         pause = (pause * 2).min(PAUSE_MAX);
     }
+    owner.has_kept_files.set(true);
+    owner.changed.set();
+    Ok(())
 }
 
-/// Writes changed files to object storage until the process stops.
+/// Writes changed files to object storage until the process stops, or the shard is leaving.
 pub async fn keep(owner: Rc<Owner>) {
     const TROUBLE: &str = "object storage does not take files outside WAL";
+    if !owner.has_kept_files.get() {
+        if !owner.until(|| owner.machine.borrow().standing() == Standing::Serving).await {
+            return;
+        }
+        match load(&owner).await {
+            Ok(()) => tracing::info!("the shard has switched from joining to serving"),
+            Err(StartError::Stopped) => return,
+            Err(error) => return owner.fail(error),
+        }
+    }
     let mut pause = PAUSE;
     loop {
         let is_due = || {
@@ -196,7 +241,12 @@ pub async fn keep(owner: Rc<Owner>) {
         };
         // Repeats the same bytes under the same name: if an earlier attempt succeeded without an answer, the object is still the
         // same.
-        while let Err(error) = owner.store.put_files(object.sequence, bytes.clone()).await {
+        loop {
+            let error = match owner.put_object(object.sequence, bytes.clone()).await {
+                Ok(true) => break,
+                Ok(false) => return owner.solved(TROUBLE),
+                Err(error) => error,
+            };
             if let Some(failure) = ownership_lost(&error) {
                 return owner.fail(failure);
             }

@@ -501,6 +501,18 @@ impl LayerFiles {
         }
     }
 
+    /// Fetches a file and waits for it, unless it is local or being fetched.
+    ///
+    /// # Errors
+    /// [`LayerFault`].
+    pub async fn fetch_now(&self, layer: LayerId) -> Result<(), LayerFault> {
+        match self.entries.borrow_mut().get_mut(&layer) {
+            Some(entry) if !entry.is_local && !entry.is_fetched => entry.is_fetched = true,
+            _ => return Ok(()),
+        }
+        self.fetch(layer).await
+    }
+
     /// Fetches a file in the background, unless it is already being fetched, or too many others are.
     fn fetch_later(self: &Rc<Self>, layer: LayerId) {
         let fits = |bytes: u64| self.local_bytes_max == 0 || bytes <= self.local_bytes_max / 2;

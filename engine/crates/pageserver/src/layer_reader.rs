@@ -253,8 +253,13 @@ impl LayerReader {
         self.files.borrow_mut().entry(layer).or_insert_with(open).clone()
     }
 
-    /// The entries of a layer within `keys`, in order. One block is in memory at a time.
-    pub fn entries(&self, layer: LayerId, keys: KeyRange) -> impl Iterator<Item = Result<Entry, CompactionError>> + '_ {
+    /// The entries that `piece` covers within `keys`, in order. One block is in memory at a time.
+    pub fn entries(
+        &self,
+        piece: LayerDescription,
+        keys: KeyRange,
+    ) -> impl Iterator<Item = Result<Entry, CompactionError>> + '_ {
+        let (layer, keys) = (piece.id, keys.intersection(&piece.keys));
         let (index, fault) = match self.index(layer) {
             Ok(index) => (Some(index), None),
             Err(error) => (None, Some(Err(error))),
@@ -263,7 +268,8 @@ impl LayerReader {
             let mut cursor = Cursor::new(&index, keys.begin);
             let mut last: Option<(u32, Arc<Vec<u8>>)> = None;
             std::iter::from_fn(move || {
-                let (key, entry) = cursor.step(&index).filter(|(key, _)| *key < keys.end)?;
+                let within = std::iter::from_fn(|| cursor.step(&index)).take_while(|(key, _)| *key < keys.end);
+                let (key, entry) = { within }.find(|(key, entry)| piece.covers(*key, entry.lsn))?;
                 let block = match last.take().filter(|(number, _)| *number == entry.block) {
                     Some((_, block)) => block,
                     None => match self.block(layer, &index, entry.block) {

@@ -1,7 +1,7 @@
 //! The page server: serves one shard of the page service.
 //!
-//! It does the I/O for the pure crates `shard`, `layers` and `filter`: it ingests WAL, keeps layers on its disk and in object
-//! storage, and answers requests for pages.
+//! It does the I/O for the pure crates `shard`, `shardstore`, `layers` and `filter`: it ingests WAL, keeps layers on its disk and
+//! in object storage, and answers requests for pages.
 //!
 //! It promises that a page is as of the requested position or an error, and that it releases WAL on the safekeepers only when a
 //! manifest in object storage covers that WAL. It may not hold rules of redo or of layers, and does not know what readers do with
@@ -28,6 +28,7 @@ mod ingest;
 mod kept_files;
 mod layer_files;
 mod layer_reader;
+mod load;
 mod metrics;
 mod orphans;
 mod outbox;
@@ -37,13 +38,16 @@ mod page_cache;
 mod process;
 mod progress;
 mod read;
+mod resharding;
 mod routes;
 mod server;
 mod start;
 mod start_error;
 mod state;
+mod storage;
 mod stored;
 mod verify;
+mod warm;
 
 pub use config::Config;
 pub use start::run;

@@ -1,99 +1,53 @@
-//! Removes orphans: layers in object storage that earlier owners uploaded and that no manifest names.
+//! When to search for orphans: layers in object storage that no manifest names. The crate `shardstore` decides which they are.
 //!
 //! An owner leaves orphans when it dies between uploading a layer and writing the manifest, or between writing a manifest and
-//! removing the layers that it no longer names. This owner's own orphans are left to a later one.
+//! removing the layers that it no longer names. A split or merge leaves the objects of the shards that it retires.
 
-use std::{collections::BTreeSet, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
-use layers::{LayerId, ShardGeneration};
-use remote_storage::ShardError;
-
-use crate::{fault_point, owner::Owner, ownership::ownership_lost};
+use crate::{fault_point, owner::Owner};
 
 /// How often orphans are searched for. An earlier owner that does not know of its successor may still upload layers.
 const INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Pause before a failed request to object storage is repeated.
+/// Pause before a removal that was put off is tried again.
 const PAUSE: Duration = Duration::from_secs(60);
 
-/// Objects that are removed with one call. Before each call, the claims are listed to check the ownership.
-const REMOVED_AT_A_TIME: usize = 1000;
-
-/// Removes orphans until the process stops. Starts after one lease period, when no lease of an earlier owner is valid any more.
+/// Removes orphans until the process stops. Starts after one lease period, when no lease of an earlier owner is valid any more, or
+/// when a split or merge has ended.
 pub async fn remove_orphans(owner: Rc<Owner>) {
-    const TROUBLE: &str = "layers that older owners left stay for now";
-    // Remove nothing while uploads are held because of a lost layer: if that layer is restored before the next start, other
-    // layers may be needed.
-    if owner.hold_uploads.get() || !owner.pause(owner.process.config.retention.lease_period).await {
-        return;
-    }
-    loop {
-        let pause = match owner.remove_orphans_once().await {
-            Ok(()) => {
-                owner.solved(TROUBLE);
-                INTERVAL
-            }
-            Err(error) => {
-                if let Some(failure) = ownership_lost(&error) {
-                    return owner.fail(failure);
-                }
-                owner.report(TROUBLE, &error);
-                PAUSE
-            }
-        };
-        if !owner.pause(pause).await {
-            return;
+    let steady_version = || owner.machine.borrow().shard_map().filter(|map| map.is_steady()).map(|map| map.version);
+    let is_put_off = || owner.machine.borrow().is_removal_put_off();
+    let mut pause = owner.process.config.retention.lease_period;
+    let mut swept = steady_version();
+    while !owner.is_stopping() {
+        let has_change_ended = || steady_version() > swept;
+        driver::timeout(pause, owner.until(|| has_change_ended() || is_put_off())).await;
+        if is_put_off() {
+            driver::timeout(PAUSE, owner.until(has_change_ended)).await;
         }
+        swept = swept.max(steady_version());
+        owner.sweep().await;
+        pause = INTERVAL;
     }
 }
 
 impl Owner {
-    async fn remove_orphans_once(&self) -> Result<(), ShardError> {
-        let listed = self.store.list_layers().await?;
-        let orphans = || {
-            let manifest = self.manifest();
-            let named: BTreeSet<LayerId> = manifest.layers.iter().map(|layer| layer.id).collect();
-            orphans(listed.iter().map(|(layer, _)| *layer), &named, self.generation())
-        };
-        if orphans().is_empty() {
-            return Ok(());
+    /// Searches for orphans once, and waits for their removal.
+    pub async fn sweep(&self) {
+        // Remove nothing while uploads are held because of a lost layer: if that layer is restored before the next start, other
+        // layers may be needed.
+        if self.hold_uploads.get() {
+            return;
         }
-        // Only layers that a manifest written by this process does not name may be removed, so write one first.
-        if !self.commit(|_| ()).await {
-            return Ok(());
-        }
-        let orphans = orphans();
-        for some in orphans.chunks(REMOVED_AT_A_TIME) {
-            self.store.delete_layers(some).await?;
+        self.tell(shardstore::ShardMachine::handle_sweep_due);
+        self.until(|| self.machine.borrow().is_removal_idle()).await;
+        let counter = &self.process.metrics.orphans;
+        let removed = self.machine.borrow().orphans_removed() - counter.get();
+        if removed > 0 {
             fault_point::pass("orphans removed");
-            self.process.metrics.orphans.inc_by(some.len() as u64);
+            counter.inc_by(removed);
+            tracing::info!(layers = removed, "removed layers that older owners left");
         }
-        tracing::info!(layers = orphans.len(), "removed layers that older owners left");
-        Ok(())
-    }
-}
-
-/// The layers of owners before `generation` that are not named in the manifest. No later manifest will name them. Earlier owners
-/// may still write manifests, but these do not count.
-fn orphans(
-    listed: impl Iterator<Item = LayerId>,
-    named: &BTreeSet<LayerId>,
-    generation: ShardGeneration,
-) -> Vec<LayerId> {
-    listed.filter(|layer| layer.generation < generation && !named.contains(layer)).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use layers::ShardId;
-
-    use super::*;
-
-    #[test]
-    fn only_unnamed_layers_of_earlier_owners_are_orphans() {
-        let layer = |generation, number| LayerId { shard: ShardId(1), generation: ShardGeneration(generation), number };
-        let listed = [layer(1, 1), layer(1, 2), layer(2, 1), layer(3, 1), layer(4, 1)];
-        let named = BTreeSet::from([layer(1, 2)]);
-        assert_eq!(vec![layer(1, 1), layer(2, 1)], orphans(listed.into_iter(), &named, ShardGeneration(3)));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Positions, from the oldest: `horizon` (the oldest that can be read) ≤ `durable` (the manifest's end) ≤ `ingested` (the newest
 //! that can be read; always between two batches) ≤ `applied` (the end of the last ingested record; ahead of `ingested` within a
-//! batch). Read next: `ingest.rs` (WAL in), `flush.rs` (layers out), `read.rs` (pages), `compaction.rs`.
+//! batch). Read next: `ingest.rs` (WAL in), `flush.rs` and `storage.rs` (layers out), `read.rs` (pages), `compaction.rs`.
 
 use std::{
     cell::{Cell, RefCell},
@@ -13,17 +13,19 @@ use std::{
 
 use driver::Event;
 use layers::{
-    HashRange, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerMap, Leases, Manifest, ShardGeneration,
-    ShardId, Striping,
+    HashRange, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, Leases, Manifest, ShardGeneration, ShardId,
+    Striping,
 };
 use pgtypes::{FrameSummary, Instant, LogId, Lsn, SystemId, Term};
 use remote_storage::ShardOwner;
 use shard::{Ingest, Poisoned};
+use shardstore::{ShardMachine, Standing, Tending};
 
 use crate::{
     api::{StorageTrouble, StorageTroubleCode},
     kept_files::Files,
     layer_files::LayerFiles,
+    load::Load,
     process::Process,
     start_error::StartError,
     state::State,
@@ -71,12 +73,16 @@ pub struct Owner {
     pub state: RefCell<State>,
     /// State of ingest, on which later records build.
     pub ingest: RefCell<Ingest>,
-    /// Leases of readers on older positions.
-    pub leases: RefCell<Leases>,
-    /// The newest durable manifest.
-    manifest: RefCell<Manifest>,
-    /// Whether a manifest is being written.
-    committing: Cell<bool>,
+    /// Leases of readers on older positions, and the history to keep.
+    pub tending: RefCell<Tending>,
+    /// Decides what is written to object storage and removed there. `storage.rs` passes it events.
+    pub machine: RefCell<ShardMachine>,
+    /// Whether the kept files are loaded. An heir loads them after its switch.
+    pub has_kept_files: Cell<bool>,
+    /// Bytes of layers that an heir has yet to fetch before it is ready; `None` until it has counted them.
+    pub cold_bytes: Cell<Option<u64>>,
+    /// Recent use of the processor.
+    pub load: RefCell<Load>,
     /// Whether a layer was frozen since ingest last compared itself with compaction.
     pub has_frozen: Cell<bool>,
     /// Whether compaction, or the writing of a copied database, is running.
@@ -102,7 +108,6 @@ pub struct Owner {
     applied: Cell<Lsn>,
     commit_lsn: Cell<Lsn>,
     term: Cell<Term>,
-    next_number: Cell<u64>,
     /// Since when the open layer covers a position, with or without values.
     pub open_since: Cell<Option<Instant>>,
     /// The highest position that a reader waits for, and since when.
@@ -125,20 +130,19 @@ pub struct Parts {
     pub process: Arc<Process>,
     pub store: Rc<ShardOwner>,
     pub files: Rc<LayerFiles>,
-    /// The newest manifest.
-    pub manifest: Manifest,
+    pub machine: ShardMachine,
     /// Layers of the manifest, and an empty open layer.
     pub state: State,
-    /// The first unused layer number.
-    pub next_number: u64,
 }
 
 impl Owner {
     /// An owner without ingest state, which is loaded later.
     pub fn new(parts: Parts) -> Owner {
-        let Parts { process, store, files, manifest, state, next_number } = parts;
+        let Parts { process, store, files, machine, state } = parts;
+        let manifest = machine.manifest();
         let striping = Striping { stripe_blocks: manifest.stripe_blocks };
         let retention = process.config.retention;
+        let leases = Leases::new(driver::now(), retention.lease_period);
         Owner {
             files,
             store,
@@ -148,15 +152,17 @@ impl Owner {
             system_id: manifest.system_id,
             state: RefCell::new(state),
             ingest: RefCell::new(Ingest::new(striping, process.config.range())),
-            leases: RefCell::new(Leases::new(driver::now(), retention.lease_period)),
+            tending: RefCell::new(Tending::new(leases, retention.history_bytes, &machine)),
             attached_at: manifest.through.record_end,
             unreadable: RefCell::default(),
             hold_uploads: Cell::new(false),
             position: Cell::new(manifest.through),
             applied: Cell::new(manifest.through.record_end),
             commit_lsn: Cell::new(manifest.through.record_end),
-            manifest: RefCell::new(manifest),
-            committing: Cell::new(false),
+            machine: RefCell::new(machine),
+            has_kept_files: Cell::new(false),
+            cold_bytes: Cell::new(None),
+            load: RefCell::default(),
             has_frozen: Cell::default(),
             compacting: Cell::new(false),
             compaction_bytes: Cell::default(),
@@ -165,7 +171,6 @@ impl Owner {
             advisories: RefCell::default(),
             kept_files: RefCell::default(),
             term: Cell::default(),
-            next_number: Cell::new(next_number),
             open_since: Cell::default(),
             wanted: Cell::default(),
             faults: RefCell::default(),
@@ -202,22 +207,18 @@ impl Owner {
         self.range().keys()
     }
 
-    /// Identity of this owner's layer `number`.
-    pub fn identity(&self, number: u64) -> LayerIdentity {
-        let id = LayerId { shard: self.shard(), generation: self.generation(), number };
+    /// Reserves `count` layer numbers; returns the identity of the first.
+    pub fn take_identities(&self, count: u64) -> LayerIdentity {
+        let id = self.machine.borrow_mut().take_layer_ids(count);
         LayerIdentity { log: self.log(), id, stripe_blocks: self.striping.stripe_blocks }
     }
 
-    /// Reserves `count` layer numbers; returns the first.
-    pub fn take_numbers(&self, count: u64) -> u64 {
-        let first = self.next_number.get();
-        self.next_number.set(first + count);
-        first
-    }
-
-    /// The first unused layer number.
-    pub fn next_number(&self) -> u64 {
-        self.next_number.get()
+    /// The shard's place in the shard map, as readers see it: an heir serves only when it has its parent's kept files.
+    pub fn standing(&self) -> Standing {
+        match self.machine.borrow().standing() {
+            Standing::Serving if !self.has_kept_files.get() => Standing::Joining,
+            standing => standing,
+        }
     }
 
     /// Summary of the log at the newest position that can be read.
@@ -260,19 +261,19 @@ impl Owner {
 
     /// Object storage has the log up to here.
     pub fn durable(&self) -> Lsn {
-        self.manifest.borrow().through.record_end
+        self.manifest().through.record_end
     }
 
     /// The shard does not need WAL before this position: object storage has it, and no new replica will stream it. A replica
     /// streams from the start of the segment that has the last checkpoint's redo position. If that position is below the horizon,
-    /// no replica can start anyway.
-    pub fn released(&self) -> Lsn {
+    /// no replica can start anyway. `None` until this owner has written a manifest.
+    pub fn released(&self) -> Option<Lsn> {
         let redo = self.ingest.borrow().counters().map(|counters| counters.checkpoint.redo);
-        let durable = self.durable();
-        match redo.filter(|redo| *redo >= self.horizon()) {
+        let durable = self.machine.borrow().durable()?.end();
+        Some(match redo.filter(|redo| *redo >= self.horizon()) {
             Some(redo) => durable.min(redo.floor(self.segment_bytes)),
             None => durable,
-        }
+        })
     }
 
     /// The oldest position that can be read.
@@ -299,32 +300,7 @@ impl Owner {
 
     /// The newest durable manifest.
     pub fn manifest(&self) -> std::cell::Ref<'_, Manifest> {
-        self.manifest.borrow()
-    }
-
-    /// A layer map of the manifest's layers, without those that are not uploaded yet.
-    pub fn durable_map(&self) -> LayerMap {
-        let manifest = self.manifest.borrow();
-        let mut map = LayerMap::new(self.keys(), manifest.horizon);
-        let edit = layers::Edit { remove: Vec::new(), add: manifest.layers.clone() };
-        map.apply(&edit).expect("the map at the start, and every edit of it since, was of the same layers");
-        map
-    }
-
-    /// Waits until no other manifest is being written, and reserves the next write.
-    pub async fn begin_commit(&self) {
-        self.changed.until(|| (!self.committing.get()).then(|| self.committing.set(true))).await;
-    }
-
-    /// Ends the write of a manifest. `written` is the new manifest, or `None` if it failed.
-    pub fn end_commit(&self, written: Option<Manifest>) {
-        self.committing.set(false);
-        if let Some(manifest) = written {
-            self.process.metrics.durable_lsn.set(manifest.through.record_end.0 as i64);
-            self.process.metrics.layers.set(manifest.layers.len() as i64);
-            self.manifest.replace(manifest);
-        }
-        self.changed.set();
+        std::cell::Ref::map(self.machine.borrow(), ShardMachine::manifest)
     }
 
     /// Waits until no compaction runs, and reserves the next turn. It ends when the returned value is dropped.
@@ -438,6 +414,11 @@ impl Owner {
     /// Waits until the process has to stop.
     pub async fn until_stopping(&self) {
         self.changed.until(|| self.is_stopping().then_some(())).await;
+    }
+
+    /// Waits until `condition` holds; returns `false` if the process has to stop before.
+    pub async fn until(&self, condition: impl Fn() -> bool) -> bool {
+        self.changed.until(|| (condition() || self.is_stopping()).then(&condition)).await
     }
 
     /// Waits for `duration`; returns `false` at once when the process has to stop.

@@ -10,9 +10,12 @@ pub fn ownership_lost(error: &ShardError) -> Option<StartError> {
         ShardError::NotOwner { .. } | ShardError::OtherClaim { .. } => Some(StartError::Superseded(error.to_string())),
         ShardError::Claim { .. } => Some(StartError::Manifest(error.to_string())),
         // Two layers got the same name: an upload of an earlier life arrived late. The next start takes it into account.
-        ShardError::LayerDiffers { .. } | ShardError::WrongManifest { .. } | ShardError::LayerNeeded(_) => {
+        ShardError::LayerDiffers { .. } | ShardError::WrongManifest { .. } => {
             Some(StartError::Internal(error.to_string()))
         }
-        ShardError::Storage(_) | ShardError::Manifest { .. } | ShardError::ManifestsChange(_) => None,
+        ShardError::Storage(_)
+        | ShardError::Manifest { .. }
+        | ShardError::Map { .. }
+        | ShardError::ManifestsChange(_) => None,
     }
 }

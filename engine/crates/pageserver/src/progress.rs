@@ -18,7 +18,7 @@ pub async fn tell_others(owner: Rc<Owner>) {
     const TROUBLE: &str = "a safekeeper was not told what is in object storage";
     let mut told: Vec<Option<Lsn>> = vec![None; owner.process.config.safekeepers.len()];
     while owner.pause(INTERVAL).await {
-        let durable = owner.released();
+        let Some(durable) = owner.released() else { continue };
         let mut failed = None;
         for (safekeeper, told) in owner.process.config.safekeepers.iter().zip(&mut told) {
             let feeds = owner.source.borrow().name == safekeeper.append;

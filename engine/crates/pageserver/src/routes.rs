@@ -1,8 +1,8 @@
 //! Routes of the admin port. They run on the HTTP thread and send their requests to the core.
 
-use std::{rc::Rc, sync::Arc};
+use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
-use admin::ApiError;
+use admin::{ApiError, Unread};
 use axum::{
     Extension, Json, Router,
     extract::State,
@@ -11,9 +11,10 @@ use axum::{
 };
 use identity::{Call, Caller};
 use layers::{LayerKind, Limits};
+use remote_storage::ShardMapJson;
 
 use crate::{
-    api::{Compacted, Frozen, Layer, LayerDump, Status},
+    api::{Compacted, Frozen, Layer, LayerDump, ShardMapStep, Status},
     compaction::CompactionOutcome,
     owner::Owner,
     process::{Process, Unavailable},
@@ -32,6 +33,7 @@ pub fn router(process: Arc<Process>) -> Router {
         .route("/v1/layers", get(layers))
         .route("/v1/freeze", post(freeze))
         .route("/v1/compact", post(compact))
+        .route("/v1/shard-map", post(shard_map))
         .with_state(process)
 }
 
@@ -68,15 +70,7 @@ async fn freeze(State(process): Shared, Extension(caller): Extension<Caller>) ->
         .ask(|owner, answer| {
             let owner = owner.clone();
             driver::spawn(async move {
-                let wanted = owner.ingested();
-                // Waits for the end of the current batch, since a layer cannot be frozen within one.
-                owner.changed.until(|| (owner.is_between_batches() || owner.is_stopping()).then_some(())).await;
-                owner.freeze();
-                let done = owner.changed.until(|| match owner.durable() >= wanted {
-                    true => Some(Some(owner.durable())),
-                    false => owner.is_stopping().then_some(None),
-                });
-                if let Some(durable) = done.await {
+                if let Some(durable) = owner.flush().await {
                     let _ = answer.send(durable);
                 }
             });
@@ -101,13 +95,31 @@ async fn compact(State(process): Shared, Extension(caller): Extension<Caller>) -
     }
 }
 
-/// Compacts until nothing is left to do. This does more than the background task, because its limits are lower.
+async fn shard_map(State(process): Shared, request: Unread) -> Answer<ShardMapJson> {
+    let step: ShardMapStep = request.authorized(Call::TendLayers, process.log().cluster).await?;
+    let result = process
+        .ask(|owner, answer| {
+            let owner = owner.clone();
+            driver::spawn(async move {
+                let _ = answer.send(owner.take_step(step).await);
+            });
+        })
+        .await?;
+    Ok(Json(ShardMapJson::from(&result?)))
+}
+
+/// Compacts until nothing is left to do, then removes orphans. This does more than the background task, because its limits are
+/// lower.
 async fn compact_all(owner: &Rc<Owner>) -> Result<u32, String> {
     let eager = Limits { level0_max: 1, bands_max: 1, ..Limits::DEFAULT };
     for round in 0..ROUNDS_MAX {
         match owner.compact_once(&eager).await {
             Ok(CompactionOutcome::Compacted) => driver::yield_now().await,
-            Ok(CompactionOutcome::Nothing | CompactionOutcome::Stopping) => return Ok(round),
+            Ok(CompactionOutcome::Nothing) => {
+                owner.sweep().await;
+                return Ok(round);
+            }
+            Ok(CompactionOutcome::Stopping) => return Ok(round),
             Err(error) => return Err(error.to_string()),
         }
     }
@@ -122,6 +134,8 @@ impl Owner {
         let count = |wanted: fn(&layers::LayerDescription) -> bool| state.map().layers().filter(|l| wanted(l)).count();
         let source = self.source.borrow().clone();
         let (faults, first_faults) = self.faults();
+        let file_bytes: BTreeMap<_, _> = state.map().layers().map(|layer| (layer.id, layer.file_bytes)).collect();
+        let machine = self.machine.borrow();
         Status {
             cluster: config.cluster,
             branch: config.branch,
@@ -143,7 +157,7 @@ impl Owner {
             image_layers: count(|layer| layer.kind == LayerKind::Image),
             level0_layers: count(|layer| layer.kind == LayerKind::Delta && layer.level == 0),
             level1_layers: count(|layer| layer.kind == LayerKind::Delta && layer.level > 0),
-            layer_bytes: state.map().layers().map(|layer| layer.file_bytes).sum(),
+            layer_bytes: file_bytes.values().sum(),
             local_layers: self.files.local_count(),
             local_bytes: self.files.local_bytes(),
             open_bytes: state.open().bytes(),
@@ -156,6 +170,12 @@ impl Owner {
             first_faults,
             troubles: self.troubles.borrow().iter().map(|(what, text)| ((*what).to_owned(), text.clone())).collect(),
             storage_trouble: self.storage_trouble(),
+            standing: self.standing().into(),
+            shard_map: machine.shard_map().map(ShardMapJson::from),
+            is_ready: machine.durable().is_some() && self.cold_bytes.get() == Some(0) && !self.files.has_lost(),
+            cold_bytes: self.cold_bytes.get().unwrap_or(0),
+            readers: self.process.metrics.connections.get().unsigned_abs(),
+            busy_permille: self.load.borrow().busy_permille(),
         }
     }
 

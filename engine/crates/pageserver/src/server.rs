@@ -144,6 +144,10 @@ fn admit(owner: &Owner, hello: &PageHello, caller: &Caller) -> Result<(), (PageE
         );
         return Err((PageErrorCode::WrongShardOwner, text));
     }
+    if !owner.has_kept_files.get() {
+        let text = format!("shard {} is joining: it serves after the switch of its split or merge", owner.shard().0);
+        return Err((PageErrorCode::WrongShardOwner, text));
+    }
     check_term(owner, hello.role)
 }
 

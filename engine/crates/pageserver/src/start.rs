@@ -25,8 +25,9 @@ use crate::{
     orphans,
     owner::Owner,
     process::{JOBS_MAX, Job, Process},
-    progress, routes, server,
+    progress, resharding, routes, server,
     start_error::{StartError, doing},
+    storage, warm,
 };
 
 /// Time that connections have to send their last message when the process stops.
@@ -90,12 +91,16 @@ async fn serve(
     driver::spawn(server::accept(owner.clone(), listener));
     driver::spawn(feed::follow(owner.clone()));
     driver::spawn(progress::tell_others(owner.clone()));
+    driver::spawn(storage::carry_out(owner.clone()));
     driver::spawn(flush::watch_age(owner.clone()));
     driver::spawn(flush::write(owner.clone()));
     driver::spawn(flush::upload(owner.clone()));
     driver::spawn(kept_files::keep(owner.clone()));
     driver::spawn(compaction::compact_in_background(owner.clone()));
     driver::spawn(orphans::remove_orphans(owner.clone()));
+    driver::spawn(resharding::watch_map(owner.clone()));
+    driver::spawn(resharding::start_heirs(owner.clone()));
+    driver::spawn(warm::warm_up(owner.clone()));
     driver::spawn(run_jobs(owner.clone(), waiting));
     tracing::info!(
         shard = process.config.shard,

@@ -299,7 +299,7 @@ impl State {
     /// The edit does not fit, and nothing was changed.
     pub fn apply(&mut self, edit: &Edit, indexes: &[(LayerId, Arc<Index>)]) -> Result<(), MapError> {
         self.map.apply(edit)?;
-        for layer in edit.gone() {
+        for layer in edit.gone(&self.map) {
             self.indexes.remove(layer);
         }
         for (layer, index) in indexes {
@@ -377,11 +377,10 @@ impl State {
         Ok(chain)
     }
 
-    /// Whether a read at `lsn` may need the layer, because newer images do not cover all of its keys.
-    pub fn is_needed(&self, layer: LayerId, lsn: Lsn) -> bool {
+    /// The layers that a read at `lsn` may need, because newer images do not cover all of their keys.
+    pub fn needed_layers(&self, lsn: Lsn) -> impl Iterator<Item = &LayerDescription> {
         let images = self.images_at(lsn);
-        let keys = |layer: &LayerDescription| layer.keys.intersection(&self.map.keys());
-        self.map.layer(layer).is_some_and(|layer| !is_hidden(layer, keys(layer), &images))
+        self.map.layers().filter(move |layer| !is_hidden(layer, layer.keys.intersection(&self.map.keys()), &images))
     }
 
     /// Image layers up to `lsn`, sorted by their first keys.

@@ -14,6 +14,7 @@ use crate::{
     data_dir::DataDir,
     flush, server, start,
     start_error::{StartError, doing},
+    storage,
 };
 
 /// How far the generation of a page server that only reads object storage lies above that of the newest owner. An owner that is
@@ -46,6 +47,7 @@ pub fn serve_stored(mut config: Config, writes: &Path, ready: impl FnOnce(u16)) 
         let owner = attach::attach(&process, storage, &data_dir).await?;
         // Does not start the task that freezes layers by age: a copied database in the last layer would be written out as a
         // whole.
+        driver::spawn(storage::carry_out(owner.clone()));
         driver::spawn(flush::write(owner.clone()));
         driver::spawn(flush::upload(owner.clone()));
         all_of_archive(&owner).await.map_err(StartError::Storage)?;

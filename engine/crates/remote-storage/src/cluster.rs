@@ -3,6 +3,7 @@
 use layers::{HashRange, ShardId};
 use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgTimeline, SystemId};
 use serde::{Deserialize, Serialize};
+use shardstore::Span;
 use thiserror::Error;
 
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
 /// Version of the format that is written, and the only one that can be read.
 pub const CLUSTER_VERSION: u32 = 1;
 
-/// The part of the hash space that a shard had when the lakebase was created; half-open.
+/// A shard and its part of the hash space; half-open.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ShardRange {
@@ -32,6 +33,16 @@ impl ShardRange {
 
     pub fn range(&self) -> HashRange {
         HashRange { begin: self.begin, end: self.end }
+    }
+
+    pub fn span(&self) -> Span {
+        Span { shard: self.id(), range: self.range() }
+    }
+}
+
+impl From<Span> for ShardRange {
+    fn from(span: Span) -> ShardRange {
+        ShardRange { shard: span.shard.0, begin: span.range.begin, end: span.range.end }
     }
 }
 
@@ -66,7 +77,8 @@ pub struct ClusterDescription {
     pub stripe_blocks: u32,
     /// Whether pages have checksums.
     pub checksums: bool,
-    /// The shards that the import made, ascending. Together they cover every hash exactly once.
+    /// The shards that the import made, ascending. Together they cover every hash exactly once. For those of
+    /// today see [`crate::ShardMaps::current`].
     pub shards: Vec<ShardRange>,
 }
 

@@ -25,6 +25,18 @@ pub(crate) fn shards(log: LogId) -> String {
     format!("{log}/shards")
 }
 
+pub(crate) fn shard_directory(log: LogId, shard: ShardId) -> String {
+    format!("{}/{:08x}", shards(log), shard.0)
+}
+
+pub(crate) fn shard_maps(log: LogId) -> String {
+    format!("{log}/shard-maps")
+}
+
+pub(crate) fn shard_map(log: LogId, version: u64) -> String {
+    format!("{}/{version:016x}", shard_maps(log))
+}
+
 /// The directories below that of a shard.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -41,7 +53,7 @@ pub(crate) fn directory(log: LogId, shard: ShardId, kind: Kind) -> String {
         Kind::Layers => "layers",
         Kind::Files => "files",
     };
-    format!("{}/{:08x}/{kind}", shards(log), shard.0)
+    format!("{}/{kind}", shard_directory(log, shard))
 }
 
 pub(crate) fn claim(log: LogId, shard: ShardId, generation: ShardGeneration) -> String {
@@ -112,6 +124,7 @@ mod tests {
         assert_eq!(root, lakebase(LOG.cluster));
         assert_eq!(format!("{root}/cluster.json"), cluster(LOG.cluster));
         assert_eq!(format!("{branch}/wal/0000000a0b000000"), segment(LOG, Lsn(0xA_0B00_0000)));
+        assert_eq!(format!("{branch}/shard-maps/000000000000001f"), shard_map(LOG, 0x1F));
         let of_shard = |rest: &str| format!("{branch}/shards/00000abc/{rest}");
         assert_eq!(of_shard("claims/000000000000001f"), claim(LOG, shard, generation));
         let version = ManifestVersion { generation, sequence: 2 };

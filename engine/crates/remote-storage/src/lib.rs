@@ -2,12 +2,10 @@
 //!
 //! [`RemoteStorage`] reads and writes objects of S3, Google Cloud Storage, Azure or a local directory. It retries within a budget
 //! and counts operations. It works on its own thread, and its futures run on any executor. [`ShardStore`], [`ShardOwner`],
-//! [`WalArchive`] and [`ClusterDescription`] know the keys (`docs/formats/object-store.md`) and the rules by which objects are
-//! written and removed.
+//! [`ShardMaps`], [`WalArchive`] and [`ClusterDescription`] know the keys and formats (`docs/formats/object-store.md`).
 //!
-//! It promises that a layer or manifest is never overwritten, and that a replaced owner of a shard cannot remove a layer that its
-//! successor's manifest names. It may not know the content of a layer, nor decide when one is made. Read next: `storage.rs`,
-//! `shard_store.rs`.
+//! It promises that a layer, manifest or shard map is never overwritten. It may not know the content of a layer, nor decide when one
+//! is made or removed: the crate `shardstore` does. Read next: `storage.rs`, `shard_store.rs`.
 #![forbid(unsafe_code)]
 
 mod archive;
@@ -24,8 +22,10 @@ mod metrics;
 mod open;
 mod read_only;
 mod remove_lakebase;
+mod requests;
 mod retry;
 mod s3_requests;
+mod shard_maps;
 mod shard_store;
 mod storage;
 mod transfer;
@@ -44,6 +44,7 @@ pub use crate::{
     open::OpenError,
     remove_lakebase::{RemovedObjects, remove_lakebase},
     retry::{RetryPolicies, RetryPolicy},
+    shard_maps::{ShardMapJson, ShardMaps, StepRefused},
     shard_store::{ShardError, ShardOwner, ShardStore},
     storage::{LISTED_MAX, ObjectInfo, PutNew, RemoteStorage},
     transfer::PARTS_ABOVE_BYTES,

@@ -2,13 +2,9 @@
 //!
 //! [`ShardStore`] reads. Writing needs a [`ShardOwner`], which comes from a claim. Two page servers may both believe that they
 //! own the shard. The older owner cannot harm the newer one: every object that it writes has its generation in the name, the
-//! highest manifest counts, and it removes nothing once a newer claim exists.
+//! highest manifest counts, and no manifest that it writes after a newer claim lets it remove anything (crate `shardstore`).
 
-use std::{
-    collections::BTreeSet,
-    path::Path,
-    sync::{Mutex, PoisonError},
-};
+use std::path::Path;
 
 use layers::{LayerId, Manifest, ManifestError, ShardGeneration, ShardId};
 use pgtypes::LogId;
@@ -54,16 +50,15 @@ pub enum ShardError {
     /// A manifest is damaged or malformed. The shard does not open; an operator has to look at it.
     #[error("{key}: {source}")]
     Manifest { key: String, source: ManifestError },
-    /// A manifest belongs to another shard, or the caller tries to write one for another shard or with a sequence that does not
-    /// rise.
+    /// A manifest belongs to another shard, or the caller tries to write one for another owner.
     #[error("{key}: {what}")]
     WrongManifest { key: String, what: &'static str },
     /// The store has a layer with this name and other bytes: one name was given to two layers.
     #[error("{key} is there with other bytes")]
     LayerDiffers { key: String },
-    /// The caller asks to remove a layer that the shard still needs.
-    #[error("layer {0} is named by the newest manifest, or none was written yet: not removed")]
-    LayerNeeded(LayerId),
+    /// The shard map is damaged, or has another format.
+    #[error("{key}: {cause}")]
+    Map { key: String, cause: String },
     /// The newest manifest was replaced again and again before it could be read.
     #[error("{0}: manifests come and go faster than they can be read")]
     ManifestsChange(String),
@@ -92,6 +87,15 @@ impl ShardStore {
 
     pub fn storage(&self) -> &RemoteStorage {
         &self.storage
+    }
+
+    pub(crate) fn log(&self) -> LogId {
+        self.log
+    }
+
+    /// Another shard of the same log.
+    pub fn of_shard(&self, shard: ShardId) -> ShardStore {
+        ShardStore { shard, ..self.clone() }
     }
 
     fn directory(&self, kind: Kind) -> String {
@@ -138,7 +142,7 @@ impl ShardStore {
         // Check for higher claims again. An owner that claimed a higher generation meanwhile may not have seen this claim, so
         // this owner gives up.
         self.check_no_claim_from(generation.0.saturating_add(1), generation).await?;
-        Ok(ShardOwner { store: self.clone(), generation, durable: Mutex::new(None) })
+        Ok(ShardOwner { store: self.clone(), generation })
     }
 
     /// Takes up the claim of an earlier run of the same owner, which has ended and left `nonce` on its disk. A manifest of that
@@ -156,9 +160,7 @@ impl ShardStore {
         let key = keys::claim(self.log, self.shard, generation);
         let bytes = self.storage.get(&key).await?;
         match claim::decode(&bytes, generation) {
-            Ok(found) if found == nonce => {
-                Ok(ShardOwner { store: self.clone(), generation, durable: Mutex::new(None) })
-            }
+            Ok(found) if found == nonce => Ok(ShardOwner { store: self.clone(), generation }),
             Ok(_) => Err(ShardError::OtherClaim { shard: self.shard, generation }),
             Err(what) => Err(ShardError::Claim { key, what }),
         }
@@ -289,19 +291,11 @@ fn version_of(manifest: &Manifest) -> ManifestVersion {
     ManifestVersion { generation: manifest.generation, sequence: manifest.sequence }
 }
 
-/// The newest durable manifest of this owner: its sequence, and the layers that it names.
-#[derive(Debug)]
-struct Durable {
-    sequence: u64,
-    named: BTreeSet<LayerId>,
-}
-
 /// A shard as seen by a page server that claimed it. A newer owner may have claimed it since.
 #[derive(Debug)]
 pub struct ShardOwner {
     store: ShardStore,
     generation: ShardGeneration,
-    durable: Mutex<Option<Durable>>,
 }
 
 impl std::ops::Deref for ShardOwner {
@@ -342,48 +336,29 @@ impl ShardOwner {
         }
     }
 
-    /// Calls [`ShardOwner::write_manifest`], then [`ShardOwner::remove_old_manifests`].
+    /// Writes a manifest, checks that there is no newer claim, and removes all but the two newest manifests. For the import; a page
+    /// server takes these steps through [`ShardOwner::carry_out`].
     ///
     /// # Errors
-    /// Those of [`ShardOwner::write_manifest`].
+    /// The manifest belongs to another owner; [`ShardError::NotOwner`]: another process wrote a manifest with this generation and
+    /// sequence, or there is a newer claim; or see [`StorageError`]: then the manifest may be durable nevertheless.
     pub async fn put_manifest(&self, manifest: &Manifest) -> Result<(), ShardError> {
-        self.write_manifest(manifest).await?;
-        self.remove_old_manifests().await;
+        if !self.create_manifest(manifest).await? {
+            return Err(self.store.not_owner(self.generation, self.generation));
+        }
+        self.check_owner().await?;
+        self.remove_old(Kind::Manifests).await;
         Ok(())
     }
 
-    /// Makes the next manifest of this owner durable. All layers that it names must be uploaded before. Then checks that there is
-    /// no newer claim, so that the next owner is certain to read this manifest: WAL that it makes superfluous may be removed.
-    ///
-    /// # Errors
-    /// The manifest belongs to another owner, or its sequence does not rise; [`ShardError::NotOwner`]: another process wrote a
-    /// manifest with this generation and sequence, or there is a newer claim; or see [`StorageError`]: then the manifest may be
-    /// durable nevertheless, and only the same bytes may be written under this sequence again.
-    pub async fn write_manifest(&self, manifest: &Manifest) -> Result<(), ShardError> {
-        let version = version_of(manifest);
-        let key = keys::manifest(self.store.log, self.store.shard, version);
-        let wrong = |what| ShardError::WrongManifest { key: key.clone(), what };
+    /// Creates the object of a manifest; `false` if it exists with other bytes.
+    pub(crate) async fn create_manifest(&self, manifest: &Manifest) -> Result<bool, ShardError> {
+        let key = keys::manifest(self.store.log, self.store.shard, version_of(manifest));
         if (manifest.log, manifest.shard, manifest.generation) != (self.store.log, self.store.shard, self.generation) {
-            return Err(wrong("it is not this owner's"));
-        }
-        if self.durable().as_ref().is_some_and(|durable| durable.sequence >= manifest.sequence) {
-            return Err(wrong("its sequence does not rise"));
+            return Err(ShardError::WrongManifest { key, what: "it is not this owner's" });
         }
         let bytes = manifest.encode().map_err(|source| ShardError::Manifest { key: key.clone(), source })?;
-        match self.store.storage.put_new(&key, bytes).await? {
-            PutNew::Created | PutNew::AlreadyThere { same: true } => {}
-            PutNew::AlreadyThere { same: false } => return Err(self.store.not_owner(self.generation, self.generation)),
-        }
-        // An owner that claims the shard after this check reads this manifest or a newer one.
-        self.check_owner().await?;
-        let named = manifest.layers.iter().map(|layer| layer.id).collect();
-        *self.durable() = Some(Durable { sequence: manifest.sequence, named });
-        Ok(())
-    }
-
-    /// Removes all but the two newest manifests. If that fails, the next call removes them.
-    pub async fn remove_old_manifests(&self) {
-        self.remove_old(Kind::Manifests).await;
+        Ok(!matches!(self.store.storage.put_new(&key, bytes).await?, PutNew::AlreadyThere { same: false }))
     }
 
     /// Writes an object with the files that are not in WAL under the next sequence of this owner. Then checks that there is no
@@ -406,7 +381,7 @@ impl ShardOwner {
     }
 
     /// Removes all but the two newest objects of a kind. If that fails, the next call removes them.
-    async fn remove_old(&self, kind: Kind) {
+    pub(crate) async fn remove_old(&self, kind: Kind) {
         let result = async {
             let versions = self.store.versions(kind).await?;
             let old = &versions[..versions.len().saturating_sub(VERSIONS_KEPT)];
@@ -416,31 +391,5 @@ impl ShardOwner {
         if let Err(error) = result.await {
             tracing::warn!(shard = self.store.shard.0, %error, "old manifests or files stay for now");
         }
-    }
-
-    /// Removes layers, also those of other shards. Refuses, and removes none, if the newest durable manifest of this owner names
-    /// one of them, or if a newer owner has claimed the shard since.
-    ///
-    /// # Errors
-    /// [`ShardError::LayerNeeded`]: the manifest names a layer, or this owner has not written a manifest;
-    /// [`ShardError::NotOwner`]; or see [`StorageError`]: then some layers may be removed.
-    pub async fn delete_layers(&self, ids: &[LayerId]) -> Result<(), ShardError> {
-        {
-            let durable = self.durable();
-            let named = durable.as_ref().map(|durable| &durable.named);
-            if let Some(needed) = ids.iter().find(|id| named.is_none_or(|named| named.contains(id))) {
-                return Err(ShardError::LayerNeeded(*needed));
-            }
-        }
-        // This check comes after the manifest was written: an owner that claims the shard later reads that manifest or a newer
-        // one.
-        self.check_owner().await?;
-        self.store.storage.delete(ids.iter().map(|id| keys::layer(self.store.log, *id)).collect()).await?;
-        Ok(())
-    }
-
-    fn durable(&self) -> std::sync::MutexGuard<'_, Option<Durable>> {
-        // A panic cannot leave the value half changed: it is always replaced as a whole.
-        self.durable.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

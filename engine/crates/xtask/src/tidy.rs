@@ -16,6 +16,7 @@ const PURE: &[&str] = &[
     "backup",
     "consensus",
     "logstore",
+    "shardstore",
     "wire",
     "vfs-abi",
 ];

@@ -99,6 +99,7 @@ fn version_2_delta_layers_are_readable() {
         file_bytes,
         values: 7,
         chain_max: 2,
+        is_cut: false,
     };
     check(include_bytes!("../../../../../tests/compat/layers/delta-v2.layer"), &written, &values, expected);
 }
@@ -116,6 +117,7 @@ fn version_2_image_layers_are_readable() {
         file_bytes,
         values: 3,
         chain_max: 1,
+        is_cut: false,
     };
     check(include_bytes!("../../../../../tests/compat/layers/image-v2.layer"), &written, &values, expected);
 }

@@ -6,6 +6,7 @@ mod support;
 mod compat;
 mod garbage;
 mod growth;
+mod heirs;
 mod index_memory;
 mod manifest;
 mod map;

@@ -1,4 +1,4 @@
-//! Manifests: they round-trip, damage is refused, and version 1 stays readable for ever (`tests/compat/manifest/`).
+//! Manifests: they round-trip, damage is refused, and each version stays readable for ever (`tests/compat/manifest/`).
 
 use layers::{
     HashRange, Key, KeyRange, LayerDescription, LayerId, LayerKind, LsnRange, MANIFEST_VERSION, Manifest,
@@ -19,6 +19,7 @@ fn layer(shard: u32, generation: u64, number: u64) -> LayerDescription {
         file_bytes: 123_456,
         values: 1000,
         chain_max: 12,
+        is_cut: false,
     }
 }
 
@@ -50,6 +51,7 @@ fn example() -> Manifest {
             commit_timestamp: -9,
         },
         next_layer: 10,
+        map_version: 0,
         layers: vec![image, layer(3, 3, 99), layer(3, 4, 9)],
     }
 }
@@ -60,6 +62,32 @@ fn version_1_manifests_round_trip() {
     assert_eq!(FIXTURE, example().encode().unwrap());
     let none = Manifest { layers: vec![], ..example() };
     assert_eq!(Ok(none.clone()), Manifest::decode(&none.encode().unwrap()));
+}
+
+/// The manifest in the fixture of version 2: it has two pieces of one layer.
+fn example_with_pieces() -> Manifest {
+    let mut manifest = Manifest { map_version: 13, ..example() };
+    let piece =
+        |part| LayerDescription { keys: HashRange::even_part(part, 4).keys(), is_cut: true, ..manifest.layers[0] };
+    let pieces = [piece(1), piece(3)];
+    manifest.layers.splice(..1, pieces);
+    manifest
+}
+
+#[test]
+fn version_2_manifests_round_trip() {
+    let fixture = include_bytes!("../../../../../tests/compat/manifest/v2.manifest");
+    assert_eq!(Ok(example_with_pieces()), Manifest::decode(fixture));
+    assert_eq!(fixture[..], example_with_pieces().encode().unwrap());
+}
+
+/// An engine that reads only version 1 would take a piece for the whole layer.
+#[test]
+fn pieces_need_version_2_and_do_not_overlap() {
+    assert!(Manifest { map_version: 0, ..example_with_pieces() }.encode().is_err());
+    let mut overlapping = example_with_pieces();
+    overlapping.layers[0].keys.end = Key::MAX;
+    assert_eq!(Err(ManifestError::Malformed("layers are out of order or named twice")), overlapping.encode());
 }
 
 #[test]
@@ -96,10 +124,10 @@ fn another_version_is_refused() {
     let mut bytes = FIXTURE.to_vec();
     bytes[8..10].copy_from_slice(&(MANIFEST_VERSION + 1).to_le_bytes());
     let error = Manifest::decode(&bytes).unwrap_err();
-    assert_eq!(ManifestError::UnknownVersion { found: 2 }, error);
-    assert!(error.to_string().contains("use a version of lakebase that reads format 2"), "{error}");
+    assert_eq!(ManifestError::UnknownVersion { found: 3 }, error);
+    assert!(error.to_string().contains("use a version of lakebase that reads format 3"), "{error}");
     // A manifest of another version may be shorter than one of version 1.
-    assert_eq!(Err(ManifestError::UnknownVersion { found: 2 }), Manifest::decode(&bytes[..10]));
+    assert_eq!(Err(ManifestError::UnknownVersion { found: 3 }), Manifest::decode(&bytes[..10]));
 }
 
 /// Overwrites bytes of the fixture and corrects the checksum, as a faulty program might write them.
@@ -186,6 +214,7 @@ prop_compose! {
                 file_bytes,
                 values,
                 chain_max,
+                is_cut: false,
             }
         }).collect()
     }
@@ -213,6 +242,7 @@ proptest! {
                 max_full_xid: summary.2, commit_timestamp: summary.3,
             },
             next_layer: 1000,
+            map_version: 0,
             layers,
         };
         let bytes = manifest.encode().unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use layers::{
     Choice, Edit, HashRange, Key, KeyRange, LayerDescription, LayerId, LayerKind, LayerMap, LayerWriter, Limits,
-    LsnRange, MapError, OpenLayer, PlanError, PutError, ValueKind, choose, collect,
+    LsnRange, MapError, OpenLayer, PieceId, PlanError, PutError, ValueKind, choose, collect,
 };
 use pgtypes::Lsn;
 
@@ -13,7 +13,17 @@ use crate::support::{IndexMap, ORIGIN, Shard, identity, key};
 fn layer(number: u64, kind: LayerKind, hashes: HashRange, after: u64, through: u64) -> LayerDescription {
     let lsns = LsnRange { after: Lsn(after), through: Lsn(through) };
     let id = identity(number).id;
-    LayerDescription { id, kind, level: 1, keys: hashes.keys(), lsns, file_bytes: 1, values: 1, chain_max: 1 }
+    LayerDescription {
+        id,
+        kind,
+        level: 1,
+        keys: hashes.keys(),
+        lsns,
+        file_bytes: 1,
+        values: 1,
+        chain_max: 1,
+        is_cut: false,
+    }
 }
 
 fn add(layers: &[LayerDescription]) -> Edit {
@@ -22,6 +32,11 @@ fn add(layers: &[LayerDescription]) -> Edit {
 
 fn id(number: u64) -> LayerId {
     identity(number).id
+}
+
+/// The entry of a layer that begins with the first key.
+fn whole(number: u64) -> PieceId {
+    PieceId { layer: id(number), begin: Key::MIN }
 }
 
 #[test]
@@ -51,7 +66,7 @@ fn overlapping_layers_are_refused() {
             assert_eq!(before, map.layers().copied().collect::<Vec<_>>());
         }
     }
-    let unknown = Edit { remove: vec![id(9)], add: vec![] };
+    let unknown = Edit { remove: vec![whole(9)], add: vec![] };
     assert_eq!(Err(MapError::Unknown(id(9))), map.apply(&unknown));
 }
 
@@ -67,12 +82,12 @@ fn missing_layer_is_an_error() {
         |map: &LayerMap, lsn| map.plan_read(key(1), Lsn(lsn), Lsn::INVALID, &shard.indexes).map(|p| p.value_count());
     assert_eq!(Ok(3), plan(&shard.map, 130));
     let mut map = shard.map.clone();
-    map.apply(&Edit { remove: vec![id(3)], add: vec![] }).unwrap();
+    map.apply(&Edit { remove: vec![whole(3)], add: vec![] }).unwrap();
     assert_eq!(Err(PlanError::MissingLayer(Lsn(120))), plan(&map, 130));
     assert_eq!(Ok(1), plan(&map, 110));
     assert_eq!(Err(PlanError::MissingLayer(Lsn(131))), plan(&shard.map, 131));
     let mut map = shard.map.clone();
-    map.apply(&Edit { remove: vec![id(1)], add: vec![] }).unwrap();
+    map.apply(&Edit { remove: vec![whole(1)], add: vec![] }).unwrap();
     assert_eq!(Err(PlanError::MissingLayer(ORIGIN)), plan(&map, 130));
 }
 
@@ -187,7 +202,7 @@ fn layer_is_garbage_once_images_hide_all_of_it() {
     map.apply(&add(&[layer(5, Image, high, 251, 251)])).unwrap();
     assert!(collect(&map).remove.is_empty());
     map.apply(&add(&[layer(6, Image, high, 250, 250)])).unwrap();
-    assert_eq!(vec![id(1), id(2)], collect(&map).remove);
+    assert_eq!(vec![whole(1), whole(2)], collect(&map).remove);
     map.raise_horizon(Lsn(1000));
     assert_eq!(Lsn(300), map.horizon());
     map.raise_horizon(Lsn(260));
@@ -215,7 +230,7 @@ fn tiles_get_no_image_above_unmerged_layers() {
 
     let merged =
         [low, high].into_iter().zip(8..).map(|(hashes, number)| layer(number, LayerKind::Delta, hashes, 200, 300));
-    map.apply(&Edit { remove: vec![id(7)], add: merged.collect() }).unwrap();
+    map.apply(&Edit { remove: vec![whole(7)], add: merged.collect() }).unwrap();
     assert_eq!(Choice::Images { keys: low.keys(), lsn: Lsn(400) }, choose(&map, &Limits::DEFAULT, &BTreeSet::new()));
 }
 
@@ -227,7 +242,7 @@ fn lost_layer_blocks_only_its_own_tile() {
         let lost: BTreeSet<LayerId> = lost.iter().map(|number| id(*number)).collect();
         match choose(map, &Limits::DEFAULT, &lost) {
             Choice::Nothing => None,
-            Choice::Merge(task) => Some((task.keys, task.layers)),
+            Choice::Merge(task) => Some((task.keys, task.layers.iter().map(|layer| layer.id).collect())),
             Choice::Images { keys, .. } => Some((keys, vec![])),
         }
     };

@@ -8,12 +8,12 @@ use proptest::prelude::*;
 
 use crate::support::{ORIGIN, Page, Shard, key, redo};
 
-const KEYS: u32 = 24;
+pub const KEYS: u32 = 24;
 
-const LIMITS: Limits = Limits { level0_max: 2, bands_max: 2, band_ratio: 2, chain_max: 4, merge_layers_max: 5 };
+pub const LIMITS: Limits = Limits { level0_max: 2, bands_max: 2, band_ratio: 2, chain_max: 4, merge_layers_max: 5 };
 
 #[derive(Clone, Debug)]
-enum Step {
+pub enum Step {
     Put { key: u32, kind: ValueKind, value: Vec<u8>, lsn_step: u64 },
     Idle(u64),
     Freeze,
@@ -21,7 +21,7 @@ enum Step {
     Collect { behind: u64 },
 }
 
-fn any_step() -> impl Strategy<Value = Step> {
+pub fn any_step() -> impl Strategy<Value = Step> {
     let kind = prop_oneof![
         8 => Just(ValueKind::Record),
         1 => Just(ValueKind::InitRecord),
@@ -39,16 +39,16 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 #[derive(Default)]
-struct Model(BTreeMap<(Key, Lsn), (ValueKind, Vec<u8>)>);
+pub struct Model(pub BTreeMap<(Key, Lsn), (ValueKind, Vec<u8>)>);
 
 impl Model {
     fn read(&self, key: Key, lsn: Lsn) -> Page {
         self.0.range((key, Lsn(0))..=(key, lsn)).fold(None, |page, (_, (kind, value))| redo(page, *kind, value))
     }
 
-    fn check(&self, shard: &Shard) {
+    pub fn check(&self, shard: &Shard) {
         let end = shard.open.lsns().through.0 + 1;
-        for key in (0..KEYS).map(key) {
+        for key in (0..KEYS).map(key).filter(|key| shard.range.contains(*key)) {
             for lsn in (shard.map.horizon().0..=end).map(Lsn) {
                 assert_eq!(Ok(self.read(key, lsn)), shard.read(key, lsn), "{key:?} at {lsn}");
             }
@@ -56,7 +56,7 @@ impl Model {
     }
 }
 
-fn compact_all(shard: &mut Shard) {
+pub fn compact_all(shard: &mut Shard) {
     let rounds = (0..1000).take_while(|_| shard.compact(&LIMITS)).count();
     assert!(rounds < 1000, "compaction does not come to an end");
 }

@@ -108,7 +108,7 @@ impl Simulated {
         }
         let values = held.values().map(|held| held.records + held.images).sum();
         self.contents.insert(id, held);
-        LayerDescription { id, kind, level, keys, lsns, file_bytes: bytes, values, chain_max: 1 }
+        LayerDescription { id, kind, level, keys, lsns, file_bytes: bytes, values, chain_max: 1, is_cut: false }
     }
 
     /// Adds a layer of level 0 with `records` records.
@@ -185,7 +185,7 @@ impl Simulated {
     fn merge(&mut self, task: &MergeTask) -> Edit {
         let mut all = Contents::new();
         for layer in &task.layers {
-            for (page, newer) in &self.contents[layer] {
+            for (page, newer) in &self.contents[&layer.id] {
                 if !task.keys.contains(page_key(*page)) {
                     continue;
                 }
@@ -239,7 +239,7 @@ impl Simulated {
                 None => made.push(self.layer(LayerKind::Delta, 1, keys, task.lsns, held)),
             }
         }
-        Edit::replace(task.layers.clone(), made, &longer)
+        Edit::replace(&task.layers, made, &longer)
     }
 
     /// Compacts until there is nothing to do.
@@ -257,7 +257,7 @@ impl Simulated {
 
     fn apply(&mut self, edit: &Edit) {
         self.map.apply(edit).unwrap();
-        for layer in &edit.gone() {
+        for layer in &edit.gone(&self.map) {
             self.contents.remove(layer).unwrap();
         }
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use layers::{
     Choice, Edit, Entry, FinishedLayer, HEADER_BYTES, HashRange, Index, Indexes, Key, LayerDescription, LayerError,
-    LayerFile, LayerId, LayerIdentity, LayerMap, LayerOutput, LayerWriter, Limits, Merge, OpenLayer, PlanError,
-    ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter, Striping, TRAILER_BYTES, ValueKind, choose,
-    collect, image_keys,
+    LayerFile, LayerId, LayerIdentity, LayerMap, LayerOutput, LayerWriter, Limits, Manifest, Merge, OpenLayer,
+    PlanError, ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter, Striping, TRAILER_BYTES, ValueKind,
+    choose, collect, image_keys,
 };
-use pgtypes::{BranchId, ClusterId, LogId, Lsn};
+use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, SystemId};
 use wal::{Fork, RelFileLocator};
 
 /// Position of an import, where the history of these tests begins.
@@ -50,6 +50,8 @@ impl Indexes for IndexMap {
 }
 
 pub struct Shard {
+    pub id: ShardId,
+    pub range: HashRange,
     pub map: LayerMap,
     pub open: OpenLayer,
     pub indexes: IndexMap,
@@ -65,7 +67,7 @@ pub struct Shard {
     pub written_bytes: u64,
 }
 
-/// Identity of layer `number` of the one shard of these tests.
+/// Identity of layer `number` of the first shard of these tests.
 pub fn identity(number: u64) -> LayerIdentity {
     let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
     let id = LayerId { shard: ShardId(3), generation: ShardGeneration(4), number };
@@ -86,17 +88,7 @@ impl Shard {
     /// A shard with all keys and an empty image at [`ORIGIN`].
     pub fn new() -> Shard {
         let keys = HashRange::ALL.keys();
-        let mut shard = Shard {
-            map: LayerMap::new(keys, ORIGIN),
-            open: OpenLayer::new(keys, ORIGIN),
-            indexes: IndexMap::default(),
-            files: BTreeMap::new(),
-            next_number: 1,
-            layer_bytes_target: 2000,
-            tasks: [0; 3],
-            longer: 0,
-            written_bytes: 0,
-        };
+        let mut shard = Shard::empty(identity(1).id.shard, HashRange::ALL, ORIGIN, ORIGIN);
         let identity = shard.new_identity();
         let writer = LayerWriter::image(identity, keys.begin, ORIGIN);
         let layer = shard.keep(Vec::new(), writer.finish(keys.end).unwrap());
@@ -104,9 +96,67 @@ impl Shard {
         shard
     }
 
+    /// A shard that starts from `manifest`, after a trip through its bytes, with the files that `parents` have.
+    pub fn of(manifest: &Manifest, parents: &[Shard]) -> Shard {
+        let manifest = Manifest::decode(&manifest.encode().unwrap()).unwrap();
+        let mut shard = Shard::empty(manifest.shard, manifest.range, manifest.horizon, manifest.through.record_end);
+        for layer in &manifest.layers {
+            let bytes = parents.iter().find_map(|parent| parent.files.get(&layer.id)).unwrap();
+            let (file, index) = open_file(bytes).unwrap();
+            assert!(layer.is_of(&file.description), "{layer:?} {file:?}");
+            shard.files.insert(layer.id, bytes.clone());
+            shard.indexes.0.insert(layer.id, index);
+        }
+        shard.map.apply(&Edit { remove: vec![], add: manifest.layers }).unwrap();
+        shard
+    }
+
+    fn empty(id: ShardId, range: HashRange, horizon: Lsn, end: Lsn) -> Shard {
+        Shard {
+            id,
+            range,
+            map: LayerMap::new(range.keys(), horizon),
+            open: OpenLayer::new(range.keys(), end),
+            indexes: IndexMap::default(),
+            files: BTreeMap::new(),
+            next_number: 1,
+            layer_bytes_target: 2000,
+            tasks: [0; 3],
+            longer: 0,
+            written_bytes: 0,
+        }
+    }
+
+    /// The manifest of the frozen layers, as a parent writes it for its heirs.
+    pub fn manifest(&self) -> Manifest {
+        let next = self.next_identity();
+        Manifest {
+            log: next.log,
+            shard: self.id,
+            generation: next.id.generation,
+            sequence: 1,
+            range: self.range,
+            stripe_blocks: next.stripe_blocks,
+            system_id: SystemId(7),
+            segment_bytes: 16 << 20,
+            checksums: true,
+            horizon: self.map.horizon(),
+            through: FrameSummary { record_end: self.open.lsns().after, ..FrameSummary::default() },
+            next_layer: self.next_number,
+            map_version: 1,
+            layers: self.map.layers().copied().collect(),
+        }
+    }
+
+    fn next_identity(&self) -> LayerIdentity {
+        let identity = identity(self.next_number);
+        LayerIdentity { id: LayerId { shard: self.id, ..identity.id }, ..identity }
+    }
+
     pub fn new_identity(&mut self) -> LayerIdentity {
+        let identity = self.next_identity();
         self.next_number += 1;
-        identity(self.next_number - 1)
+        identity
     }
 
     /// Stores a finished layer, and reads it back.
@@ -172,14 +222,15 @@ impl Shard {
         self.fetch(&plan).into_iter().rev().fold(None, |page, (kind, value)| redo(page, kind, &value))
     }
 
-    /// All entries of a layer, read block by block as compaction does.
-    fn entries(&self, layer: LayerId) -> impl Iterator<Item = Result<Entry, LayerError>> + '_ {
-        let (index, file) = (&self.indexes.0[&layer], &self.files[&layer]);
+    /// The entries that a piece of a layer covers, read block by block as compaction does.
+    fn entries(&self, piece: LayerDescription) -> impl Iterator<Item = Result<Entry, LayerError>> + '_ {
+        let (index, file) = (&self.indexes.0[&piece.id], &self.files[&piece.id]);
         (0..index.block_count()).flat_map(move |number| {
             let place = index.block_place(number).unwrap();
             let bytes = &file[place.offset as usize..][..place.bytes as usize];
             let block = index.decode_block(number, bytes).unwrap();
-            let entries = index.entries_of_block(number).map(|(key, entry)| {
+            let covered = index.entries_of_block(number).filter(|(key, entry)| piece.covers(*key, entry.lsn));
+            let entries = covered.map(|(key, entry)| {
                 let value = index.value(&entry, &block).unwrap().to_vec();
                 Ok(Entry { key, lsn: entry.lsn, kind: entry.kind, value })
             });
@@ -189,12 +240,12 @@ impl Shard {
 
     /// Does the next task of [`choose`]; returns `false` if there is none.
     pub fn compact(&mut self, limits: &Limits) -> bool {
-        let first = identity(self.next_number);
+        let first = self.next_identity();
         match choose(&self.map, limits, &BTreeSet::new()) {
             Choice::Nothing => return false,
             Choice::Merge(task) => {
-                assert!(task.layers.len() > 1);
-                self.tasks[usize::from(self.map.layer(task.layers[0]).unwrap().level)] += 1;
+                assert!(task.layers.len() > 1 || task.layers[0].level == 0);
+                self.tasks[usize::from(task.layers[0].level)] += 1;
                 let split = Split {
                     keys: task.keys,
                     cuts: task.cuts.clone(),
@@ -220,7 +271,7 @@ impl Shard {
                 outputs.extend(writer.finish().unwrap());
                 let (made, longer) = self.keep_row(outputs);
                 self.longer += longer.len();
-                self.replace(&Edit::replace(task.layers, made, &longer));
+                self.replace(&Edit::replace(&task.layers, made, &longer));
             }
             Choice::Images { keys, lsn } => {
                 self.tasks[2] += 1;
@@ -275,7 +326,7 @@ impl Shard {
 
     fn replace(&mut self, edit: &Edit) {
         self.map.apply(edit).unwrap();
-        for layer in &edit.gone() {
+        for layer in &edit.gone(&self.map) {
             self.files.remove(layer).unwrap();
             self.indexes.0.remove(layer).unwrap();
         }

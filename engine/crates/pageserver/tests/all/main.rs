@@ -10,6 +10,7 @@ mod crashes;
 mod files_outside_wal;
 mod owners;
 mod replay;
+mod resharding;
 mod shard_of_pages;
 mod terms;
 mod times;

@@ -17,7 +17,7 @@ use metadata::Counters;
 use pageserver::config::Config;
 use pgformat::{CheckPoint, ServerSettings, sample};
 use pgtypes::{FrameSummary, Lsn, PgTimeline};
-use remote_storage::{RemoteStorage, ShardStore, block_on};
+use remote_storage::{ClusterDescription, RemoteStorage, ShardRange, ShardStore, block_on};
 use serde_json::Value;
 use wal::{Fork, RecordSpec, RelFileLocator, rmgr};
 use wire::page::{
@@ -147,6 +147,32 @@ impl World {
         server
     }
 
+    /// Takes the running page server out of the world, and leaves one of the same shard that is not started.
+    pub fn take_server(&mut self) -> PageServer {
+        let spare = self.server.another("spare");
+        std::mem::replace(&mut self.server, spare)
+    }
+
+    /// Writes `cluster.json`, without which the shards cannot change.
+    pub fn describe(&self) {
+        let description = ClusterDescription {
+            version: 1,
+            cluster: log().cluster,
+            branch: log().branch,
+            system_id: SYSTEM,
+            postgres_version: 170_011,
+            segment_bytes: SEGMENT_BYTES as u32,
+            start_lsn: START,
+            timeline: PgTimeline(1),
+            next_full_xid: 4,
+            stripe_blocks: STRIPING.stripe_blocks,
+            checksums: true,
+            shards: vec![ShardRange { shard: SHARD.0, begin: RANGE.begin, end: RANGE.end }],
+        };
+        let storage = RemoteStorage::open(&format!("file://{}", self.objects.display())).unwrap();
+        block_on(description.put(&storage)).unwrap();
+    }
+
     /// Writes a record that changes no block of the model; returns its end, after it is committed.
     pub fn write_record(&mut self, record: RecordSpec<'_>) -> Lsn {
         self.writer.put(record);
@@ -201,8 +227,14 @@ impl World {
 
     /// Compares every block with the model as of `lsn`.
     pub fn check(&self, lsn: Lsn) {
-        let mut reader = self.server.reader(ReaderRole::Tool);
-        for (block, history) in &self.history {
+        self.check_shard(&self.server, lsn);
+    }
+
+    /// Compares every block of one shard with the model as of `lsn`.
+    fn check_shard(&self, server: &PageServer, lsn: Lsn) {
+        let mut reader = server.reader(ReaderRole::Tool);
+        let is_here = |block: u32| server.range.contains(STRIPING.block(RELATION, Fork::Main, block));
+        for (block, history) in self.history.iter().filter(|(block, _)| is_here(**block)) {
             let version = history.iter().rev().find(|(at, _)| *at <= lsn).map(|(_, version)| *version);
             let answer = reader.page(*block, lsn, lsn);
             match (version, answer) {
@@ -217,12 +249,17 @@ impl World {
 
     /// Compares every block with the model at about `count` positions from `from` on.
     pub fn check_history(&self, from: Lsn, count: usize) {
+        self.check_shards(std::slice::from_ref(&self.server), from, count);
+    }
+
+    /// Like [`World::check_history`], for shards that together have all blocks.
+    pub fn check_shards(&self, servers: &[PageServer], from: Lsn, count: usize) {
         let mut positions: Vec<Lsn> =
             self.history.values().flatten().map(|(lsn, _)| *lsn).filter(|lsn| *lsn >= from).collect();
         positions.sort();
         let step = (positions.len() / count).max(1);
         for lsn in positions.into_iter().step_by(step).chain([self.end()]) {
-            self.check(lsn);
+            servers.iter().for_each(|server| self.check_shard(server, lsn));
         }
     }
 }
@@ -263,6 +300,7 @@ fn genesis(objects: &Path) {
         horizon: START,
         through,
         next_layer: 2,
+        map_version: 0,
         layers: vec![finished.file.description],
     };
     block_on(owner.put_manifest(&manifest)).unwrap();
@@ -277,6 +315,8 @@ fn counters() -> Counters {
 
 pub struct PageServer {
     pub directory: PathBuf,
+    pub shard: ShardId,
+    pub range: HashRange,
     pub generation: u64,
     pub settings: BTreeMap<&'static str, String>,
     pub environment: BTreeMap<&'static str, String>,
@@ -306,6 +346,8 @@ impl PageServer {
         ]);
         PageServer {
             directory,
+            shard: SHARD,
+            range: RANGE,
             generation: 1,
             settings,
             environment: BTreeMap::new(),
@@ -332,6 +374,13 @@ impl PageServer {
         other
     }
 
+    /// The first owner of a new shard.
+    pub fn heir(&self, shard: ShardId, range: HashRange) -> PageServer {
+        let mut heir = self.another(&format!("shard-{}", shard.0));
+        (heir.shard, heir.range, heir.generation) = (shard, range, 1);
+        heir
+    }
+
     pub fn spawn(&mut self) {
         let settings: Vec<_> = self.settings.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
         let safekeepers: Vec<_> =
@@ -344,10 +393,10 @@ impl PageServer {
              [retention]\nhistory_bytes = \"{}\"\nlease_period = \"{}\"\n[ingest]\n{}",
             log().cluster,
             log().branch,
-            SHARD.0,
+            self.shard.0,
             self.generation,
-            RANGE.begin,
-            RANGE.end,
+            self.range.begin,
+            self.range.end,
             self.cache_bytes,
             self.block_cache_bytes,
             self.index_cache_bytes,
@@ -422,14 +471,23 @@ impl PageServer {
     }
 
     pub fn try_call(&self, method: &str, path: &str) -> Option<(u16, Value)> {
-        let (status, body) = self.http(self.admin, method, path)?;
+        let (status, body) = self.http(self.admin, method, path, "")?;
         Some((status, serde_json::from_str(&body).ok()?))
     }
 
-    fn http(&self, port: u16, method: &str, path: &str) -> Option<(u16, String)> {
+    /// Posts JSON; returns the status and the answer.
+    pub fn post(&self, path: &str, body: &Value) -> (u16, Value) {
+        let (status, answer) = self.http(self.admin, "POST", path, &body.to_string()).unwrap();
+        (status, serde_json::from_str(&answer).unwrap())
+    }
+
+    fn http(&self, port: u16, method: &str, path: &str, body: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-        let head =
-            format!("{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: 0\r\n\r\n");
+        let head = format!(
+            "{method} {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-type: application/json\r\n\
+             content-length: {}\r\n\r\n{body}",
+            body.len()
+        );
         stream.write_all(head.as_bytes()).ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;
@@ -454,14 +512,14 @@ impl PageServer {
 
     /// The value of a metric without labels.
     pub fn metric(&self, name: &str) -> f64 {
-        let (_, text) = self.http(self.metrics, "GET", "/metrics").unwrap();
+        let (_, text) = self.http(self.metrics, "GET", "/metrics", "").unwrap();
         let line = text.lines().find_map(|line| line.strip_prefix(&format!("lakebase_pageserver_{name} ")));
         line.unwrap_or_else(|| panic!("no metric {name}")).parse().unwrap()
     }
 
     /// Objects of the shard of this kind, sorted by name.
     pub fn objects_of(&self, kind: &str) -> Vec<PathBuf> {
-        let directory = self.objects.join(format!("{}/shards/{:08x}/{kind}", log(), SHARD.0));
+        let directory = self.objects.join(format!("{}/shards/{:08x}/{kind}", log(), self.shard.0));
         let mut found: Vec<_> = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path()).collect();
         found.sort();
         found
@@ -476,7 +534,7 @@ impl PageServer {
         let mut stream = TcpStream::connect(("127.0.0.1", self.pages)).unwrap();
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.set_nodelay(true).unwrap();
-        let hello = PageHello { log: log(), system_id: SYSTEM, shard: SHARD, generation, role };
+        let hello = PageHello { log: log(), system_id: SYSTEM, shard: self.shard, generation, role };
         stream.write_all(&encode_to_vec(&PageMessage::PageHello(hello)).unwrap()).unwrap();
         Reader { stream, frames: PageFrameReader::default(), next_id: 1, database: RELATION.database }
     }

@@ -6,8 +6,10 @@
 //! manifests is never read again. The decision uses only what the object store says. What page servers report to safekeepers may
 //! be wrong, and then the archive is the last copy of the WAL:
 //!
-//! - *Every shard counts*: those in `cluster.json` and every other shard that has a directory. If a shard has no manifest, or an
-//!   unreadable one, nothing is removed. The same holds if there is no `cluster.json`, or if it describes another branch.
+//! - *Every shard counts* that is not retired: those in the shard map and every other shard that has a directory. If a shard has
+//!   no manifest, or an unreadable one, nothing is removed. The same holds if there is no `cluster.json`, or if it describes another
+//!   branch.
+//! - *The shard map has to be the same afterwards*. An heir that joins meanwhile may begin before the manifests that were read.
 //! - *Every manifest of a shard counts*, not only the newest. A replaced owner may still have been writing a manifest: that one
 //!   is then the highest, although the new owner started from the manifest before it. The manifest that the new owner started
 //!   from stays at least until the new owner has written its own (see [`crate::ShardOwner::put_manifest`]), which ends no
@@ -29,9 +31,10 @@ use thiserror::Error;
 
 use super::{ARCHIVE_SEGMENT_BYTES, WalArchive};
 use crate::{
-    cluster::{ClusterDescription, ClusterError, ShardRange},
+    cluster::{ClusterDescription, ClusterError},
     error::StorageError,
     keys,
+    shard_maps::ShardMaps,
     shard_store::{ShardError, ShardStore},
 };
 
@@ -62,6 +65,8 @@ pub enum RemovalError {
     /// A shard without a manifest may need all of the WAL.
     #[error("shard {shard:08x} has no manifest: it may need all of the WAL", shard = shard.0)]
     NoManifest { shard: ShardId },
+    #[error("a split or merge took a step while the manifests were read")]
+    MapChanged,
 }
 
 impl WalArchive {
@@ -91,14 +96,21 @@ impl WalArchive {
         if cluster.log() != self.log {
             return Ok(None);
         }
+        let maps = ShardMaps::new(self.storage.clone(), self.log);
+        let map = maps.current(&cluster).await?;
         let directories = self.storage.list_directories(&keys::shards(self.log)).await?;
         let others = directories.iter().filter_map(|name| keys::shard(name));
-        let shards: BTreeSet<_> = cluster.shards.iter().map(ShardRange::id).chain(others).collect();
+        let others = others.filter(|shard| map.version == 0 || !map.is_retired(*shard));
+        let shards: BTreeSet<_> = map.live().map(|span| span.shard).chain(others).collect();
         let mut needed_from = Lsn::MAX;
         for shard in shards {
             needed_from = needed_from.min(self.oldest_horizon(shard).await?);
         }
-        Ok(Some(needed_from))
+        if maps.current(&cluster).await?.version == map.version {
+            Ok(Some(needed_from))
+        } else {
+            Err(RemovalError::MapChanged)
+        }
     }
 
     /// The lowest horizon of all manifests of a shard.

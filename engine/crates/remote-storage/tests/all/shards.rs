@@ -11,15 +11,16 @@ use std::{
     time::Duration,
 };
 
-use layers::{LayerId, Manifest, ManifestError, ShardGeneration, ShardId};
+use layers::{Edit, LayerId, Manifest, ManifestError, ShardGeneration, ShardId};
 use pgtypes::{BranchId, FrameSummary, Lsn, PgTimeline, SystemId};
 use remote_storage::{
     ARCHIVE_SEGMENT_BYTES, ArchiveError, ClaimNonce, ClusterDescription, ClusterError, Faults, ManifestVersion,
     RemoteStorage, Removal, RemovalError, RemovedObjects, ShardError, ShardOwner, ShardRange, ShardStore, StorageError,
     WalArchive, block_on, remove_lakebase,
 };
+use shardstore::{Change, ShardMachine, Start};
 
-use crate::support::{LOG, SHARD, Scratch, faulty, impatient, layer_id, manifest, stores};
+use crate::support::{self, LOG, SHARD, Scratch, faulty, impatient, layer_id, manifest, stores};
 
 fn shard(url: &str) -> ShardStore {
     ShardStore::new(RemoteStorage::open(url).unwrap(), LOG, SHARD)
@@ -184,15 +185,13 @@ fn files_of_the_newest_owner_are_the_state() {
 }
 
 #[test]
-fn manifests_come_from_the_owner_in_order() {
+fn manifests_come_only_from_the_owner() {
     let (_scratch, urls) = stores();
     for url in urls {
         let owner = claim(&shard(&url), 1).unwrap();
         let put = |state: &Manifest| block_on(owner.put_manifest(state));
         put(&manifest(1, 2, [])).unwrap();
-        for wrong in [manifest(1, 2, []), manifest(1, 1, []), manifest(2, 3, [])] {
-            assert!(matches!(put(&wrong), Err(ShardError::WrongManifest { .. })), "{wrong:?}");
-        }
+        assert!(matches!(put(&manifest(2, 3, [])), Err(ShardError::WrongManifest { .. })));
         let other_log = Manifest { shard: layers::ShardId(9), ..manifest(1, 3, []) };
         assert!(matches!(put(&other_log), Err(ShardError::WrongManifest { .. })));
         let broken = Manifest { stripe_blocks: 3, ..manifest(1, 3, []) };
@@ -240,34 +239,6 @@ fn layer_name_is_used_once() {
         assert_eq!("ne", block_on(owner.get_layer_range(layer_id(1, 1), 1..3)).unwrap());
         assert!(block_on(owner.get_layer(layer_id(1, 3), &back)).unwrap_err().is_not_found());
         assert_eq!(vec![(layer_id(1, 1), 4), (layer_id(1, 2), 3)], block_on(owner.list_layers()).unwrap());
-    }
-}
-
-#[test]
-fn layer_is_removed_only_when_unneeded() {
-    let (scratch, urls) = stores();
-    for url in urls {
-        let store = shard(&url);
-        let owner = claim(&store, 1).unwrap();
-        let ids = [layer_id(1, 1), layer_id(1, 2), layer_id(1, 3)];
-        for id in ids {
-            put_layer(&owner, &scratch, id, "x").unwrap();
-        }
-        let delete = |ids: &[LayerId]| block_on(owner.delete_layers(ids));
-        assert!(matches!(delete(&ids[..1]), Err(ShardError::LayerNeeded(_))), "no manifest yet");
-        block_on(owner.put_manifest(&manifest(1, 1, ids))).unwrap();
-        assert!(matches!(delete(&ids[..1]), Err(ShardError::LayerNeeded(id)) if id == ids[0]));
-        block_on(owner.put_manifest(&manifest(1, 2, [ids[1], ids[2]]))).unwrap();
-        delete(&ids[..1]).unwrap();
-        delete(&ids[..1]).unwrap();
-        block_on(owner.put_manifest(&manifest(1, 3, [ids[2]]))).unwrap();
-        let newer = claim(&store, 2).unwrap();
-        assert!(matches!(delete(&ids[1..2]), Err(ShardError::NotOwner { newest: ShardGeneration(2), .. })));
-        assert!(matches!(block_on(owner.check_owner()), Err(ShardError::NotOwner { .. })));
-        assert_eq!(2, block_on(store.list_layers()).unwrap().len(), "{url}");
-        block_on(newer.put_manifest(&manifest(2, 1, [ids[2]]))).unwrap();
-        block_on(newer.delete_layers(&ids[1..2])).unwrap();
-        assert_eq!(vec![(ids[2], 1)], block_on(store.list_layers()).unwrap());
     }
 }
 
@@ -333,25 +304,28 @@ fn newest_manifest_names_only_existing_layers() {
 /// replaces it, and `None` after all its rounds.
 fn own(owner: &ShardOwner, scratch: &Scratch, written: &AtomicU64) -> Option<Vec<LayerId>> {
     const ROUNDS: u64 = 8;
-    let generation = owner.generation().0;
-    let taken = block_on(owner.newest_manifest()).unwrap();
-    let mut named: Vec<LayerId> = taken.into_iter().flat_map(|state| state.layers).map(|layer| layer.id).collect();
-    let mut removed = Vec::new();
-    for round in 1..=ROUNDS {
-        put_layer(owner, scratch, layer_id(generation, round), &format!("{generation} {round}")).unwrap();
-        named.push(layer_id(generation, round));
-        if named.len() > 12 {
-            removed.extend(named.drain(1..4));
+    let manifest = block_on(owner.newest_manifest()).unwrap().unwrap_or_else(|| manifest(0, 0, []));
+    let mut machine = ShardMachine::new(Start { manifest, map: None }, owner.generation(), 1);
+    let file = scratch.path().join(format!("layer-of-{}", owner.generation().0));
+    fs::write(&file, "x").unwrap();
+    let run = |machine: &mut ShardMachine| {
+        while let Some(command) = machine.poll_command() {
+            machine.handle_answer(command.lane, block_on(owner.carry_out(&command.request, |_| file.clone())).unwrap());
         }
-        let put = block_on(owner.put_manifest(&manifest(generation, round, named.iter().copied())));
+    };
+    for round in 1..=ROUNDS {
+        let new = support::description(machine.take_layer_ids(1));
+        let named = machine.manifest().layers.clone();
+        let removed = if named.len() >= 12 { &named[1..4] } else { &[] };
+        machine.handle_layer_written(new);
+        machine.handle_change(Change::Compacted { edit: Edit::replace(removed, vec![new], &[]), horizon: Lsn(1) });
+        run(&mut machine);
+        machine.handle_unused(removed.iter().map(|layer| layer.id));
+        run(&mut machine);
         written.fetch_add(1, Relaxed);
-        match put.and_then(|()| block_on(owner.delete_layers(&removed))) {
-            Ok(()) => removed.clear(),
-            Err(ShardError::NotOwner { .. }) => {
-                written.fetch_add(ROUNDS - round, Relaxed);
-                return Some(named);
-            }
-            Err(error) => panic!("{error}"),
+        if machine.end().is_some() {
+            written.fetch_add(ROUNDS - round, Relaxed);
+            return Some(named.iter().map(|layer| layer.id).collect());
         }
     }
     None

@@ -109,6 +109,7 @@ pub fn description(id: LayerId) -> LayerDescription {
         file_bytes: 100,
         values: 1,
         chain_max: 1,
+        is_cut: false,
     }
 }
 
@@ -126,6 +127,7 @@ pub fn manifest(generation: u64, sequence: u64, layers: impl IntoIterator<Item =
         horizon: Lsn(1),
         through: FrameSummary { record_end: Lsn(100), ..FrameSummary::default() },
         next_layer: u64::MAX,
+        map_version: 0,
         layers: layers.into_iter().map(description).collect(),
     }
 }

@@ -84,6 +84,7 @@ impl Store {
             horizon,
             through: FrameSummary { record_end: horizon.advance(8), ..FrameSummary::default() },
             next_layer: 1,
+            map_version: 0,
             layers: Vec::new(),
         };
         block_on(owner.put_manifest(&manifest)).unwrap();

@@ -249,6 +249,7 @@ impl Importer<'_> {
                 commit_timestamp: 0,
             },
             next_layer: layers.iter().map(|layer| layer.id.number).max().unwrap_or(0) + 1,
+            map_version: 0,
             layers,
         }
     }

@@ -1,0 +1,148 @@
+//! Finds the manifest from which an owner starts: the shard's newest, or for a new heir one that is derived from its parents'.
+//!
+//! The result counts only if the caller has registered with the safekeepers and claimed the shard *before*. Then the WAL behind the
+//! manifest stays, and no earlier owner removes its layers. Read next: `machine.rs`.
+
+use alloc::{boxed::Box, vec::Vec};
+
+use layers::{DeriveError, HashRange, Manifest, ShardId, derive};
+use thiserror::Error;
+
+use crate::{
+    command::{Answer, Read},
+    map::{ShardMap, Span, Standing},
+    survey::{Survey, Surveyed},
+};
+
+/// What an owner starts from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Start {
+    pub manifest: Manifest,
+    /// `None` until the lakebase's first split or merge.
+    pub map: Option<ShardMap>,
+}
+
+/// What to do after an answer.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Attaching {
+    /// Carry out the next [`Attach::request`].
+    Continue,
+    /// Pause, then carry out the next request.
+    Wait(Wait),
+    Ready(Box<Start>),
+}
+
+/// Why an heir cannot start yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum Wait {
+    #[error("the page server of shard {} has not written a manifest for this change yet", .0.0)]
+    Parent(ShardId),
+    #[error(transparent)]
+    Positions(DeriveError),
+}
+
+/// Why the shard cannot have an owner.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
+pub enum AttachError {
+    #[error("object storage has no manifest of this shard: was the cluster imported there?")]
+    NoManifest,
+    #[error("a split or merge has retired this shard: `lakebase inspect shard-map` lists the shards of today")]
+    Retired,
+    #[error("the manifest is of hashes {} to {}, the configuration says {} to {}", found.begin, found.end, given.begin, given.end)]
+    OtherRange {
+        /// The range in object storage.
+        found: HashRange,
+        given: HashRange,
+    },
+    #[error("the manifests of its parents do not fit: {0}")]
+    Parents(DeriveError),
+}
+
+#[derive(Debug)]
+enum Reading {
+    Map,
+    Own(Option<ShardMap>),
+    Parents(ShardMap, Survey),
+}
+
+/// The search for the manifest to start from. It has one request at a time.
+#[derive(Debug)]
+pub struct Attach {
+    span: Span,
+    reading: Reading,
+}
+
+impl Attach {
+    pub fn new(span: Span) -> Attach {
+        Attach { span, reading: Reading::Map }
+    }
+
+    /// The request to carry out next. It only reads.
+    pub fn request(&self) -> Read {
+        match &self.reading {
+            Reading::Map => Read::NewestMap,
+            Reading::Own(_) => Read::NewestManifest(self.span.shard),
+            Reading::Parents(_, survey) => survey.request(),
+        }
+    }
+
+    /// Takes the answer to [`Attach::request`]. After [`Answer::Failed`] the request stays the same.
+    ///
+    /// # Errors
+    /// [`AttachError`], which is final.
+    pub fn handle_answer(&mut self, answer: Answer) -> Result<Attaching, AttachError> {
+        if answer == Answer::Failed {
+            return Ok(Attaching::Continue);
+        }
+        // Unless an arm says otherwise, the search starts again.
+        match (core::mem::replace(&mut self.reading, Reading::Map), answer) {
+            (Reading::Map, Answer::Map(Some(map))) if map.is_retired(self.span.shard) => {
+                return Err(AttachError::Retired);
+            }
+            (Reading::Map, Answer::Map(map)) => self.reading = Reading::Own(map),
+            (Reading::Own(map), Answer::Manifest(Some(manifest))) => {
+                self.check_range(manifest.range)?;
+                return Ok(Attaching::Ready(Box::new(Start { manifest: *manifest, map })));
+            }
+            (Reading::Own(map), Answer::Manifest(None)) => self.ask_parents(map)?,
+            (Reading::Parents(map, mut survey), answer) => match survey.handle_answer(answer) {
+                None => self.reading = Reading::Parents(map, survey),
+                Some(Surveyed::MapChanged) => {}
+                Some(Surveyed::Unsettled(parent)) => return Ok(Attaching::Wait(Wait::Parent(parent))),
+                Some(Surveyed::Settled(parents)) => return self.inherit(map, &parents),
+            },
+            (_, answer) => answer.unasked(),
+        }
+        Ok(Attaching::Continue)
+    }
+
+    fn check_range(&self, found: HashRange) -> Result<(), AttachError> {
+        let given = self.span.range;
+        if found == given { Ok(()) } else { Err(AttachError::OtherRange { found, given }) }
+    }
+
+    fn ask_parents(&mut self, map: Option<ShardMap>) -> Result<(), AttachError> {
+        let map = map.ok_or(AttachError::NoManifest)?;
+        if map.standing(self.span.shard) == Some(Standing::Leaving) {
+            return Err(AttachError::Retired);
+        }
+        let heir = map.joining.iter().find(|heir| heir.shard == self.span.shard).ok_or(AttachError::NoManifest)?;
+        self.check_range(heir.range)?;
+        let parents = map.parents().filter(|parent| parent.range.overlaps(&heir.range));
+        let survey = Survey::new(&map, parents.map(|parent| parent.shard).collect::<Vec<_>>());
+        self.reading = Reading::Parents(map, survey);
+        Ok(())
+    }
+
+    fn inherit(&self, map: ShardMap, parents: &[Manifest]) -> Result<Attaching, AttachError> {
+        // Until a parent has written a manifest for this map, an engine that knows no shared layers could take it over.
+        if let Some(unaware) = parents.iter().find(|parent| parent.map_version < map.version) {
+            return Ok(Attaching::Wait(Wait::Parent(unaware.shard)));
+        }
+        match derive(parents, self.span.shard, self.span.range) {
+            Ok(manifest) => Ok(Attaching::Ready(Box::new(Start { manifest, map: Some(map) }))),
+            Err(later @ DeriveError::NotYet { .. }) => Ok(Attaching::Wait(Wait::Positions(later))),
+            Err(error) => Err(AttachError::Parents(error)),
+        }
+    }
+}

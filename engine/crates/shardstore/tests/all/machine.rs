@@ -1,0 +1,304 @@
+//! Owners on an object store that answers at once.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use layers::{
+    Edit, HashRange, LayerDescription, LayerId, LayerKind, Leases, Limits, LsnRange, Manifest, ShardGeneration, ShardId,
+};
+use pgtypes::{BranchId, ClusterId, FrameSummary, Instant, LogId, Lsn, SystemId};
+use shardstore::{
+    Answer, Attach, AttachError, Attaching, Change, End, Read, Request, ShardMachine, ShardMap, Span, Step, Tending,
+    Wait, Work,
+};
+
+use crate::map::even;
+
+const START: Lsn = Lsn(100);
+
+/// An object store with one shard from the import, which has one image layer.
+struct Store {
+    map: ShardMap,
+    claims: BTreeMap<ShardId, ShardGeneration>,
+    manifests: BTreeMap<ShardId, Manifest>,
+    layers: BTreeSet<LayerId>,
+}
+
+fn layer(id: LayerId, kind: LayerKind, range: HashRange, after: Lsn, through: Lsn) -> LayerDescription {
+    let (keys, lsns) = (range.keys(), LsnRange { after, through });
+    LayerDescription { id, kind, level: 0, keys, lsns, file_bytes: 1, values: 1, chain_max: 1, is_cut: false }
+}
+
+const IMPORTED: LayerId = LayerId { shard: ShardId(0), generation: ShardGeneration(0), number: 1 };
+
+impl Store {
+    fn new() -> Store {
+        let manifest = Manifest {
+            log: LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) },
+            shard: ShardId(0),
+            generation: ShardGeneration(0),
+            sequence: 1,
+            range: HashRange::ALL,
+            stripe_blocks: 16,
+            system_id: SystemId(7),
+            segment_bytes: 16 << 20,
+            checksums: true,
+            horizon: START,
+            through: FrameSummary { record_end: START, ..FrameSummary::default() },
+            next_layer: 2,
+            map_version: 0,
+            layers: vec![layer(IMPORTED, LayerKind::Image, HashRange::ALL, START, START)],
+        };
+        let (map, manifests) = (ShardMap::imported(even(0, 1)), BTreeMap::from([(ShardId(0), manifest)]));
+        Store { map, claims: BTreeMap::new(), manifests, layers: BTreeSet::from([IMPORTED]) }
+    }
+
+    fn answer(&mut self, request: Request) -> Answer {
+        match request {
+            Request::Read(Read::NewestClaim(shard)) => return Answer::Claim(self.claims.get(&shard).copied()),
+            Request::Read(Read::NewestManifest(shard)) => {
+                return Answer::Manifest(self.manifests.get(&shard).cloned().map(Box::new));
+            }
+            Request::Read(Read::NewestMap) => return Answer::Map(Some(self.map.clone()).filter(|map| map.version > 0)),
+            Request::Read(Read::ListShards) => return Answer::Shards((0..self.map.next_shard).map(ShardId).collect()),
+            Request::Read(Read::ListLayers(shard)) => {
+                return Answer::Layers(self.layers.iter().copied().filter(|layer| layer.shard == shard).collect());
+            }
+            Request::PutLayer(layer) => drop(self.layers.insert(layer.id)),
+            Request::PutManifest(manifest) => drop(self.manifests.insert(manifest.shard, *manifest)),
+            Request::DeleteOldManifests => {}
+            Request::DeleteLayers(layers) => self.layers.retain(|layer| !layers.contains(layer)),
+            Request::DeleteRecords(shard) => drop(self.manifests.remove(&shard)),
+        }
+        Answer::Done
+    }
+
+    fn run(&mut self, machine: &mut ShardMachine) {
+        while let Some(command) = machine.poll_command() {
+            machine.handle_answer(command.lane, self.answer(command.request));
+        }
+    }
+
+    /// Claims the next generation of a shard, and looks for its manifest.
+    fn attach(&mut self, span: Span) -> Result<Attaching, AttachError> {
+        self.claims.entry(span.shard).or_default().0 += 1;
+        let mut attach = Attach::new(span);
+        loop {
+            match attach.handle_answer(self.answer(Request::Read(attach.request())))? {
+                Attaching::Continue => {}
+                other => return Ok(other),
+            }
+        }
+    }
+
+    /// An owner that has not carried out any command yet.
+    fn claim(&mut self, span: Span) -> ShardMachine {
+        let Ok(Attaching::Ready(start)) = self.attach(span) else { panic!("{span:?} has no manifest") };
+        ShardMachine::new(*start, self.claims[&span.shard], 1)
+    }
+
+    fn start(&mut self, span: Span) -> ShardMachine {
+        let mut machine = self.claim(span);
+        self.run(&mut machine);
+        machine
+    }
+
+    fn step(&mut self, step: &Step) {
+        self.map = self.map.after(step).unwrap();
+    }
+
+    /// Begins the split of shard 0 into shards 1 and 2, and lets them start.
+    fn begin_split(&mut self, parent: &mut ShardMachine) {
+        self.step(&Step::Begin(even(1, 2)));
+        parent.handle_map(self.map.clone());
+        assert!(parent.has_waiting_heirs());
+        parent.handle_change(Change::Announced);
+        self.run(parent);
+    }
+
+    /// Replaces all layers of the shard by a new one.
+    fn rewrite(&mut self, machine: &mut ShardMachine) -> LayerId {
+        let old = machine.manifest().layers.clone();
+        let new = layer(machine.take_layer_ids(1), LayerKind::Image, machine.manifest().range, START, START);
+        machine.handle_layer_written(new);
+        machine.handle_change(Change::Compacted { edit: Edit::replace(&old, vec![new], &[]), horizon: START });
+        self.run(machine);
+        machine.handle_unused(old.iter().map(|layer| layer.id));
+        self.run(machine);
+        new.id
+    }
+
+    fn sweep(&mut self, machine: &mut ShardMachine) {
+        machine.handle_sweep_due();
+        self.run(machine);
+    }
+}
+
+fn whole() -> Span {
+    even(0, 1)[0]
+}
+
+fn flush(machine: &mut ShardMachine, through: Lsn) -> LayerDescription {
+    let manifest = machine.manifest().clone();
+    let new = layer(machine.take_layer_ids(1), LayerKind::Delta, manifest.range, manifest.through.record_end, through);
+    machine.handle_layer_written(new);
+    let through = FrameSummary { record_end: through, ..manifest.through };
+    machine.handle_change(Change::Flushed { layers: vec![new], through });
+    new
+}
+
+#[test]
+fn wal_is_released_after_upload_manifest_and_claims() {
+    let mut store = Store::new();
+    let mut owner = store.claim(whole());
+    assert_eq!(None, owner.durable(), "the manifest of an earlier owner is no proof");
+    store.run(&mut owner);
+    flush(&mut owner, Lsn(200));
+    let mut steps = Vec::new();
+    while let Some(command) = owner.poll_command() {
+        assert_eq!(None, owner.poll_command(), "each step waits for the one before");
+        owner.handle_answer(command.lane, Answer::Failed);
+        if let Some(again) = owner.poll_command() {
+            assert_eq!(command, again);
+            owner.handle_answer(again.lane, store.answer(again.request));
+        }
+        steps.push((command.request, owner.durable().unwrap().end().0));
+    }
+    use Request::{DeleteOldManifests, PutLayer, PutManifest};
+    let is_in_order = matches!(
+        steps[..],
+        [
+            (PutLayer(_), 100),
+            (PutManifest(_), 100),
+            (Request::Read(Read::NewestClaim(_)), 200),
+            (DeleteOldManifests, 200)
+        ]
+    );
+    assert!(is_in_order, "{steps:?}");
+}
+
+#[test]
+fn replaced_owner_releases_and_removes_nothing() {
+    let mut store = Store::new();
+    let mut old = store.start(whole());
+    store.claim(whole());
+    store.rewrite(&mut old);
+    assert_eq!(Some(End::Superseded { generation: ShardGeneration(1), newest: ShardGeneration(2) }), old.end());
+    assert!(store.layers.contains(&IMPORTED));
+}
+
+#[test]
+fn layer_that_the_manifest_names_is_never_removed() {
+    let mut store = Store::new();
+    let mut owner = store.start(whole());
+    owner.handle_unused([IMPORTED]);
+    store.sweep(&mut owner);
+    assert!(store.layers.contains(&IMPORTED));
+}
+
+#[test]
+fn sweep_takes_only_unnamed_layers_of_earlier_processes() {
+    let mut store = Store::new();
+    store.claim(whole());
+    let Ok(Attaching::Ready(start)) = store.attach(whole()) else { panic!("no manifest") };
+    let mut owner = ShardMachine::new(*start, ShardGeneration(2), 50);
+    let id = |(generation, number)| LayerId { generation: ShardGeneration(generation), number, ..IMPORTED };
+    store.layers.extend([(1, 70), (2, 49), (2, 50), (3, 1)].map(id));
+    store.sweep(&mut owner);
+    assert_eq!(BTreeSet::from([(0, 1), (2, 50), (3, 1)].map(id)), store.layers);
+    assert_eq!(2, owner.orphans_removed());
+}
+
+#[test]
+fn last_shard_that_names_a_layer_removes_it() {
+    let mut store = Store::new();
+    let mut parent = store.start(whole());
+    store.begin_split(&mut parent);
+    let [mut low, mut high] = [0, 1].map(|at| store.start(even(1, 2)[at]));
+    for owner in [&mut low, &mut parent] {
+        store.rewrite(owner);
+        assert!(store.layers.contains(&IMPORTED));
+    }
+    store.rewrite(&mut high);
+    assert!(!store.layers.contains(&IMPORTED));
+}
+
+/// An heir may have read its parent's manifest, and not have written its own yet.
+#[test]
+fn heir_without_a_manifest_keeps_all_layers_until_it_is_retired() {
+    let mut store = Store::new();
+    let mut parent = store.start(whole());
+    store.begin_split(&mut parent);
+    store.rewrite(&mut parent);
+    assert!(store.layers.contains(&IMPORTED) && parent.is_removal_put_off());
+    store.step(&Step::GiveUp);
+    store.step(&Step::Finish);
+    store.sweep(&mut parent);
+    assert!(!store.layers.contains(&IMPORTED) && !parent.is_removal_put_off());
+}
+
+/// The old owner of an heir writes a manifest without the layer, after the new owner has started from the one before.
+#[test]
+fn late_manifest_of_a_replaced_owner_frees_no_layer() {
+    let mut store = Store::new();
+    let mut parent = store.start(whole());
+    store.begin_split(&mut parent);
+    let [mut low, mut high] = [0, 1].map(|at| store.start(even(1, 2)[at]));
+    store.rewrite(&mut parent);
+    store.claim(even(1, 2)[0]);
+    store.rewrite(&mut low);
+    store.rewrite(&mut high);
+    assert!(store.layers.contains(&IMPORTED));
+}
+
+#[test]
+fn shard_with_the_metadata_cleans_up_after_retired_shards() {
+    let mut store = Store::new();
+    let mut parent = store.start(whole());
+    store.begin_split(&mut parent);
+    let [mut low, mut high] = [0, 1].map(|at| store.start(even(1, 2)[at]));
+    let only_the_parents = store.rewrite(&mut parent);
+    store.step(&Step::Switch);
+    store.sweep(&mut low);
+    assert!(store.layers.contains(&only_the_parents), "a leaving shard still has readers");
+    store.step(&Step::Finish);
+    store.sweep(&mut high);
+    store.sweep(&mut low);
+    assert_eq!(BTreeSet::from([IMPORTED]), store.layers);
+    store.sweep(&mut parent);
+    assert_eq!(Some(End::Retired), parent.end());
+    assert_eq!(Err(AttachError::Retired), store.attach(whole()));
+}
+
+/// Without the parent's manifest of version 2, an older engine could take the parent over and remove the heir's layers.
+#[test]
+fn heir_waits_until_its_parent_knows_of_it() {
+    let mut store = Store::new();
+    store.start(whole());
+    let heir = even(1, 2)[0];
+    assert_eq!(Err(AttachError::NoManifest), store.attach(heir));
+    store.step(&Step::Begin(even(1, 2)));
+    assert_eq!(Ok(Attaching::Wait(Wait::Parent(ShardId(0)))), store.attach(heir));
+    store.start(whole());
+    assert_eq!(1, store.start(heir).manifest().map_version);
+}
+
+#[test]
+fn history_stays_during_a_change_and_for_a_lease_period_after_it() {
+    const SECOND: u64 = 1_000_000_000;
+    let mut store = Store::new();
+    let mut parent = store.start(whole());
+    flush(&mut parent, Lsn(1000));
+    store.run(&mut parent);
+    let mut tending = Tending::new(Leases::new(Instant(0), std::time::Duration::from_secs(10)), 100, &parent);
+    let mut collects = |machine: &ShardMachine, second: u64| {
+        let work = tending.next_work(machine, &Limits::DEFAULT, &BTreeSet::new(), Instant(second * SECOND));
+        matches!(work, Work::Collect { horizon: Lsn(900), .. })
+    };
+    assert!(collects(&parent, 10));
+    store.begin_split(&mut parent);
+    assert!(!collects(&parent, 20) && !collects(&parent, 50));
+    store.step(&Step::GiveUp);
+    store.step(&Step::Finish);
+    parent.handle_map(store.map.clone());
+    assert!(!collects(&parent, 70) && !collects(&parent, 79) && collects(&parent, 80));
+}

@@ -1,0 +1,5 @@
+//! The rules of the crate, one at a time. The simulator plays them together, with faults.
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod machine;
+mod map;
