@@ -1,8 +1,8 @@
 //! The intercepted calls. Each makes its real call or does what replaces it; `calls.txt` says why each is intercepted.
 //!
-//! `open`, `openat` and `prctl` are variadic in C. On x86-64 a caller passes the integer arguments of a variadic function in the
-//! same registers as those of an ordinary one, so a definition with fixed arguments receives them. An argument that the caller
-//! did not pass is an arbitrary register, which the real function ignores as it does for a C caller.
+//! `open`, `openat` and `prctl` are variadic in C. On Linux for x86-64 and arm64 a caller passes the integer arguments of a
+//! variadic function in the same registers as those of an ordinary one, so a definition with fixed arguments receives them. An
+//! argument that the caller did not pass is an arbitrary register, which the real function ignores as it does for a C caller.
 #![allow(unsafe_code, reason = "exports C functions that take raw pointers")]
 
 use crate::{

@@ -51,7 +51,7 @@ macro_rules! real_functions {
             /// As for the C function: the arguments are those of the intercepted caller.
             pub unsafe fn $function($($argument: $kind),*) -> $result {
                 type Signature = unsafe extern "C" fn($($kind),*) -> $result;
-                // SAFETY: the address is that of the C function of this name, which has this signature on x86-64
+                // SAFETY: the address is that of the C function of this name, which has this signature on x86-64 and arm64
                 // (`openat`, `fcntl` and `prctl` are variadic there; integer arguments travel in the same registers).
                 let function = unsafe { core::mem::transmute::<*mut c_void, Signature>($table.get()) };
                 // SAFETY: promised by the caller.

@@ -28,7 +28,48 @@ const LATE: ssize_t = -65_536;
 /// kernel.
 static WORD_OFFSET: AtomicIsize = AtomicIsize::new(0);
 
-// The kernel continues a thread only at an abort address that has glibc's signature before it.
+#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
+compile_error!("the restartable sequence of `send` is written for x86-64 and arm64 only");
+
+/// The body of `lakebase_timely_send`. The sequence runs from label 2 to label 3, and label 4 is its abort address. The kernel
+/// continues a thread only at an abort address that has glibc's signature before it (`RSEQ_SIG`, bits/rseq.h).
+#[cfg(target_arch = "x86_64")]
+macro_rules! instructions {
+    () => {
+        "mov r10, rcx
+        mov eax, {sendto}
+    2:  cmp qword ptr [r8], r9
+        jne 4f
+        xor r8d, r8d
+        xor r9d, r9d
+    lakebase_timely_send_call:
+        syscall
+    3:  ret
+        .byte 0x0f, 0xb9, 0x3d
+        .long 0x53053053
+    4:  mov rax, {late}
+        ret"
+    };
+}
+
+#[cfg(target_arch = "aarch64")]
+macro_rules! instructions {
+    () => {
+        "mov x8, #{sendto}
+    2:  ldr x9, [x4]
+        cmp x9, x5
+        b.ne 4f
+        mov x4, xzr
+        mov x5, xzr
+    lakebase_timely_send_call:
+        svc #0
+    3:  ret
+        .inst 0xd428bc00
+    4:  mov x0, #{late}
+        ret"
+    };
+}
+
 global_asm!(
     ".pushsection .text.lakebase_timely_send, \"ax\", @progbits",
     ".hidden lakebase_timely_send",
@@ -36,23 +77,9 @@ global_asm!(
     ".globl lakebase_timely_send",
     ".globl lakebase_timely_send_call",
     ".type lakebase_timely_send, @function",
+    ".balign 4",
     "lakebase_timely_send:",
-    "mov r10, rcx",
-    "mov eax, {sendto}",
-    "2:",
-    "cmp qword ptr [r8], r9",
-    "jne 4f",
-    "xor r8d, r8d",
-    "xor r9d, r9d",
-    "lakebase_timely_send_call:",
-    "syscall",
-    "3:",
-    "ret",
-    ".byte 0x0f, 0xb9, 0x3d",
-    ".long 0x53053053",
-    "4:",
-    "mov rax, {late}",
-    "ret",
+    instructions!(),
     ".size lakebase_timely_send, . - lakebase_timely_send",
     ".popsection",
     // `struct rseq_cs`: version, flags, first instruction, length, abort address.
@@ -112,10 +139,13 @@ fn word() -> &'static AtomicU64 {
         return &NONE;
     }
     let thread: *const u8;
-    // SAFETY: on x86-64 the first word of a thread's control block is its own address. glibc keeps `struct rseq` at a fixed
-    // distance from it as long as the thread lives, and the caller uses the word no longer than that.
+    // SAFETY: the thread pointer is the first word of the thread's control block on x86-64, and a register on arm64. glibc keeps
+    // `struct rseq` at a fixed distance from it as long as the thread lives, and the caller uses the word no longer than that.
     unsafe {
+        #[cfg(target_arch = "x86_64")]
         asm!("mov {}, fs:0", out(reg) thread, options(nostack, preserves_flags, readonly));
+        #[cfg(target_arch = "aarch64")]
+        asm!("mrs {}, tpidr_el0", out(reg) thread, options(nostack, preserves_flags, nomem));
         &*thread.offset(offset).cast::<AtomicU64>()
     }
 }
@@ -201,22 +231,37 @@ mod tests {
         status
     }
 
+    /// Replaces the first instruction in a word of code with a breakpoint: `int3` on x86-64, `brk #0` on arm64.
+    fn with_breakpoint(code: i64) -> i64 {
+        if cfg!(target_arch = "x86_64") { code & !0xFF | 0xCC } else { code & !0xFFFF_FFFF | 0xD420_0000 }
+    }
+
+    /// The program counter, and how far behind a breakpoint it points when the process has stopped there.
+    fn program_counter(registers: &mut libc::user_regs_struct) -> (&mut u64, u64) {
+        #[cfg(target_arch = "x86_64")]
+        return (&mut registers.rip, 1);
+        #[cfg(target_arch = "aarch64")]
+        return (&mut registers.pc, 0);
+    }
+
     /// Lets a traced child run until it is about to execute the instruction at `place`. Leaves it stopped there and no longer
     /// traced.
     fn stop_at(child: i32, place: *const u8) {
         let mut registers = MaybeUninit::<libc::user_regs_struct>::uninit();
+        let mut buffer = libc::iovec { iov_base: registers.as_mut_ptr().cast(), iov_len: size_of_val(&registers) };
+        let general = libc::NT_PRSTATUS as usize;
         // SAFETY: the child is stopped by this tracer, and its memory is a copy of ours; the kernel fills `registers`.
         unsafe {
             let code = libc::ptrace(libc::PTRACE_PEEKTEXT, child, place, 0);
-            assert_eq!(0, libc::ptrace(libc::PTRACE_POKETEXT, child, place, code & !0xFF | 0xCC), "a breakpoint");
+            assert_eq!(0, libc::ptrace(libc::PTRACE_POKETEXT, child, place, with_breakpoint(code)), "a breakpoint");
             assert_eq!(0, libc::ptrace(libc::PTRACE_CONT, child, 0, 0));
             assert_eq!(libc::SIGTRAP, libc::WSTOPSIG(status_of(child)));
             assert_eq!(0, libc::ptrace(libc::PTRACE_POKETEXT, child, place, code));
-            assert_eq!(0, libc::ptrace(libc::PTRACE_GETREGS, child, 0, registers.as_mut_ptr()));
-            let registers = registers.assume_init_mut();
-            assert_eq!(place as u64 + 1, registers.rip);
-            registers.rip = place as u64;
-            assert_eq!(0, libc::ptrace(libc::PTRACE_SETREGS, child, 0, registers));
+            assert_eq!(0, libc::ptrace(libc::PTRACE_GETREGSET, child, general, &raw mut buffer));
+            let (counter, behind) = program_counter(&mut *buffer.iov_base.cast());
+            assert_eq!(place as u64 + behind, *counter);
+            *counter = place as u64;
+            assert_eq!(0, libc::ptrace(libc::PTRACE_SETREGSET, child, general, &raw mut buffer));
             assert_eq!(0, libc::ptrace(libc::PTRACE_DETACH, child, 0, libc::SIGSTOP));
         }
         assert!(libc::WIFSTOPPED(status_of(child)));

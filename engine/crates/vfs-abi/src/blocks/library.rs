@@ -115,6 +115,9 @@ impl<'a> BlockMap<'a> {
     /// does not change the version of a local block: the read may see it or not, as on a plain file.
     #[inline]
     pub fn is_unchanged(&self, file: FileRef, first: u32, end: u32, stamp: u64) -> bool {
+        // An acquiring load orders only later accesses. Without this fence arm64 could load the versions before the file's bytes,
+        // and so miss an eviction. On x86-64 the fence is no instruction.
+        core::sync::atomic::fence(Acquire);
         let mut sum = 0u64;
         for block in Self::clamp(first, end) {
             if let Some(word) = self.word(file, block) {
