@@ -82,10 +82,13 @@ fn check_pure(name: &str, files: &[(String, String)], findings: &mut Findings) -
             findings.problem(format!("{path}: a pure crate says {attribute}"));
         }
     }
-    // Only `normal` dependencies count: tests of pure crates may use std and other crates.
+    // Only `normal` dependencies count: tests of pure crates may use std and other crates. The target is fixed, because on arm64
+    // the hash functions of `wire` depend on libc, only to ask which instructions the processor has.
     let tree = output(Command::new(env!("CARGO")).current_dir(root().join("engine")).args([
         "tree",
         "--offline",
+        "--target",
+        "x86_64-unknown-linux-gnu",
         "--package",
         name,
         "--edges",
