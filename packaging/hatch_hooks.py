@@ -15,12 +15,15 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from hatchling.builders.wheel import WheelBuilderConfig
 from hatchling.metadata.plugin.interface import MetadataHookInterface
 
 ENGINE = "lakebase"
 LIBRARY = "liblakebase_vfs.so"
 # Below the installation's prefix, where the operator looks. In bin/, pipx and uv would offer the library as a command.
 LIBRARY_DIRECTORY = "lib/lakebase"
+# The licences of the crates that are linked into the binaries. `scripts/release` puts this file beside pyproject.toml.
+LICENCES = "licences.txt"
 
 
 class OperatorMetadata(MetadataHookInterface):
@@ -32,7 +35,7 @@ class OperatorMetadata(MetadataHookInterface):
         metadata.update({field: operator[field] for field in metadata["dynamic"]})
 
 
-class EngineBinaries(BuildHookInterface):
+class EngineBinaries(BuildHookInterface[WheelBuilderConfig]):
     """Adds stripped copies of the engine and its library."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
@@ -44,6 +47,8 @@ class EngineBinaries(BuildHookInterface):
         engine, library = (_strip(built / name, Path(self._stripped.name)) for name in (ENGINE, LIBRARY))
         build_data["shared_scripts"][engine] = ENGINE
         build_data["shared_data"][library] = f"{LIBRARY_DIRECTORY}/{LIBRARY}"
+        if (licences := Path(self.root) / LICENCES).is_file():
+            build_data["shared_data"][str(licences)] = f"share/doc/lakebase/{LICENCES}"
         build_data["pure_python"] = False
         # Neither binary links to Python, so one wheel serves every version of it.
         build_data["tag"] = f"py3-none-linux_{platform.machine()}"
@@ -55,8 +60,10 @@ class EngineBinaries(BuildHookInterface):
 
 def _check_machine() -> None:
     system, machine = platform.system(), platform.machine()
-    if (system, machine) != ("Linux", "x86_64"):
-        _refuse(f"this is {system} on {machine}: install on Linux on x86_64, for example in a virtual machine")
+    if system != "Linux" or machine not in ("x86_64", "aarch64"):
+        _refuse(
+            f"this is {system} on {machine}: install on Linux on x86_64 or aarch64, for example in a virtual machine"
+        )
     if platform.libc_ver()[0] != "glibc":
         _refuse("this system has no glibc: install on one that has, such as Debian 12")
 
@@ -65,7 +72,12 @@ def _compile(workspace: Path) -> Path:
     """Builds engine and library; returns their directory."""
     # rustup's installer puts cargo there, and may leave PATH as it is.
     path = os.pathsep.join([os.environ.get("PATH", os.defpath), os.path.expanduser("~/.cargo/bin")])  # noqa: PTH111 (no error without a home)
-    needed = {"cargo": "Rust (https://rustup.rs)", "cc": "a C compiler (Debian: gcc and libc6-dev)"}
+    # strip runs only after the compiler, but its absence should not show after minutes of work.
+    needed = {
+        "cargo": "Rust (https://rustup.rs)",
+        "cc": "a C compiler (Debian: gcc and libc6-dev)",
+        "strip": "binutils",
+    }
     missing = [what for program, what in needed.items() if shutil.which(program, path=path) is None]
     if missing:
         _refuse(
@@ -92,7 +104,10 @@ def _strip(binary: Path, directory: Path) -> str:
     if shutil.which("strip") is None:
         _refuse("the program strip is missing: install binutils")
     copy = directory / binary.name
-    subprocess.run(["strip", "--strip-unneeded", "-o", copy, binary], check=True)
+    if subprocess.run(["strip", "--strip-unneeded", "-o", copy, binary], check=False).returncode != 0:
+        _refuse(
+            f"cannot strip {binary}, see above: it must be built for {platform.machine()}, and {directory} needs room"
+        )
     copy.chmod(0o755)
     return str(copy)
 

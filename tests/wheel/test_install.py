@@ -1,14 +1,19 @@
 """The wheel `lakebase`, built from this build's binaries, and used without the checkout."""
 
 import json
+import platform
 import re
+import shutil
+import subprocess
 import tomllib
 import zipfile
 from email import message_from_bytes
 from pathlib import Path
 
+import pytest
+
 from lakebase_testing.documents import TOP, commands
-from lakebase_testing.environment import environment
+from lakebase_testing.environment import environment, is_root, scratch
 from lakebase_testing.installed import Installation, check_getting_started
 
 WITHOUT_STORAGE = """
@@ -28,11 +33,27 @@ def test_wheel_has_a_manylinux_tag_and_the_operators_metadata(wheel: Path) -> No
     with zipfile.ZipFile(wheel) as archive:
         metadata = message_from_bytes(archive.read(f"lakebase-{project['version']}.dist-info/METADATA"))
 
-    assert re.fullmatch(r"lakebase-[\d.]+-py3-none-manylinux_2_\d+_x86_64\.whl", wheel.name)
+    assert re.fullmatch(rf"lakebase-[\d.]+-py3-none-manylinux_2_\d+_{platform.machine()}\.whl", wheel.name)
     assert set(metadata.get_all("Requires-Dist", [])) == {
         *project["dependencies"],
         "lakebase-postgres; extra == 'postgres'",
     }
+
+
+def test_wheel_of_a_release_has_the_licences_of_its_crates(tmp_path: Path) -> None:
+    """The MIT and BSD licences require their text in every copy of a program. The layout is that of `scripts/release`."""
+    source = tmp_path / "source"
+    shutil.copytree(TOP / "operator" / "src", source / "operator" / "src", ignore=shutil.ignore_patterns("__pycache__"))
+    (source / "packaging").mkdir()
+    for name in ("pyproject.toml", "LICENSE", "operator/pyproject.toml", "packaging/hatch_hooks.py"):
+        shutil.copy(TOP / name, source / name)
+    (source / "licences.txt").write_text("the crates' licences")
+
+    subprocess.run([TOP / "scripts" / "wheel", tmp_path, source], check=True)
+
+    with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as archive:
+        (name,) = (name for name in archive.namelist() if name.endswith(".data/data/share/doc/lakebase/licences.txt"))
+        assert archive.read(name) == b"the crates' licences"
 
 
 def test_engine_is_installed_as_a_stripped_native_program(user: Installation) -> None:
@@ -66,6 +87,20 @@ def test_a_row_survives_the_primary_without_checkout_or_manifest(user: Installat
 
     assert " PostgreSQL 17." in seen.partition("available: ")[2]
     check_getting_started(user)
+
+
+@pytest.mark.skipif(not is_root(), reason="needs root")
+def test_root_can_name_a_user_whose_group_has_another_name(user: Installation) -> None:
+    """Regression: without a user postgres, `nobody` is the obvious choice, but Debian calls its group `nogroup`."""
+    place = scratch("as-root")
+    variables = {"LAKEBASE_PG_USER": "nobody", "PYTHONDONTWRITEBYTECODE": "1"}
+    try:
+        up = user.shell(f"lakebase up --dir {place}/new --timeout 120", variables, wrapper=[])
+    finally:
+        user.shell(f"lakebase down --delete-data --dir {place}/new", variables, wrapper=[])
+        shutil.rmtree(place)
+
+    assert up.returncode == 0, up.stdout + up.stderr
 
 
 def test_a_lakebase_from_a_manifest_without_storage_on_the_postgres_of_the_extra(user: Installation) -> None:

@@ -1,5 +1,6 @@
 """Machines on which the wheel cannot be built or used: one line says what to do, the status is not 0, and nothing is left."""
 
+import platform
 import shutil
 import subprocess
 import sys
@@ -12,6 +13,9 @@ from lakebase_testing.documents import TOP
 from lakebase_testing.environment import as_ordinary_user, environment, is_root, scratch
 from lakebase_testing.faults import SmallDisk
 from lakebase_testing.installed import Installation
+
+# The 32-bit architecture that setarch can report on this machine.
+UNSUPPORTED = {"x86_64": "i686", "aarch64": "armv8l"}[platform.machine()]
 
 
 @pytest.fixture
@@ -58,7 +62,9 @@ def test_up_refuses_another_postgres(user: Installation, place: Path, version: s
 
 def test_up_refuses_another_architecture(user: Installation) -> None:
     """pip refuses the wheel by its tag; this is an installation that was copied. setarch changes what uname reports."""
-    assert "this is Linux on i686: a lakebase needs Linux on x86_64" in refusal(user, "setarch i686 lakebase up")
+    line = refusal(user, f"setarch {UNSUPPORTED} lakebase up")
+
+    assert f"this is Linux on {UNSUPPORTED}: a lakebase needs Linux on x86_64 or aarch64" in line
 
 
 def test_up_names_the_glibc_that_a_program_needs(user: Installation, place: Path) -> None:
@@ -113,12 +119,17 @@ def test_up_as_root_refuses_a_home_that_postgres_cannot_enter(user: Installation
 @pytest.mark.parametrize(
     ("wrapper", "expected"),
     [
-        ([], "lakebase: compiling the engine needs Rust (https://rustup.rs) and a C compiler"),
-        (["setarch", "i686"], "lakebase: this is Linux on i686: install on Linux on x86_64"),
+        (
+            [],
+            "lakebase: compiling the engine needs Rust (https://rustup.rs) and a C compiler "
+            "(Debian: gcc and libc6-dev) and binutils",
+        ),
+        (["setarch", UNSUPPORTED], f"lakebase: this is Linux on {UNSUPPORTED}: install on Linux on x86_64 or aarch64"),
+        (["env", "LAKEBASE_WHEEL_BIN=/nowhere"], "lakebase: /nowhere/lakebase does not exist: name the directory"),
     ],
 )
 def test_build_from_source_says_what_is_missing(place: Path, wrapper: list[str], expected: str) -> None:
-    """What `pip install git+URL` shows on a machine without a toolchain, or with another processor."""
+    """What `pip install git+URL` shows on a machine without a toolchain, with another processor, or with a wrong variable."""
     bare = ["env", "PATH=/nowhere", f"HOME={place}"]
     # uv installs the back end with the user's configuration; only the back end runs on the bare machine.
     backend = ["uv", "run", "--quiet", "--no-project", "--isolated", "--python", sys.executable, "--with", "hatchling"]

@@ -51,7 +51,8 @@ class Engine:
         """Returns a command line that runs `command` as PostgreSQL's user."""
         if not self.postgres_user:
             return command
-        return ["setpriv", f"--reuid={self.postgres_user}", f"--regid={self.postgres_user}", "--init-groups", *command]
+        group = pwd.getpwnam(self.postgres_user).pw_gid
+        return ["setpriv", f"--reuid={self.postgres_user}", f"--regid={group}", "--init-groups", *command]
 
 
 def find_engine() -> Engine:
@@ -122,8 +123,8 @@ def _check_postgres(postgres: str) -> None:
 def _check_kernel() -> None:
     name, release, machine = platform.system(), platform.release(), platform.machine()
     found = re.match(r"(\d+)\.(\d+)", release)
-    if name != "Linux" or machine != "x86_64":
-        raise NotReady(f"this is {name} on {machine}: a lakebase needs Linux on x86_64")
+    if name != "Linux" or machine not in ("x86_64", "aarch64"):
+        raise NotReady(f"this is {name} on {machine}: a lakebase needs Linux on x86_64 or aarch64")
     if found is None or (int(found[1]), int(found[2])) < KERNEL_MIN:
         raise NotReady(f"Linux {release} is too old: {KERNEL_MIN[0]}.{KERNEL_MIN[1]} or later is needed")
 

@@ -147,7 +147,7 @@ class Jobs:
         shutil.rmtree(self._scratch, ignore_errors=True)
         self._scratch.mkdir()
         if engine.postgres_user:
-            shutil.chown(self._scratch, engine.postgres_user, engine.postgres_user)
+            shutil.chown(self._scratch, engine.postgres_user)
         pgdata = self._scratch / "pgdata"
         initdb = [f"{engine.postgres_bin_dir}/initdb", f"--pgdata={pgdata}", *OPTIONS]
         await run(engine.as_postgres(initdb), seconds=_INITDB_SECONDS)
