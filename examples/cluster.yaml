@@ -22,7 +22,7 @@ spec:
   safekeepers:
     count: 3 # or 5; commits need a majority of them
   pageServers:
-    shards: 2 # fixed once the lakebase exists
+    shards: 2 # can change while clients work
   objectStorage: # `local up` uses a directory instead, unless --object-storage says where
     url: s3://lakebase/demo
     endpoint: http://objectstore:9000 # the server of objectstore.yaml; the default is Amazon S3

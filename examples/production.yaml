@@ -23,7 +23,7 @@ spec:
     resources: {requests: {cpu: "1"}}
     storage: {size: 50Gi} # use your fastest disks: every commit waits for them
   pageServers:
-    shards: 4 # fixed once the lakebase exists; each shard uses one core
+    shards: 4 # can change while clients work; each shard uses one core
     resources: {requests: {cpu: "1"}}
     cache: {size: 100Gi}
   objectStorage:

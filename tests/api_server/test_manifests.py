@@ -81,7 +81,7 @@ def example(**changes: object) -> Document:
         ("spec.safekeepers.count", 4, "Unsupported value: 4"),
         ("spec.safekeepers.replaceAfter", "30s", "write at least 1min"),
         ("spec.pageServers.shards", 0, "should be greater than or equal to 1"),
-        ("spec.pageServers.shards", 5, "a lakebase keeps the number of shards that it was made with"),
+        ("spec.pageServers.autoscale", {"min": 3, "max": 2}, "write a max that is at least min"),
         ("spec.objectStorage.url", None, "spec.objectStorage.url: Required value"),
         ("spec.objectStorage.url", "http://bucket", "spec.objectStorage.url in body should match"),
         ("spec.objectStorage.url", "s3://other/demo", "the data is there: export the lakebase"),

@@ -43,6 +43,7 @@ class Agent:
     predecessor_ended: bool = False
     configuration: Configuration | None = None
     shard_map_version: int = 0
+    shards: tuple[int, ...] = ()
 
     @property
     def awake(self) -> bool:

@@ -3,7 +3,7 @@
 An act that is impossible at its moment does nothing, so every list is a valid walk, also after shrinking.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
 
 from control_plane.acceptor import Acceptor
@@ -19,6 +19,8 @@ from lakebase_operator.plan.shards import QUICK_ENDS_MAX
 Act = tuple[str, int, int]
 """The act's name, and two numbers that choose its target."""
 Walk = Sequence[Act]
+Acts = Mapping[str, tuple[int, Callable[[World, int, int], None]]]
+"""The weight of each act, and its function."""
 
 
 def run(
@@ -43,17 +45,17 @@ def run(
     return world
 
 
-def draw(seed: int, length: int) -> list[Act]:
-    """The random walk of a seed."""
-    random = Random(seed)
-    names = random.choices(list(ACTS), weights=[weight for weight, _ in ACTS.values()], k=length)
+def draw(seed: int, length: int, acts: Acts | None = None) -> list[Act]:
+    """The random walk of a seed, by default of ACTS."""
+    random, acts = Random(seed), acts or ACTS
+    names = random.choices(list(acts), weights=[weight for weight, _ in acts.values()], k=length)
     return [(name, random.randrange(1 << 16), random.randrange(1 << 16)) for name in names]
 
 
 def step(world: World, act: Act) -> None:
     """Runs one act."""
     name, first, second = act
-    ACTS[name][1](world, first, second)
+    RESHARDING_ACTS[name][1](world, first, second)
 
 
 def _operator(world: World, first: int) -> Operator:
@@ -249,6 +251,7 @@ def _restore(world: World, first: int, _: int) -> None:
     if world.stored is None:
         return
     world.versions += 1
+    world.was_restored = True
     if first % 5 == 0:
         world.stored = Stored(ClusterStatus(), str(world.versions))
     elif world.backups:
@@ -268,7 +271,27 @@ def _declare(world: World, first: int, second: int) -> None:
         "compute": {"replicas": first % 4},
         "postgres": {"parameters": {"max_connections": f"{100 + second % 3}"}},
     }
-    world.cluster = demo(**spec, fenced=world.cluster.spec.fenced)
+    shards = world.cluster.spec.page_servers.shards
+    world.cluster = demo(**spec, pageServers={"shards": shards}, fenced=world.cluster.spec.fenced)
+
+
+def _reshard(world: World, first: int, _: int) -> None:
+    """The user declares another number of page servers, or takes a change back."""
+    world.declare_shards(1 + first % 4)
+
+
+def _page_server_fault(world: World, first: int, second: int) -> None:
+    """One page server crashes, perhaps with the loss of its disk, or an operator stops reaching it."""
+    servers = sorted(world.page_servers)
+    if not servers:
+        return
+    server = world.page_servers[servers[first % len(servers)]]
+    if second % 3 == 0:
+        _operator(world, second // 3).cut_off.add(server.name)
+        return
+    server.running, server.since_ms = False, world.now
+    if second % 3 == 1:
+        server.disk = ""
 
 
 def _fence(world: World, first: int, _: int) -> None:
@@ -276,7 +299,7 @@ def _fence(world: World, first: int, _: int) -> None:
     world.declare_fenced(first % 2 == 0)
 
 
-ACTS: dict[str, tuple[int, Callable[[World, int, int], None]]] = {
+ACTS: Acts = {
     "time": (20, _time),
     "rounds": (20, _rounds),
     "rough rounds": (14, _rough_rounds),
@@ -302,16 +325,24 @@ ACTS: dict[str, tuple[int, Callable[[World, int, int], None]]] = {
     "declare": (1, _declare),
     "fence": (2, _fence),
 }
-"""The weight of each act, and its function."""
+RESHARDING_ACTS: Acts = {
+    **ACTS,
+    "rounds": (40, _rounds),
+    "rough rounds": (30, _rough_rounds),
+    "restore": (4, _restore),
+    "reshard": (16, _reshard),
+    "one page server": (8, _page_server_fault),
+}
+"""All acts, with enough rounds for several changes of the shards in a walk."""
 
 
 def find_violation(
-    planner: Planner, *, walks: int, length: int, heal: Callable[[World], None] = World.heal
+    planner: Planner, *, walks: int, length: int, heal: Callable[[World], None] = World.heal, acts: Acts = ACTS
 ) -> tuple[int, Violation] | None:
     """The first seed whose walk breaks a rule under this planner, with the violation; None if no walk does."""
     for seed in range(walks):
         try:
-            run(draw(seed, length), planner=planner, heal=heal)
+            run(draw(seed, length, acts), planner=planner, heal=heal)
         except Violation as violation:
             return seed, violation
     return None

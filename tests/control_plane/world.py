@@ -4,6 +4,7 @@ Time passes in ticks of 50 ms, and every writer tries one commit per tick. A cal
 *delivered*, or never; its answer may be lost. An observation reads the status first and the facts later.
 """
 
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from types import MappingProxyType
@@ -11,12 +12,14 @@ from typing import TypeVar
 
 from control_plane.acceptor import START_LSN, Acceptor, Refused
 from control_plane.agent import Agent
+from control_plane.page_service import IMPORTED, PageServer, ShardMaps, numbers
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import FailoverCause, Identity, Signal
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import (
     Applied,
+    ChangeShardMap,
     ClusterDescription,
     ComputeReport,
     ComputeRole,
@@ -28,6 +31,7 @@ from lakebase_operator.plan.model import (
     EnsureMember,
     Fence,
     FenceReply,
+    ForgetShard,
     Grant,
     ImportJob,
     JobState,
@@ -49,18 +53,20 @@ from lakebase_operator.plan.model import (
     SafekeeperReport,
     SetMembership,
     ShardOwner,
-    ShardRange,
     Step,
     StoreAnswer,
     Stored,
     WriteStatus,
 )
 from lakebase_operator.plan.quorum import NOBODY, all_members, is_majority
+from lakebase_operator.plan.shards import QUICK_ENDS_MAX
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Place, Port, Role
 
 TICK_MS = 50
 PORTS = {port: 7000 + number for number, port in enumerate(Port)}
+_RESTART_MS = 200
+"""After this time the platform restarts a page server that has ended."""
 CALLS_MAX = 40
 """The maximum of calls under way; beyond it the oldest call is lost."""
 
@@ -89,22 +95,6 @@ class SimulatedSite:
         """The place of a member. Every member is a host of its own, so all of them have the same ports."""
         del role
         return Place(name, "0.0.0.0", PORTS, "/data", "/tls/own.pem", "/tls/own.key", "/tls/ca.pem")
-
-
-@dataclass
-class PageServer:
-    """A page server: its generation, and the disk that claimed it."""
-
-    name: str
-    shard: int
-    generation: int
-    disk: str
-    running: bool = True
-    instance: int = 1
-    since_ms: int = 0
-    """When the process started or ended."""
-    quick_ends: int = 0
-    """Consecutive processes that ended right after their start: the page server cannot start."""
 
 
 @dataclass
@@ -162,6 +152,9 @@ class World:
         self.forgotten: list[Acceptor] = []
         """Safekeepers on lost machines that the platform was told to forget: they still run."""
         self.page_servers: dict[str, PageServer] = {}
+        self.shard_maps = ShardMaps()
+        self.stored_map_read = IMPORTED
+        """The map that operators last read from object storage: they do so only without a status, or without a page server."""
         self.manifests: dict[str, Manifest] = {}
         self.revisions: dict[str, str] = {}
         self.links_cut: set[tuple[str, str]] = set()
@@ -190,6 +183,7 @@ class World:
         self.finished_terms: list[int] = []
         self.is_fenced = False
         """The status has said that the lakebase is fenced, and the user has not released it since."""
+        self.was_restored = False
         self.plans = 0
 
     # ---- time ----
@@ -204,6 +198,7 @@ class World:
                 acknowledged = agent.step(self._reachable(agent), self.now, self.draw)
                 if acknowledged is not None:
                     self._judge_acknowledgement(agent, acknowledged)
+            self._run_page_servers()
             self._note_health()
 
     def draw(self) -> int:
@@ -219,6 +214,14 @@ class World:
         present = [*self.acceptors.values(), *self.forgotten]
         return [a for a in present if a.serves and (agent.name, a.name) not in self.links_cut]
 
+    def _run_page_servers(self) -> None:
+        for server in self.page_servers.values():
+            is_due = self.now - server.since_ms >= _RESTART_MS and server.quick_ends < QUICK_ENDS_MAX
+            if server.running:
+                self.shard_maps.attach(server)
+            elif is_due and server.disk and server.name not in self.held:
+                self._start_page_server(server)
+
     def _note_health(self) -> None:
         for agent in self.agents.values():
             reached = [a for a in self._reachable(agent) if a.elected == a.ballot == agent.ballot]
@@ -226,6 +229,12 @@ class World:
             is_well = agent.awake and agent.role.value == "primary" and 2 * len(reached) > len(configured)
             if not is_well:
                 self.unhealthy_ms[agent.name] = self.now
+
+    def declare_shards(self, count: int) -> None:
+        """Sets `spec.pageServers.shards`."""
+        page_servers = self.cluster.spec.page_servers.model_copy(update={"shards": count})
+        spec = self.cluster.spec.model_copy(update={"page_servers": page_servers})
+        self.cluster = self.cluster.model_copy(update={"spec": spec})
 
     def declare_fenced(self, fenced: bool) -> None:
         """Sets or removes `spec.fenced`."""
@@ -248,6 +257,8 @@ class World:
         identity = stored.status.identity if stored else None
         cluster = identity.cluster if identity else (self.imported.cluster if self.imported else "")
         is_found = self.imported is not None and self.imported.cluster == cluster
+        if identity is None or not any(map(self._page_server_said, self.page_servers.values())):
+            self.stored_map_read = self.shard_maps.newest
         description = self._description() if is_found else None
         operator.observed = Observed(
             name="demo",
@@ -339,6 +350,7 @@ class World:
                 if acceptor.disk != step.disk:
                     raise Refused("not_a_member")
                 acceptor.create(step.configuration)
+                acceptor.shards = dict.fromkeys(step.shards, 0) | acceptor.shards
             case Fence():
                 acceptor = self._acceptor(step.member)
                 if (step.term, step.writer) not in self.recorded:
@@ -360,7 +372,18 @@ class World:
                 return Outcome(Result.DONE, answer=DemoteReply(Lsn(agent.commit)))
             case PushShardMap():
                 agent = self._agent(step.member)
-                agent.shard_map_version = max(agent.shard_map_version, step.version)
+                if step.version > agent.shard_map_version:
+                    self._give_map(agent, step.version, tuple(shard.shard for shard in step.shards))
+            case ChangeShardMap():
+                server = self.page_servers.get(step.member)
+                if server is None or self._page_server_said(server) is None:
+                    raise Refused("unavailable")
+                self.shard_maps.step(step, self.now)
+                self.shard_maps.read_by(server, self.now)
+            case ForgetShard():
+                if not self.shard_maps.is_retired(step.shard):
+                    raise Violation(f"{step.member} keeps no more WAL for shard {step.shard}, which is not retired")
+                self._acceptor(step.member).shards.pop(step.shard, None)
             case DeclareDatabase():
                 if self._agent(step.member).role.value != "primary":
                     raise Refused("no_primary")
@@ -370,6 +393,11 @@ class World:
                 # The simulation has no certificates.
                 raise Refused("no_authority")
         return done
+
+    def _give_map(self, agent: Agent, version: int, shards: tuple[int, ...]) -> None:
+        if not set(shards) <= self.shard_maps.have_served:
+            raise Violation(f"{agent.name} is given shards {shards} before they serve")
+        agent.shard_map_version, agent.shards = version, shards
 
     def _acceptor(self, name: str) -> Acceptor:
         acceptor = self.acceptors.get(name)
@@ -392,7 +420,7 @@ class World:
         self.is_fenced = self.is_fenced or (self.cluster.spec.fenced and write.status.holds("Fenced"))
         if write.status.is_fenced:
             self.recorded.add((write.status.term, NOBODY))
-        for shard in write.status.shards:
+        for shard in write.status.owned_shards:
             self.generations.setdefault(shard.shard, set()).add(shard.generation)
         if failover is not None:
             self.recorded.add((failover.term, failover.writer))
@@ -434,6 +462,10 @@ class World:
                     agent.disk = self.id()
                 if self.revisions.get(name, manifest.revision) != manifest.revision:
                     agent.kill(self.now)
+                if not agent.running:
+                    text = manifest.files["compute.toml"]
+                    version, *shards = map(int, re.findall(r"^(?:version|shard) = (\d+)$", text, re.MULTILINE))
+                    self._give_map(agent, version, tuple(shards))
                 agent.start(self.now)
         self.revisions[name] = manifest.revision
 
@@ -454,16 +486,25 @@ class World:
             return
         if generation not in self.generations.get(shard, set()):
             raise Violation(f"{name} is started with generation {generation}, which it was not granted")
-        server.generation, server.running, server.since_ms, server.quick_ends = generation, True, self.now, 0
+        if shard >= self.shard_maps.newest.next_shard:
+            raise Violation(f"{name} is started before its shard is in a stored map")
+        server.generation, server.quick_ends = generation, 0
+        self._start_page_server(server)
+
+    def _start_page_server(self, server: PageServer) -> None:
+        shard, generation = server.shard, server.generation
+        server.running, server.since_ms = True, self.now
         server.instance += 1
         registered = max((a.shards.get(shard, 0) for a in self.acceptors.values()), default=0)
         claimed = self.claims.setdefault((shard, generation), server.disk)
         if claimed != server.disk or registered > generation:
             server.running = False
-            return
-        for acceptor in self.acceptors.values():
-            if acceptor.has_log:
-                acceptor.shards[shard] = max(acceptor.shards.get(shard, 0), generation)
+        else:
+            for acceptor in self.acceptors.values():
+                if acceptor.has_log:
+                    acceptor.shards[shard] = max(acceptor.shards.get(shard, 0), generation)
+            self.shard_maps.read_by(server, self.now)
+        server.quick_ends = 0 if server.running else server.quick_ends + 1
 
     def _remove(self, name: str) -> None:
         if name in self.agents and self.agents[name].lost:
@@ -482,7 +523,8 @@ class World:
             del self.acceptors[name]
             if acceptor.lost:
                 self.forgotten.append(acceptor)
-        self.page_servers.pop(name, None)
+        if name in self.page_servers:
+            self._judge_removal(self.page_servers.pop(name))
         self.manifests.pop(name, None)
 
     # ---- what is seen ----
@@ -541,10 +583,8 @@ class World:
     def _description(self) -> ClusterDescription | None:
         if self.imported is None:
             return None
-        shards = (ShardRange(0, 0, 1 << 32),)
-        return ClusterDescription(
-            self.imported, "7", 16 << 20, Lsn(START_LSN), 1, "743", 2048, shards, may_be_written=bool(self.claims)
-        )
+        found = ClusterDescription(self.imported, "7", 16 << 20, Lsn(START_LSN), 1, "743", 2048, IMPORTED.serving)
+        return replace(found, may_be_written=bool(self.claims), shard_map=self.stored_map_read)
 
     def _safekeeper_said(self, acceptor: Acceptor) -> SafekeeperReport | None:
         if not acceptor.up or acceptor.lost:
@@ -576,9 +616,10 @@ class World:
         return SafekeeperReport(acceptor.member, acceptor.disk, "io_uring", logs)
 
     def _page_server_said(self, server: PageServer) -> PageServerReport | None:
-        if not server.running:
+        if not server.running or server.shard not in self.shard_maps.with_manifest:
             return None
-        return PageServerReport(server.shard, server.generation, Lsn(0), Lsn(0))
+        report = PageServerReport(server.shard, server.generation, Lsn(0), Lsn(0))
+        return replace(report, standing=server.standing, shard_map=server.known, is_ready=not server.is_cold)
 
     def _compute_said(self, agent: Agent) -> ComputeReport | None:
         if not agent.awake or agent.lost:
@@ -596,6 +637,7 @@ class World:
             lease_remaining_ms=max(0, agent.lease_ms - self.now),
             replay_lsn=Lsn(agent.replay),
             shard_map_version=agent.shard_map_version,
+            shards=agent.shards,
         )
 
     # ---- judges ----
@@ -644,6 +686,20 @@ class World:
             raise Violation(
                 f"term {step.term} is given away with the end of the log at {end}, below acknowledged commits"
             )
+
+    def _judge_removal(self, server: PageServer) -> None:
+        """Checks that a removed page server is leaving or retired, and that no compute was left with it.
+
+        A late step may start a compute with an old map, and a restored status may not list every compute.
+        """
+        maps = self.shard_maps
+        if server.shard in numbers((*maps.newest.serving, *maps.newest.joining)):
+            raise Violation(f"{server.name} is removed, but the stored map needs it")
+        granted = self.stored.status.computes if self.stored and not self.was_restored else ()
+        for agent in (self.agents[grant.name] for grant in granted if grant.name in self.agents):
+            is_left = agent.running and agent.since_ms < maps.switched_ms and not maps.is_retired(server.shard)
+            if is_left and server.shard in agent.shards:
+                raise Violation(f"{server.name} is removed while {agent.name} reads from it")
 
     def _judge_record(self, term: int) -> None:
         """Checks that the terms of finished changes rise, even after the store was lost or restored."""
@@ -726,6 +782,20 @@ class World:
             f"does not end: {waiting}; {last.steps if last else ()}; failover {status.failover if status else None}"
         )
 
+    def _are_shards_settled(self) -> bool:
+        """Whether the declared number of shards serves, every member knows exactly these, and nothing else is left."""
+        newest = self.shard_maps.newest
+        serving = numbers(newest.serving)
+        answering = {server.shard for server in self.page_servers.values() if self._page_server_said(server)}
+        return (
+            not newest.joining
+            and not newest.leaving
+            and len(serving) == len(self.page_servers) == self.cluster.spec.page_servers.shards
+            and answering == serving
+            and all(set(agent.shards) == serving for agent in self.agents.values() if agent.awake)
+            and all(set(acceptor.shards) <= serving for acceptor in self.acceptors.values() if acceptor.serves)
+        )
+
     def is_settled(self) -> bool:
         """Whether the status's primary acknowledges commits in its term, every log serves, and no change of the writer is under
         way.
@@ -742,5 +812,6 @@ class World:
             and agent.quorum
             and self.now >= agent.acknowledge_from_ms
             and self.endpoints.read_write == status.primary
+            and (not self.shard_maps.steps or self._are_shards_settled())
             and not any(acceptor.failed for acceptor in self.acceptors.values() if acceptor.name not in self.held)
         )

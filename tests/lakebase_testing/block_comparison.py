@@ -2,10 +2,12 @@
 
 import re
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import environment
+from lakebase_testing.postgres import Connection
 from lakebase_testing.stock_recovery import StockRecovery
 
 # The resource manager for the pages of an access method, by its handler (access/rmgrlist.h); other methods use generic records.
@@ -17,13 +19,13 @@ _SEQUENCE = 15
 _GENERIC = 20
 
 
-def _write_page_kinds(writer: Writer, path: Path) -> int:
-    """Writes the kind of pages of each relation file; returns the number of files."""
-    with writer.connect() as connection:
+def write_page_kinds(connect: Callable[[str], Connection], path: Path) -> int:
+    """Writes the kind of pages of each relation file; returns the number of files. connect: takes a database's name."""
+    with connect("postgres") as connection:
         databases = [str(row[0]) for row in connection.execute("select datname from pg_database where datallowconn")]
     lines: set[str] = set()
     for database in databases:
-        with writer.connect(database) as connection:
+        with connect(database) as connection:
             rows = connection.execute(
                 "select pg_relation_filepath(c.oid), coalesce(a.amhandler::text, ''), c.relkind::text from pg_class c"
                 " left join pg_am a on a.oid = c.relam"
@@ -47,12 +49,17 @@ def assert_blocks_are_exported(
     blocks_min: a comparison of fewer blocks proves nothing, and fails.
     """
     kinds = cluster.directory / "kinds"
-    relations = _write_page_kinds(writer, kinds)
+    relations = write_page_kinds(writer.connect, kinds)
     writer.stop_cleanly()
     theirs = recovery.files_of(writer) if recovery else writer.pgdata
     export = cluster.directory / "export"
     cluster.export(export)
 
+    assert compare_blocks(export, theirs, kinds) > blocks_min < relations * 5
+
+
+def compare_blocks(export: Path, theirs: Path, kinds: Path) -> int:
+    """Asserts that an export has the blocks of a PostgreSQL's data directory; returns how many were compared."""
     compare = environment().bin / "compare-pages"
     result = subprocess.run([compare, export, theirs, kinds], capture_output=True, text=True, check=False)
 
@@ -60,4 +67,4 @@ def assert_blocks_are_exported(
     assert result.returncode == 0, result.stdout + result.stderr
     counted = re.search(r"^(\d+) blocks compared, (\d+) identical", result.stdout, re.MULTILINE)
     assert counted is not None
-    assert int(counted[1]) > blocks_min < relations * 5, result.stdout
+    return int(counted[1])

@@ -18,6 +18,7 @@ import sys
 import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
+from pathlib import Path
 from types import TracebackType
 from typing import Self, cast
 
@@ -36,7 +37,7 @@ from lakebase_operator.resources.site import Port
 from lakebase_testing.admin import AdminClient
 from lakebase_testing.certificates import Credentials
 from lakebase_testing.clients import Inserters, stored_ids
-from lakebase_testing.environment import as_ordinary_user, give_to_postgres, scratch
+from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, scratch
 from lakebase_testing.postgres import Connection, parse_lsn, run_as_postgres
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
@@ -206,6 +207,30 @@ class LocalLakebase:
         """Runs `up`; returns when the lakebase is available."""
         arguments = ["up", "-f", str(self.manifest_file), *options]
         return self.command(*arguments, check=check, timeout_seconds=timeout_seconds)
+
+    def reshard(self, count: int, timeout_seconds: float = 300) -> ClusterStatus:
+        """Changes the number of page servers; returns the status when the old ones are retired. A later `up` keeps the number."""
+        self.declare_shards(count)
+        self.command("reshard", str(count), f"--timeout={timeout_seconds}", timeout_seconds=timeout_seconds + 30)
+        return self.status()
+
+    def declare_shards(self, count: int) -> None:
+        """Writes the number of page servers into the manifest file, for the next `up`."""
+        spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
+        self.change(pageServers={**spec["pageServers"], "shards": count})
+
+    def export(self, target: Path, *options: str) -> None:
+        """Runs `lakebase export` against the page servers that serve."""
+        status, ports = self.status(), self.directory.ports.all()
+        assert status.identity is not None
+        line = [environment().lakebase, "export", "--to", target, *options]
+        line += ["--object-storage", self.directory.settings().object_storage_url]
+        line += ["--cluster", status.identity.cluster, "--branch", status.identity.branch]
+        line += ["--tls-dir", self.directory.certificates, "--tls-name", OPERATOR]
+        for grant in status.serving_shards:
+            line.append(f"--shard={grant.shard}=127.0.0.1:{ports[f'{page_server(NAME, grant.shard)} {Port.PAGES}']}")
+        result = subprocess.run(line, capture_output=True, text=True, check=False, timeout=600)
+        assert result.returncode == 0, result.stdout + result.stderr
 
     # --- What a client sees ----------------------------------------------------------------------------------------------
 

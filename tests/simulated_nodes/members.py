@@ -6,14 +6,15 @@ A thousand idle lakebases therefore cost only what their operator's polling cost
 
 import itertools
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import cast
 
 from control_plane.acceptor import START_LSN, Acceptor, Refused
 from control_plane.agent import Agent
+from control_plane.page_service import PageServer, ShardMaps
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Configuration
-from lakebase_operator.plan.model import ComputeRole
+from lakebase_operator.plan.model import ChangeShardMap, ComputeRole, MapStep, ShardRange
 
 Json = dict[str, object]
 
@@ -31,14 +32,6 @@ class Safekeeper:
     """The parameters that the log was created with. Empty if there is no log."""
 
 
-@dataclass
-class PageServer:
-    """The owner of a shard."""
-
-    shard: int
-    generation: int
-
-
 Member = Safekeeper | PageServer | Agent
 
 
@@ -48,6 +41,8 @@ class Lakebase:
     def __init__(self) -> None:
         self._safekeepers: dict[str, Safekeeper] = {}
         self._agents: dict[str, Agent] = {}
+        # Only a lakebase that was imported with one shard can be split here.
+        self._shard_maps = ShardMaps()
         self._numbers = itertools.count()
         self._ticked_ms = 0
 
@@ -66,7 +61,9 @@ class Lakebase:
             if safekeeper.log:
                 known = safekeeper.acceptor.shards
                 known[shard] = max(known.get(shard, 0), generation)
-        return PageServer(shard, generation)
+        server = PageServer(name="", shard=shard, generation=generation, disk="")
+        self._shard_maps.read_by(server, 0)
+        return server
 
     def start_compute(self, name: str, writer: str, life: str, now: int) -> Agent:
         """Starts a compute with an empty disk. life: the UID of its pod."""
@@ -105,8 +102,17 @@ class Lakebase:
             case Safekeeper(), "PUT", ["v1", "logs", _, _, "membership"]:
                 member.acceptor.set_configuration(_configuration(body))
                 return {"generation": body["generation"]}
+            case Safekeeper(), "DELETE", ["v1", "logs", _, _, "shards", shard]:
+                member.acceptor.shards.pop(int(shard), None)
+                return {}
             case PageServer(), "GET", ["v1", "status"]:
-                return _page_server_status(member)
+                self._shard_maps.attach(member)
+                return _page_server_status(member, is_ready=member.shard in self._shard_maps.with_manifest)
+            case PageServer(), "POST", ["v1", "shard-map"]:
+                heirs = tuple(ShardRange(**heir) for heir in cast("list[dict[str, int]]", body.get("heirs", [])))
+                self._shard_maps.step(ChangeShardMap("", cast("int", body["after"]), MapStep(body["step"]), heirs), now)
+                self._shard_maps.read_by(member, now)
+                return asdict(member.known)
             case Agent(), "GET", ["v1", "status"]:
                 return _compute_status(member, now)
             case Agent(), "POST", ["v1", "grant"]:
@@ -183,10 +189,11 @@ def _promised(acceptor: Acceptor, now: int) -> int:
     return max(0, max(acceptor.promised_ms, acceptor.promised_earlier_ms) - now)
 
 
-def _page_server_status(server: PageServer) -> Json:
+def _page_server_status(server: PageServer, *, is_ready: bool) -> Json:
     nothing = {"ingested_lsn": format_lsn(0), "commit_lsn": format_lsn(0), "lag_bytes": 0}
     own = {"shard": server.shard, "generation": server.generation, "driver": _DRIVER}
-    return {**own, **nothing, "lost_layers": {}, "troubles": {}}
+    change = {"standing": server.standing.value, "shard_map": asdict(server.known), "is_ready": is_ready}
+    return {**own, **nothing, **change, "lost_layers": {}, "troubles": {}}
 
 
 def _compute_status(agent: Agent, now: int) -> Json:

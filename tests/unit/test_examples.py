@@ -63,6 +63,12 @@ def test_fenced_example_fences_the_first_example_and_changes_nothing_else() -> N
     assert "Fenced" in [event.reason for event in plan(fenced, look(ready())).events]
 
 
+def test_autoscale_example_begins_with_its_minimum() -> None:
+    """The default of `shards` is below it."""
+    assert read("autoscale.yaml").spec.page_servers.shards == 1
+    assert [name for name in pods("autoscale.yaml") if "-ps-" in name] == ["elastic-ps-0", "elastic-ps-1"]
+
+
 def test_overlay_example_places_the_computes_only() -> None:
     """Safekeepers and page servers have overlays of their own."""
     found = pods("overlay.yaml")

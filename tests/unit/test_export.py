@@ -13,7 +13,7 @@ import pytest
 
 from control_plane.clusters import demo
 from lakebase_operator import naming
-from lakebase_operator.api.status import ClusterStatus, Identity
+from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.documents import with_status
 from lakebase_operator.plugin.export import export
@@ -26,6 +26,8 @@ from lakebase_testing.api_in_memory import ApiInMemory, served
 SHOP = "/api/v1/namespaces/shop"
 IDENTITY = Identity(cluster="c", branch="b")
 GIB = 1 << 30
+SHARD = ShardGrant(shard=3, begin=0, end=1 << 32, generation=1)
+"""The only shard, after a split and a merge."""
 
 
 def words(claim: str, size: int = 0) -> argparse.Namespace:
@@ -44,13 +46,13 @@ async def in_shop(store: ApiInMemory, *, identity: Identity | None = IDENTITY) -
     }
     store.write(
         "/apis/lakebase.dev/v1alpha1/namespaces/shop/lakebaseclusters/demo",
-        with_status(written, ClusterStatus(identity=identity)),
+        with_status(written, ClusterStatus(identity=identity, shards=(SHARD,))),
     )
     server: Object = {
         "securityContext": {"runAsUser": 1_000_700_000},
         "containers": [{"name": "beside", "image": "other"}, {"name": "pageserver", "image": "engine:7"}],
     }
-    store.write(f"{SHOP}/pods/demo-ps-0", {"kind": "Pod", "metadata": {"name": "demo-ps-0"}, "spec": server})
+    store.write(f"{SHOP}/pods/demo-ps-3", {"kind": "Pod", "metadata": {"name": "demo-ps-3"}, "spec": server})
     async with served(store.answer) as access:
         api = Api(access)
         try:
@@ -116,9 +118,9 @@ def test_every_shard_is_read_as_of_the_moment_that_was_asked_for() -> None:
 
     owner, defaults = Owner("demo", "shop", "u"), Defaults("engine:7")
 
-    pod = export_pod(cluster, owner, IDENTITY, defaults, "copy", "2026-12-21T18:30:00Z")
+    pod = export_pod(cluster, owner, IDENTITY, [5, 2], defaults, "copy", "2026-12-21T18:30:00Z")
 
     container = cast("dict[str, list[dict[str, list[str]]]]", pod["spec"])["containers"][0]
     text = " ".join(container["args"])
-    assert "--shard 0=demo-ps-0:7003 --shard 1=demo-ps-1:7003" in text
+    assert "--shard 5=demo-ps-5:7003 --shard 2=demo-ps-2:7003" in text
     assert text.endswith("--at 2026-12-21T18:30:00Z")

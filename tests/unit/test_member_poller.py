@@ -97,6 +97,25 @@ def test_cached_store_answer_is_dropped_when_identity_or_contents_change(identit
     asyncio.run(whole())
 
 
+def test_shard_map_is_read_again_while_no_page_server_answers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A restored status may name only retired shards, and then no page server can tell the operator which shards serve."""
+    answers = [StoreAnswer.FOUND]
+
+    async def describe(_: LakebaseCluster, __: str, ___: bool) -> Description:
+        return answers.pop(), None, None
+
+    async def whole() -> None:
+        listener = Listener(describe)
+        assert [await listener.store(ONE) for _ in range(3)] == [StoreAnswer.FOUND] * 3
+        answers.append(StoreAnswer.FOUND)
+        monkeypatch.setattr("lakebase_operator.platform.member_poller._SHARD_MAP_SECONDS", 0.0)
+        assert await listener.store(ONE) is StoreAnswer.FOUND
+        await listener.poller.close()
+
+    asyncio.run(whole())
+    assert answers == []
+
+
 def test_glance_polls_a_single_compute() -> None:
     """A failed glance counts like a failed poll of an observation, and does not affect the other computes."""
 

@@ -16,7 +16,7 @@ import pytest
 from pydantic import ValidationError
 
 from lakebase_operator.api.quantities import NO_LSN
-from lakebase_operator.plan.model import CallProblem, DemoteReply, StorageTrouble
+from lakebase_operator.plan.model import CallProblem, DemoteReply, ShardRange, Standing, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, PageServer, Safekeeper
 
@@ -181,6 +181,22 @@ def test_storage_trouble_is_read_from_the_page_server_status(
     )
 
     assert said.storage_trouble == expected
+    assert said.standing is None, "an engine without this field cannot split"
+
+
+def test_a_page_server_reports_its_part_in_a_change_and_the_stored_map(tmp_path: Path) -> None:
+    """The operator learns of each stored step from these reports."""
+    parent, heir = {"shard": 0, "begin": 0, "end": 8}, {"shard": 1, "begin": 0, "end": 8}
+    stored = {"format": 1, "version": 1, "next_shard": 2, "serving": [parent], "joining": [heir]}
+    body: dict[str, object] = {"shard": 1, "generation": 1, "driver": "io_uring", "lost_layers": {}, "troubles": {}}
+    body |= {"ingested_lsn": "0/1", "commit_lsn": "0/1", "lag_bytes": 0, "standing": "joining", "shard_map": stored}
+    body |= {"is_ready": True, "readers": 2, "busy_permille": 300, "layer_bytes": 7}
+
+    said = answered(tmp_path, PageServer, json.dumps(body).encode(), lambda client: client.status())
+
+    assert said.shard_map == StoredShardMap(1, 2, (ShardRange(0, 0, 8),), (ShardRange(1, 0, 8),))
+    assert (said.standing, said.is_ready, said.readers) == (Standing.JOINING, True, 2)
+    assert (said.busy_permille, said.layer_bytes) == (300, 7)
 
 
 def test_oversized_answer_is_refused(tmp_path: Path) -> None:

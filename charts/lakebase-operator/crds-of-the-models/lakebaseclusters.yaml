@@ -345,15 +345,34 @@ spec:
                 description: The page servers, which build pages from the WAL and keep them in object storage.
                 properties:
                   shards:
-                    description: Number of shards, each with one page server. It cannot change after the lakebase is created.
+                    description: Number of shards, each with one page server. It can change to any other number while clients work;
+                      old and new page servers then run side by side for a while. With `autoscale`, only the number that a new lakebase
+                      begins with.
                     maximum: 256
                     minimum: 1
                     type: integer
-                    x-kubernetes-validations:
-                    - message: a lakebase keeps the number of shards that it was made with
-                      rule: self == oldSelf
                     format: int64
                     default: 1
+                  autoscale:
+                    description: Split page servers that are busy or behind for minutes, and merge neighbours that were idle for a day.
+                    properties:
+                      min:
+                        maximum: 256
+                        minimum: 1
+                        type: integer
+                        format: int64
+                        default: 1
+                      max:
+                        maximum: 256
+                        minimum: 1
+                        type: integer
+                        format: int64
+                    required:
+                    - max
+                    type: object
+                    x-kubernetes-validations:
+                    - message: write a max that is at least min
+                      rule: self.min <= self.max
                   cache:
                     description: Local disk of each page server, for layers and for WAL on its way to object storage. The size can grow,
                       like that of `safekeepers.storage`.
@@ -757,6 +776,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               shards:
+                description: The shards that computes read from, in the order of their ranges.
                 items:
                   description: A shard and the generation of its owner.
                   properties:
@@ -779,8 +799,145 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               shardMapVersion:
+                description: Version of the map that computes get. It rises with each change of `shards`, new generations included.
                 type: integer
                 format: int64
+              storedMapVersion:
+                description: Version of the shard map in object storage that this status follows; 0 until the shards first change.
+                type: integer
+                format: int64
+              nextShard:
+                description: The first shard number that the stored map has not used; 0 until the shards first change.
+                type: integer
+                format: int64
+              resharding:
+                description: A change of the shards in progress.
+                properties:
+                  phase:
+                    description: The current phase of a change of the shards, in which new shards (heirs) take the place of others (their
+                      parents).
+                    type: string
+                  cause:
+                    description: Why the shards change.
+                    type: string
+                  fromShards:
+                    type: integer
+                    format: int64
+                  toShards:
+                    description: The number of shards after the change.
+                    type: integer
+                    format: int64
+                  joining:
+                    description: The heirs, until computes are given them.
+                    items:
+                      description: A shard and the generation of its owner.
+                      properties:
+                        shard:
+                          type: integer
+                          format: int64
+                        begin:
+                          type: integer
+                          format: int64
+                        end:
+                          type: integer
+                          format: int64
+                        generation:
+                          type: integer
+                          format: int64
+                        disk:
+                          description: The volume on which this generation began; empty until the operator has seen it.
+                          type: string
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  leaving:
+                    description: The parents after the switch, or the heirs of a change that was given up.
+                    items:
+                      type: integer
+                      format: int64
+                    type: array
+                  problem:
+                    description: Why the change is given up; empty if it is not, or is merely not wanted any more.
+                    type: string
+                  generation:
+                    description: The generation of the spec when the change began or failed.
+                    type: integer
+                    format: int64
+                  startedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                  storedMs:
+                    description: When the operator learned that the heirs are stored; their time to get ready counts from here.
+                    type: integer
+                    format: int64
+                  switchedMs:
+                    type: integer
+                    description: When the operator learned of the switch; absent before the switch, and in a change that was given up.
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              lastResharding:
+                description: A change of the shards that has ended.
+                properties:
+                  cause:
+                    description: Why the shards change.
+                    type: string
+                  fromShards:
+                    type: integer
+                    format: int64
+                  toShards:
+                    type: integer
+                    format: int64
+                  isDone:
+                    description: 'False: the change was given up.'
+                    type: boolean
+                  problem:
+                    description: Why the change failed; empty if it is done, or was not wanted any more.
+                    type: string
+                  generation:
+                    description: The generation of the spec when the change began or failed.
+                    type: integer
+                    format: int64
+                  milliseconds:
+                    type: integer
+                    format: int64
+                  finishedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              declaredShards:
+                description: '`spec.pageServers.shards` as the operator last saw it.'
+                type: integer
+                format: int64
+              ignoresDeclaredShards:
+                description: An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards`
+                  changes.
+                type: boolean
+              splits:
+                items:
+                  description: The range and the load of a shard just before `autoscale` halved it, to tell later whether that has helped.
+                  properties:
+                    begin:
+                      type: integer
+                      format: int64
+                    end:
+                      type: integer
+                      format: int64
+                    busyPermille:
+                      type: integer
+                      format: int64
+                    layerBytes:
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              shardsNote:
+                description: Why `autoscale` does or does not change the shards, or why the declared number is ignored.
+                type: string
               stripeBlocks:
                 description: Blocks per stripe, as in `cluster.json`. It never changes in a lakebase.
                 type: integer

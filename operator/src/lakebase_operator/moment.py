@@ -20,6 +20,7 @@ from lakebase_operator.plan.model import (
     ObservedMember,
     PageServerReport,
     SafekeeperReport,
+    Standing,
 )
 from lakebase_operator.resources.site import Role
 
@@ -30,6 +31,7 @@ ALARMS = frozenset({"Degraded", "Fenced", "Paused", "Progressing"})
 
 _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 """The steps of a failover, in order."""
+_STANDINGS: Mapping[Standing | None, str] = {Standing.JOINING: "joins", Standing.LEAVING: "leaves"}
 _ORDER = {Role.COMPUTE: 0, Role.SAFEKEEPER: 1, Role.PAGE_SERVER: 2}
 
 
@@ -149,6 +151,8 @@ class Moment:
     conditions: tuple[Condition, ...] = ()
     waiting: tuple[str, ...] = ()
     """What is not done yet, and what it waits for."""
+    shards_note: str = ""
+    """Why the number of page servers does or does not follow the load or the manifest."""
     change: Change | None = None
     """The failover under way, if any."""
     changes: tuple[Change, ...] = ()
@@ -169,6 +173,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         replicas=status.members.replicas,
         conditions=tuple(_condition(condition) for condition in status.conditions),
         waiting=status.waiting,
+        shards_note=status.shards_note,
         change=None if status.failover is None else _under_way(status.failover, now_ms),
         changes=tuple(finished(record) for record in status.failovers),
     )
@@ -307,7 +312,7 @@ def _page_server(row: Member, last: LastReport[PageServerReport], commit: int) -
         return row
     return replace(
         row,
-        state="layers lost" if report.lost_layers else "serves",
+        state="layers lost" if report.lost_layers else _STANDINGS.get(report.standing, "serves"),
         shard=report.shard,
         generation=report.generation,
         lsn=format_lsn(report.ingested_lsn),

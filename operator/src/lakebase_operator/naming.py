@@ -81,6 +81,11 @@ def page_server(cluster: str, shard: int) -> str:
     return _member(cluster, "ps-", shard)
 
 
+def shard_of(name: str) -> int:
+    """Returns the shard in a page server's name."""
+    return int(name.rpartition("-")[2])
+
+
 def compute(cluster: str, ordinal: int) -> str:
     """Returns a compute's name, `demo-0`, used for its agent, certificate and pod."""
     return _member(cluster, "", ordinal)

@@ -8,7 +8,7 @@ calls are described in `docs/admin-api.md`, `docs/pageserver.md` and `docs/compu
 import asyncio
 import ssl
 from asyncio.sslproto import SSLProtocol
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, TypeVar
 
@@ -20,6 +20,7 @@ from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import Configuration, ConfigurationMember, Identity
 from lakebase_operator.plan.model import (
     CallProblem,
+    ChangeShardMap,
     ComputeReport,
     ComputeRole,
     CreateLog,
@@ -30,9 +31,11 @@ from lakebase_operator.plan.model import (
     SafekeeperReport,
     ShardAddress,
     ShardOwner,
+    Standing,
     StorageTrouble,
 )
 from lakebase_operator.platform import CallFailed, CallRefused
+from lakebase_operator.platform.shard_map_json import ShardMapJson
 
 # Timeout of a call, including the handshake. A status takes a millisecond; the rest is room for busy machines.
 CALL_SECONDS = 2.0
@@ -179,6 +182,10 @@ class Safekeeper(AdminClient):
         """`PUT .../membership`. Raises: CallFailed."""
         await self._call("PUT", f"{_log(identity)}/membership", _Ignored, _configuration(configuration))
 
+    async def forget_shard(self, identity: Identity, shard: int) -> None:
+        """`DELETE .../shards/{shard}`. Raises: CallFailed."""
+        await self._call("DELETE", f"{_log(identity)}/shards/{shard}", _Ignored)
+
 
 class PageServer(AdminClient):
     """The admin port of a page server."""
@@ -188,6 +195,13 @@ class PageServer(AdminClient):
     async def status(self) -> PageServerReport:
         """`GET /v1/status`. Raises: CallFailed."""
         return (await self._call("GET", "/v1/status", _PageServerStatus)).parsed()
+
+    async def change_shard_map(self, step: ChangeShardMap) -> None:
+        """`POST /v1/shard-map`, which waits for object storage. Raises: CallFailed."""
+        body: dict[str, object] = {"after": step.after, "step": step.step.value}
+        if step.heirs:
+            body["heirs"] = [asdict(heir) for heir in step.heirs]
+        await self._call("POST", "/v1/shard-map", _Ignored, body, LONG_CALL_SECONDS)
 
 
 class ComputeAgent(AdminClient):
@@ -409,6 +423,12 @@ class _PageServerStatus(_Wire):
     lost_layers: dict[str, object]
     troubles: dict[str, object]
     storage_trouble: _StorageTrouble | None = None
+    standing: Standing | None = None
+    shard_map: ShardMapJson | None = None
+    is_ready: bool = False
+    readers: int = 0
+    busy_permille: int = 0
+    layer_bytes: int = 0
 
     def parsed(self) -> PageServerReport:
         return PageServerReport(
@@ -421,6 +441,12 @@ class _PageServerStatus(_Wire):
             lost_layers=len(self.lost_layers),
             troubles=tuple(f"{what}: {why}" for what, why in sorted(self.troubles.items())),
             storage_trouble=self._storage_trouble(),
+            standing=self.standing,
+            shard_map=self.shard_map.parsed() if self.shard_map else None,
+            is_ready=self.is_ready,
+            readers=self.readers,
+            busy_permille=self.busy_permille,
+            layer_bytes=self.layer_bytes,
         )
 
     def _storage_trouble(self) -> StorageTrouble | None:
@@ -432,8 +458,13 @@ class _PageServerStatus(_Wire):
         return None if why is None else StorageTrouble(why, is_denied="check credentials" in why)
 
 
+class _MappedShard(_Wire):
+    shard: int
+
+
 class _ShardMap(_Wire):
     version: int = 0
+    shards: tuple[_MappedShard, ...] = Field(default=(), fail_fast=True)
 
 
 class _ComputeStatus(_Wire):
@@ -474,6 +505,7 @@ class _ComputeStatus(_Wire):
             replay_lsn=self.replay_lsn or NO_LSN,
             replay_lag_ms=self.replay_lag_ms or 0,
             shard_map_version=self.shard_map.version if self.shard_map else 0,
+            shards=tuple(each.shard for each in self.shard_map.shards) if self.shard_map else (),
             driver=self.driver,
             last_error=self.last_error or "",
             failed_starts=self.failed_starts,

@@ -383,11 +383,6 @@ def test_a_file_of_another_encoding_is_read() -> None:
 @pytest.mark.parametrize(
     ("path", "value", "expected"),
     [
-        (
-            "pageServers.shards",
-            4,
-            "spec.pageServers.shards: 4: a lakebase keeps the shards that it was made with: write 2",
-        ),
         ("objectStorage.url", "s3://other/demo", "spec.objectStorage.url: 's3://other/demo': the data is in"),
         (
             "bootstrap.initdb.database",
@@ -411,12 +406,12 @@ def test_changes_that_cannot_be_carried_out_are_refused(path: str, value: object
 
 
 def test_changes_that_can_be_carried_out_are_taken() -> None:
-    """The numbers of computes and safekeepers may change, and so may settings. On a single machine, disks have no declared size,
-    so a wrong size can be corrected.
+    """The numbers of all members may change, and so may settings. On a single machine, disks have no declared size, so
+    a wrong size can be corrected.
     """
     after = with_spec("compute", {"replicas": 3, "cache": {"size": "512Mi"}})
     after["spec"]["safekeepers"] = {"count": 5, "storage": {"size": "1Gi"}}  # pyright: ignore[reportIndexIssue]  # Untyped YAML.
-    after["spec"]["pageServers"] = {"shards": 2, "cache": {"size": "1Gi"}}  # pyright: ignore[reportIndexIssue]  # Untyped YAML.
+    after["spec"]["pageServers"] = {"shards": 5, "cache": {"size": "1Gi"}}  # pyright: ignore[reportIndexIssue]  # Untyped YAML.
 
     assert check_change(read_cluster(EXAMPLE).spec, parse_cluster(after).spec) == []
 

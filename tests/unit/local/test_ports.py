@@ -66,3 +66,14 @@ def test_ports_that_are_known_are_kept_from_others_before_their_members_listen(f
 
     assert not set(known) & set(Ports(tmp_path / "b").choose(NAMES))
     assert set(known) < set(few)
+
+
+def test_ports_of_a_removed_member_are_free_again(tmp_path: Path) -> None:
+    """Each change of the shards brings page servers with new names, whose ports would use up the range."""
+    ports = Ports(tmp_path / "ports.json")
+    gone, kept = ports.choose(["demo-ps-1 pages", "demo-ps-10 pages"])
+
+    ports.release("demo-ps-1")
+
+    assert ports.all() == {"demo-ps-10 pages": kept}
+    assert (is_unclaimed(gone), is_unclaimed(kept)) == (True, False)

@@ -7,9 +7,12 @@ import pytest
 from control_plane.scenes import look, ready, with_status
 from lakebase_operator.plan.checks import PlanRefused, check
 from lakebase_operator.plan.model import (
+    ChangeShardMap,
     EnsureMember,
     Fence,
+    ForgetShard,
     Grant,
+    MapStep,
     Observed,
     Plan,
     PushShardMap,
@@ -50,6 +53,8 @@ def outdated(observed: Observed) -> Observed:
             "members that were not",
         ),
         ((PushShardMap("demo-0", 9, ()),), "a shard map that was not granted"),
+        ((ChangeShardMap("demo-ps-0", 0, MapStep.SWITCH),), "a step of the shard map that was not granted"),
+        ((ForgetShard("demo-sk-0", IDENTITY, 0),), "a shard that is not retired"),
         (tuple(RESTARTS[:2]), "demo-sk-0 and demo-sk-1 restart at once"),
     ],
 )

@@ -13,13 +13,13 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from control_plane.clusters import demo
-from control_plane.walk import ACTS, Act, draw, find_violation, run
+from control_plane.walk import ACTS, RESHARDING_ACTS, Act, draw, find_violation, run
 from control_plane.world import Violation, World
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.plan import detection, rollout
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import Observed, Plan
+from lakebase_operator.plan.model import MapStep, Observed, Plan
 
 WALKS = int(os.environ.get("LAKEBASE_WALKS", "120"))
 FIRST_SEED = int(os.environ.get("LAKEBASE_WALK_SEED", "0"))
@@ -46,6 +46,21 @@ def test_no_walk_breaks_a_rule_and_all_of_them_end() -> None:
     assert committed > WALKS
     if WALKS >= 100:
         assert set(causes) >= set(FailoverCause) - {FailoverCause.TERM_UNKNOWN}, causes
+
+
+def test_changes_of_the_shards_break_no_rule_and_end_as_declared() -> None:
+    """The same faults, while the user keeps changing the number of page servers and single page servers are lost."""
+    steps: Counter[MapStep] = Counter()
+    for seed in range(FIRST_SEED, FIRST_SEED + WALKS // 2):
+        try:
+            world = run(draw(seed, LENGTH, RESHARDING_ACTS))
+        except Violation as violation:
+            raise AssertionError(f"seed {seed}: {violation}") from violation
+        assert len(world.page_servers) == world.cluster.spec.page_servers.shards, f"seed {seed}"
+        steps.update(world.shard_maps.steps)
+    if WALKS >= 100:
+        assert steps[MapStep.SWITCH] > WALKS // 2, steps
+        assert steps[MapStep.GIVE_UP] > WALKS // 20, steps
 
 
 def test_a_failover_ends_with_a_majority_and_one_replica() -> None:

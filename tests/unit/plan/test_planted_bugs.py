@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from control_plane.scenes import ready, status_of
-from control_plane.walk import find_violation
+from control_plane.walk import ACTS, RESHARDING_ACTS, Acts, find_violation
 from control_plane.world import Planner, Violation, World
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.api.status import ClusterStatus, Configuration, FailoverPhase
-from lakebase_operator.plan import adopt, detection, failover, writer
+from lakebase_operator.api.status import ClusterStatus, Configuration, FailoverPhase, ReshardPhase
+from lakebase_operator.plan import adopt, bootstrap, checks, detection, failover, resharding, shard_maps, writer
 from lakebase_operator.plan.checks import grants_of
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.computes import is_cordoned
@@ -27,18 +27,20 @@ from lakebase_operator.plan.model import (
     Plan,
     Result,
     Stored,
+    StoredShardMap,
     WriteStatus,
 )
 from lakebase_operator.plan.quorum import Log, all_members
+from lakebase_operator.plan.shard_maps import newest_map
 
 WALKS_MAX = 150
 """Each bug below is found within one or two dozen walks; the real planner passes all of them (`test_model_check.py`)."""
 LENGTH = 60
 
 
-def found(planner: Planner, heal: Callable[[World], None] = World.heal) -> str:
+def found(planner: Planner, heal: Callable[[World], None] = World.heal, acts: Acts = ACTS) -> str:
     """The violation that the model check finds with this planner."""
-    result = find_violation(planner, walks=WALKS_MAX, length=LENGTH, heal=heal)
+    result = find_violation(planner, walks=WALKS_MAX, length=LENGTH, heal=heal, acts=acts)
     assert result is not None, f"{WALKS_MAX} walks did not find it"
     seed, violation = result
     print(f"found by walk {seed}: {violation}")
@@ -200,6 +202,47 @@ def test_moving_to_a_cordoned_machine_is_found(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(writer, "is_cordoned", only_the_present_one)
 
     assert "does not end" in found(plan)
+
+
+def test_removing_parents_before_computes_have_the_new_map_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A primary that the operator cannot reach would be left without its pages."""
+
+    def no_reader(draft: object, change: object) -> str:
+        del draft, change
+        return ""
+
+    monkeypatch.setattr(resharding, "_needs_parents", no_reader)
+
+    assert "reads from it" in found(plan, acts=RESHARDING_ACTS)
+
+
+def test_retiring_heirs_before_giving_up_is_stored_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A late switch may still win, and then these heirs are the shards that serve."""
+
+    def is_unwanted(status: ClusterStatus, shard: int) -> bool:
+        change = status.resharding
+        unwanted = change.joining if change is not None and change.phase is ReshardPhase.GIVE_UP else ()
+        return shard_maps.is_retired(status, shard) or any(heir.shard == shard for heir in unwanted)
+
+    for module in (resharding, checks):
+        monkeypatch.setattr(module, "is_retired", is_unwanted)
+
+    violation = found(plan, acts=RESHARDING_ACTS)
+
+    assert "the stored map needs it" in violation or "which is not retired" in violation
+
+
+def test_shards_of_the_status_alone_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a lost status, the shards of the import would be back, although they are retired."""
+
+    def unless_outdated(draft: Draft) -> StoredShardMap | None:
+        newest = newest_map(draft)
+        return newest if newest is not None and newest.version <= draft.stored.stored_map_version + 1 else None
+
+    for module in (bootstrap, resharding, shard_maps):
+        monkeypatch.setattr(module, "newest_map", unless_outdated)
+
+    assert "does not end" in found(plan, acts=RESHARDING_ACTS)
 
 
 def test_the_real_planner_passes_the_same_walks() -> None:

@@ -20,6 +20,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("switchover", "Make another compute the primary"),
     ("failover", "Change the primary as if it were lost"),
     ("fence", "Stop all writes, until `fence --release`"),
+    ("reshard", "Change the number of page servers while clients work"),
     ("orphans", "Show or remove files that interrupted transactions left"),
     ("down", "Stop everything; the data stays"),
 ];

@@ -20,11 +20,6 @@ def check_change(
     is_made: the lakebase was created from `before`; is_declared: its user and database exist, and `postInitSQL` has run.
     """
     problems: list[str] = []
-    if after.page_servers.shards != before.page_servers.shards:
-        problems.append(
-            f"spec.pageServers.shards: {after.page_servers.shards}: a lakebase keeps the shards that it was made with: "
-            f"write {before.page_servers.shards}"
-        )
     if after.object_storage.url != before.object_storage.url:
         problems.append(
             f"spec.objectStorage.url: {after.object_storage.url!r}: the data is in {before.object_storage.url!r}: write that, "

@@ -353,19 +353,44 @@ class Safekeepers(Model):
         return value
 
 
+class Autoscale(Model):
+    """The limits within which the number of page servers follows the load."""
+
+    model_config = ConfigDict(json_schema_extra=rules(("self.min <= self.max", "write a max that is at least min")))
+
+    min: Annotated[int, Field(ge=1, le=SHARDS_MAX)] = 1
+    max: Annotated[int, Field(ge=1, le=SHARDS_MAX)]
+
+    def limited(self, count: int) -> int:
+        """Returns the number within the limits that is nearest to `count`."""
+        return max(self.min, min(count, self.max))
+
+    @model_validator(mode="after")
+    def _in_order(self) -> Self:
+        if self.min > self.max:
+            raise ValueError("write a max that is at least min")
+        return self
+
+
 class PageServers(Model):
     """The page servers, which build pages from the WAL and keep them in object storage."""
 
-    shards: Annotated[int, Field(ge=1, le=SHARDS_MAX)] = Field(
-        default=1,
-        json_schema_extra=rules(("self == oldSelf", "a lakebase keeps the number of shards that it was made with")),
-    )
-    """Number of shards, each with one page server. It cannot change after the lakebase is created."""
+    shards: Annotated[int, Field(ge=1, le=SHARDS_MAX)] = 1
+    """Number of shards, each with one page server. It can change to any other number while clients work; old and new page
+    servers then run side by side for a while. With `autoscale`, only the number that a new lakebase begins with.
+    """
+    autoscale: Autoscale | None = None
+    """Split page servers that are busy or behind for minutes, and merge neighbours that were idle for a day."""
     cache: Volume = Volume(size=50 << 30)
     """Local disk of each page server, for layers and for WAL on its way to object storage. The size can grow, like that of
     `safekeepers.storage`.
     """
     resources: Resources = Resources()
+
+    @property
+    def first_shards(self) -> int:
+        """The number of shards that a new lakebase gets."""
+        return self.shards if self.autoscale is None else self.autoscale.limited(self.shards)
 
 
 class SecretReference(Model):

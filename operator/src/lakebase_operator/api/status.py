@@ -5,6 +5,7 @@ generations, members, the target of a failover) are stored here before anything 
 status's version (`plan/model.py`, WriteStatus).
 """
 
+from collections.abc import Iterable
 from enum import StrEnum
 
 from pydantic import Field
@@ -66,6 +67,91 @@ class ShardGrant(OperatorModel):
     generation: int
     disk: str = ""
     """The volume on which this generation began; empty until the operator has seen it."""
+
+
+class ReshardCause(StrEnum):
+    """Why the shards change."""
+
+    DECLARED = "Declared"
+    BUSY = "Busy"
+    BEHIND = "Behind"
+    LARGE = "Large"
+    IDLE = "Idle"
+    FOUND = "Found"
+    """The stored shard map has a change under way that the status did not know of."""
+
+
+class ReshardPhase(StrEnum):
+    """The current phase of a change of the shards, in which new shards (heirs) take the place of others (their parents)."""
+
+    BEGIN = "begin"
+    """The heirs are granted, and are being stored in the shard map."""
+    FILL = "fill"
+    """The heirs' page servers start, fetch layers, and catch up."""
+    GIVE_UP = "giveUp"
+    """The heirs are being stored as leaving."""
+    SWITCH = "switch"
+    """The stored map has the heirs as serving. Computes keep the parents until every heir admits readers."""
+    DRAIN = "drain"
+    """Computes get the new map. The parents stay while they have readers."""
+    RETIRE = "retire"
+    """The page servers of the leaving shards are removed."""
+
+
+class ReshardState(OperatorModel):
+    """A change of the shards in progress."""
+
+    phase: ReshardPhase
+    cause: ReshardCause
+    from_shards: int
+    to_shards: int
+    """The number of shards after the change."""
+    joining: tuple[ShardGrant, ...] = ()
+    """The heirs, until computes are given them."""
+    leaving: tuple[int, ...] = ()
+    """The parents after the switch, or the heirs of a change that was given up."""
+    problem: str = ""
+    """Why the change is given up; empty if it is not, or is merely not wanted any more."""
+    generation: int = 0
+    """The generation of the spec when the change began or failed."""
+    started_ms: int
+    """Unix time in milliseconds."""
+    stored_ms: int = 0
+    """When the operator learned that the heirs are stored; their time to get ready counts from here."""
+    switched_ms: int | None = None
+    """When the operator learned of the switch; absent before the switch, and in a change that was given up."""
+
+
+class ReshardRecord(OperatorModel):
+    """A change of the shards that has ended."""
+
+    cause: ReshardCause
+    from_shards: int
+    to_shards: int
+    is_done: bool = False
+    """False: the change was given up."""
+    problem: str = ""
+    """Why the change failed; empty if it is done, or was not wanted any more."""
+    generation: int = 0
+    """The generation of the spec when the change began or failed."""
+    milliseconds: int
+    finished_ms: int
+    """Unix time in milliseconds."""
+
+
+class Split(OperatorModel):
+    """The range and the load of a shard just before `autoscale` halved it, to tell later whether that has helped."""
+
+    begin: int
+    end: int
+    busy_permille: int
+    layer_bytes: int
+
+    @property
+    def halves(self) -> tuple[tuple[int, int], tuple[int, int]]:
+        """The ranges of the two heirs."""
+        middle = (self.begin + self.end) // 2
+        return (self.begin, middle), (middle, self.end)
 
 
 class FailoverCause(StrEnum):
@@ -244,7 +330,22 @@ class ClusterStatus(OperatorModel):
     safekeepers: tuple[SafekeeperGrant, ...] = ()
     membership: Configuration | None = None
     shards: tuple[ShardGrant, ...] = ()
+    """The shards that computes read from, in the order of their ranges."""
     shard_map_version: int = 0
+    """Version of the map that computes get. It rises with each change of `shards`, new generations included."""
+    stored_map_version: int = 0
+    """Version of the shard map in object storage that this status follows; 0 until the shards first change."""
+    next_shard: int = 0
+    """The first shard number that the stored map has not used; 0 until the shards first change."""
+    resharding: ReshardState | None = None
+    last_resharding: ReshardRecord | None = None
+    declared_shards: int = 0
+    """`spec.pageServers.shards` as the operator last saw it."""
+    ignores_declared_shards: bool = False
+    """An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards` changes."""
+    splits: tuple[Split, ...] = ()
+    shards_note: str = ""
+    """Why `autoscale` does or does not change the shards, or why the declared number is ignored."""
     stripe_blocks: int = 0
     """Blocks per stripe, as in `cluster.json`. It never changes in a lakebase."""
     failover: FailoverState | None = None
@@ -279,6 +380,29 @@ class ClusterStatus(OperatorModel):
     def reason(self, reason: str) -> Condition | None:
         """Returns the condition that has this reason, or None."""
         return next((known for known in self.conditions if known.reason == reason), None)
+
+    @property
+    def owned_shards(self) -> tuple[ShardGrant, ...]:
+        """The shards whose page servers are kept running: those that computes read from, and the heirs that are stored."""
+        change = self.resharding
+        return self.shards if change is None or change.phase is ReshardPhase.BEGIN else (*self.shards, *change.joining)
+
+    @property
+    def serving_shards(self) -> tuple[ShardGrant, ...]:
+        """The shards that serve according to the stored map. In the phase `switch`, `shards` still has their parents."""
+        change = self.resharding
+        if change is None or change.phase is not ReshardPhase.SWITCH:
+            return self.shards
+        staying = [grant for grant in self.owned_shards if grant.shard not in change.leaving]
+        return tuple(sorted(staying, key=lambda grant: grant.begin))
+
+    def with_owners(self, grants: Iterable[ShardGrant]) -> dict[str, object]:
+        """Returns the changes of this status that replace the grants of some of its shards, heirs included."""
+        by_shard = {grant.shard: grant for grant in grants}
+        change = self.resharding
+        if change is not None:
+            change = change.model_copy(update={"joining": tuple(by_shard.get(it.shard, it) for it in change.joining)})
+        return {"shards": tuple(by_shard.get(it.shard, it) for it in self.shards), "resharding": change}
 
     @property
     def is_fenced(self) -> bool:

@@ -18,8 +18,9 @@ from lakebase_operator.api.status import (
 from lakebase_operator.naming import authority, compute, page_server, safekeeper
 from lakebase_operator.plan.computes import UNKNOWN_PREDECESSOR
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ObservedMember, StoreAnswer
+from lakebase_operator.plan.model import ComputeReport, ObservedMember, StoreAnswer
 from lakebase_operator.plan.quorum import NOBODY, Log, all_members
+from lakebase_operator.plan.shards import next_map_version
 from lakebase_operator.resources.safekeeper import safekeeper as safekeeper_manifest
 from lakebase_operator.resources.site import Role
 
@@ -177,7 +178,7 @@ def _adopt_shards(draft: Draft, log: Log) -> None:
     stored = draft.stored
     generations = registered_generations(log)
     shards: list[ShardGrant] = []
-    for grant in stored.shards:
+    for grant in stored.owned_shards:
         registered = generations.get(grant.shard, 0)
         if registered <= grant.generation:
             shards.append(grant)
@@ -188,12 +189,19 @@ def _adopt_shards(draft: Draft, log: Log) -> None:
             "ShardFromSafekeepers",
             f"shard {grant.shard} has generation {registered}; the status said {grant.generation}",
         )
-    version = stored.shard_map_version
-    newest = max((last.now.shard_map_version for last in draft.observed.computes.values() if last.now), default=0)
-    if tuple(shards) != stored.shards:
-        draft.grant(shards=tuple(shards), shard_map_version=max(version, newest) + 1)
-    elif stored.shards and newest > version:
-        draft.grant(shard_map_version=newest + 1)
+    if tuple(shards) != stored.owned_shards:
+        draft.grant(**stored.with_owners(shards), shard_map_version=next_map_version(draft))
+    elif stored.shards and any(_has_other_map(draft, last.now) for last in draft.observed.computes.values()):
+        draft.grant(shard_map_version=next_map_version(draft))
+
+
+def _has_other_map(draft: Draft, report: ComputeReport | None) -> bool:
+    """Whether an agent would refuse the status' map: it has a higher version, or other shards under the same version."""
+    stored = draft.stored
+    if report is None or report.shard_map_version < stored.shard_map_version:
+        return False
+    is_same = not report.shards or set(report.shards) == {grant.shard for grant in stored.shards}
+    return report.shard_map_version > stored.shard_map_version or not is_same
 
 
 def registered_generations(log: Log) -> dict[int, int]:

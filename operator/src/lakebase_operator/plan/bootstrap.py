@@ -3,9 +3,8 @@
 Each part leaves alone what already exists, and says what it waits for.
 """
 
-from lakebase_operator.api.status import Configuration, SafekeeperGrant, ShardGrant
+from lakebase_operator.api.status import Configuration, SafekeeperGrant
 from lakebase_operator.naming import page_server
-from lakebase_operator.plan.adopt import owner_of, registered_generations
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.membership import as_member
@@ -19,8 +18,10 @@ from lakebase_operator.plan.model import (
     RemoveJob,
     Result,
     StoreAnswer,
+    StoredShardMap,
 )
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.shard_maps import grant_map, newest_map
 from lakebase_operator.plan.shards import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 
 IMPORT_ATTEMPTS_MAX = 3
@@ -110,7 +111,7 @@ def _import(draft: Draft, job: ObservedJob | None) -> None:
         draft.wait(f"bootstrap: the import waits: {job.message}")
     attempts = state.import_attempts if state.import_generation == observed.generation else 0
     if attempts > 0 and not _has_failed(draft, job):
-        draft.do(ImportJob(identity, draft.spec.page_servers.shards, _key(draft)))
+        draft.do(ImportJob(identity, draft.spec.page_servers.first_shards, _key(draft)))
     elif attempts < IMPORT_ATTEMPTS_MAX or _is_due_again(draft) or _was_interrupted(job):
         if state.import_attempts > 0:
             # Each run gets a new branch, so that it cannot collide with what an earlier run left or is still writing.
@@ -184,7 +185,10 @@ def _create_log(draft: Draft, log: Log) -> None:
 
 
 def _grant_shards(draft: Draft, log: Log) -> None:
-    """Grants each shard of `cluster.json` a generation: the first one, or one that follows from what the safekeepers know."""
+    """Grants each shard a generation: the first one, or one that follows from what the safekeepers know.
+
+    The shards are those of the newest stored map, or without one those of `cluster.json`.
+    """
     description = draft.observed.description
     if description is None or draft.observed.store is not StoreAnswer.FOUND:
         draft.wait("bootstrap: waits for object storage to name the shards")
@@ -192,7 +196,8 @@ def _grant_shards(draft: Draft, log: Log) -> None:
     if not log.majority_answers():
         draft.wait("bootstrap: shards wait for a majority of the safekeepers")
         return
-    for name in (page_server(draft.name, shard.shard) for shard in description.shards):
+    found = newest_map(draft) or StoredShardMap(0, 0, description.shards)
+    for name in (page_server(draft.name, shard.shard) for shard in found.serving):
         member, last = draft.observed.members.get(name), draft.observed.page_servers.get(name)
         if member is None or not member.running or not member.disk or last is None or last.report is not None:
             continue
@@ -200,18 +205,8 @@ def _grant_shards(draft: Draft, log: Log) -> None:
         if last.silent_ms < PAGE_SERVER_SILENT_MS_MAX or is_attaching(member, last):
             draft.wait(f"bootstrap: waits for {name} to report its generation")
             return
-    registered = registered_generations(log)
-    shards: list[ShardGrant] = []
-    for shard in description.shards:
-        generation, disk = owner_of(draft, shard.shard, registered.get(shard.shard, 0))
-        grant = ShardGrant(shard=shard.shard, begin=shard.begin, end=shard.end, generation=generation, disk=disk)
-        shards.append(grant)
-    newest = max((last.now.shard_map_version for last in draft.observed.computes.values() if last.now), default=0)
-    draft.grant(
-        shards=tuple(shards),
-        stripe_blocks=description.stripe_blocks,
-        shard_map_version=max(draft.stored.shard_map_version, newest) + 1,
-    )
+    grant_map(draft, log, found)
+    draft.grant(stripe_blocks=description.stripe_blocks)
 
 
 def _declare(draft: Draft, job: ObservedJob | None) -> None:

@@ -5,12 +5,15 @@ A plan that fails here shows a bug in the planner. It is not carried out, and th
 
 from collections.abc import Iterable
 
-from lakebase_operator.api.status import ClusterStatus, FailoverPhase
+from lakebase_operator.api.status import ClusterStatus, FailoverPhase, ReshardPhase
 from lakebase_operator.plan.model import (
+    ChangeShardMap,
     CreateLog,
     EnsureMember,
     Fence,
+    ForgetShard,
     Grant,
+    MapStep,
     Observed,
     Plan,
     PushShardMap,
@@ -19,7 +22,16 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.quorum import NOBODY
+from lakebase_operator.plan.shard_maps import is_retired
 from lakebase_operator.resources.site import Role
+
+_PHASE_OF = {
+    MapStep.BEGIN: ReshardPhase.BEGIN,
+    MapStep.SWITCH: ReshardPhase.FILL,
+    MapStep.GIVE_UP: ReshardPhase.GIVE_UP,
+    MapStep.FINISH: ReshardPhase.RETIRE,
+}
+"""The phase that permits each step of the stored shard map."""
 
 
 class PlanRefused(AssertionError):
@@ -48,8 +60,10 @@ def grants_of(status: ClusterStatus) -> tuple[object, ...]:
         status.computes,
         status.safekeepers,
         status.membership,
-        tuple((shard.shard, shard.generation) for shard in status.shards),
+        tuple((shard.shard, shard.generation) for shard in status.owned_shards),
         status.shard_map_version,
+        status.stored_map_version,
+        status.resharding.phase if status.resharding else None,
         (failover.term, failover.target, failover.writer) if failover else None,
         failover is not None and failover.phase in (FailoverPhase.PROMOTE, FailoverPhase.SWITCH),
     )
@@ -83,8 +97,12 @@ def _numbers_rise(observed: Observed, plan: Plan) -> str:
             after.membership is None or after.membership.generation < before.membership.generation
         ):
             return "the membership's generation falls"
-        generations = {shard.shard: shard.generation for shard in after.shards}
-        if any(generations.get(shard.shard, 0) < shard.generation for shard in before.shards):
+        if after.stored_map_version < before.stored_map_version:
+            return "the stored shard map's version falls"
+        generations = {shard.shard: shard.generation for shard in after.owned_shards}
+        leaving = after.resharding.leaving if after.resharding else ()
+        staying = [it for it in before.owned_shards if it.shard not in leaving and not is_retired(after, it.shard)]
+        if any(generations.get(shard.shard, 0) < shard.generation for shard in staying):
             return "a shard's generation falls"
     return ""
 
@@ -109,6 +127,13 @@ def _acts_on_what_is_stored(observed: Observed, plan: Plan) -> str:
             case PushShardMap():
                 if step.version != stored.shard_map_version:
                     return f"{step.member} is given a shard map that was not granted"
+            case ChangeShardMap():
+                phase = stored.resharding.phase if stored.resharding else None
+                if step.after >= stored.stored_map_version and phase is not _PHASE_OF[step.step]:
+                    return f"{step.member} is sent a step of the shard map that was not granted"
+            case ForgetShard():
+                if not is_retired(stored, step.shard):
+                    return f"{step.member} is told to forget a shard that is not retired"
             case _:
                 pass
     return ""

@@ -2,10 +2,11 @@
 
 A *recipe* is a function that adds its decisions to the `Draft`. The order:
 
-1. Identify the lakebase, and adopt what the safekeepers know better than the status (`adopt.py`).
+1. Identify the lakebase, and adopt what the safekeepers (`adopt.py`) and the stored shard map (`shard_maps.py`) know better
+   than the status.
 2. Correct the safekeepers' addresses in the log's configuration (`addresses.py`).
 3. The writer: fence it (`fence.py`), continue a change (`failover.py`), or begin one (`writer.py`).
-4. Failed disks, shards, membership, the number of computes; then bootstrap.
+4. Failed disks, owners of shards, membership, the number of computes, the number of shards (`resharding.py`); then bootstrap.
 5. Start and restart members (`rollout.py`).
 6. Shard maps, endpoints, the certificate authority.
 7. Conditions and the other parts of the status that people read (`conditions.py`).
@@ -28,7 +29,9 @@ from lakebase_operator.plan.fence import keep_fenced
 from lakebase_operator.plan.membership import reconcile_membership
 from lakebase_operator.plan.model import Observed, Plan, RemoveMember
 from lakebase_operator.plan.quorum import Log, observe_log
+from lakebase_operator.plan.resharding import note_declared_shards, reshard
 from lakebase_operator.plan.rollout import roll_out, scale_computes
+from lakebase_operator.plan.shard_maps import adopt_stored_map
 from lakebase_operator.plan.shards import push_shard_map, reconcile_shards
 from lakebase_operator.plan.writer import decide_writer, refuse
 
@@ -45,6 +48,7 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
     """
     draft = Draft(cluster, observed)
     log = observe_log(observed, draft.stored.identity, draft.stored.membership)
+    note_declared_shards(draft)
     if draft.spec.paused and not observed.copy:
         request = observed.request
         if request is not None and request.id != draft.stored.last_request and draft.stored.failover is None:
@@ -59,7 +63,7 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
         find_identity(draft)
         recipes = ()
     else:
-        recipes = (adopt, _keep_log, bootstrap, roll_out, _route)
+        recipes = (adopt, adopt_stored_map, _keep_log, bootstrap, roll_out, _route)
     for recipe in recipes:
         if draft.granted:
             break
@@ -102,6 +106,8 @@ def _reconcile_members(draft: Draft, log: Log) -> None:
         reconcile_membership(draft, log)
     if not draft.granted:
         scale_computes(draft)
+    if not draft.granted:
+        reshard(draft, log)
 
 
 def _route(draft: Draft, log: Log) -> None:

@@ -46,6 +46,7 @@ from lakebase_operator.plan.model import (
     StoreAnswer,
 )
 from lakebase_operator.plan.quorum import NOBODY, Log, all_members, observe_log
+from lakebase_operator.plan.resharding import failure, wanted_count
 
 QUICK_ENDS_MAX = 3
 """A member that crashed at startup this many times in a row is reported as unable to start."""
@@ -285,6 +286,10 @@ def _progressing(draft: Draft, differences: tuple[str, ...]) -> Condition:
         return _condition("Progressing", True, "Bootstrap", draft.waiting[0] if draft.waiting else "")
     if draft.stored.membership is not None and draft.stored.membership.new_members is not None:
         return _condition("Progressing", True, "Membership", "a safekeeper is being replaced")
+    change = draft.status.resharding
+    if change is not None and not draft.spec.paused and not draft.observed.copy:
+        text = f"from {change.from_shards} to {change.to_shards} page servers, phase {change.phase.value}"
+        return _condition("Progressing", True, "Resharding", text)
     if differences and not draft.spec.paused and not draft.observed.copy:
         return _condition(
             "Progressing", True, "Rollout", f"not in force yet: {'; '.join(differences)}"[:_MESSAGE_CHARACTERS]
@@ -395,6 +400,10 @@ def _degraded(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if refused_settings:
         text = f"PostgreSQL runs without {'; '.join(sorted(refused_settings))}"
         return _condition("Degraded", True, "SettingsRefused", text[:_MESSAGE_CHARACTERS])
+    failed_change = failure(draft)
+    if failed_change is not None and draft.status.resharding is None and wanted_count(draft) != len(stored.shards):
+        text = f"from {failed_change.from_shards} to {failed_change.to_shards} page servers: {failed_change.problem}"
+        return _condition("Degraded", True, "ReshardingFailed", text)
     small = {name: member.size_refusal for name, member in draft.observed.members.items() if member.stays_small}
     if small:
         text = f"{', '.join(sorted(small))}: cannot grow to the declared size; replace one after the other"
@@ -594,6 +603,6 @@ def _counts(draft: Draft, log: Log) -> MemberCounts:
     replicas = sum(serves_reads(draft, name) for name in others)
     return MemberCounts(
         safekeepers=f"{len(log.acceptors)}/{draft.spec.safekeepers.count}",
-        page_servers=f"{servers}/{len(stored.shards) or draft.spec.page_servers.shards}",
+        page_servers=f"{servers}/{len(stored.shards) or draft.spec.page_servers.first_shards}",
         replicas=f"{replicas}/{draft.spec.compute.replicas}",
     )

@@ -6,9 +6,10 @@ Commands wait until the list is empty, and people read it. A line about a member
 from collections.abc import Iterable
 
 from lakebase_operator.api.quantities import format_size
-from lakebase_operator.api.status import Volumes
+from lakebase_operator.api.status import ReshardCause, Volumes
 from lakebase_operator.plan.computes import current_report, is_primary, is_replica
 from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.resharding import wanted_count
 from lakebase_operator.resources.compute import reloadable_settings
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role
@@ -94,6 +95,11 @@ def _missing(draft: Draft) -> dict[str, str]:
     present = len((membership.new_members or membership.members) if membership is not None else ())
     if present != wanted:
         found["safekeepers"] = f"{wanted} safekeepers are declared, and {present} have a vote"
+    wanted, present, change = wanted_count(draft), len(draft.stored.shards), draft.stored.resharding
+    if present != wanted:
+        found["page servers"] = f"{wanted} page servers are declared, and {present} serve"
+    elif change is not None and change.cause is ReshardCause.DECLARED:
+        found["page servers"] = "page servers that are not declared are yet to be removed"
     if draft.observed.lacks_login:
         found["users"] = "a declared user is yet to get its password"
     return found

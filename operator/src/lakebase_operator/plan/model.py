@@ -9,7 +9,8 @@ The planner relies on these rules, which each platform has to keep (`docs/design
 - The steps of one plan are independent and idempotent. They run concurrently, and each may fail, be lost, or arrive late.
 - Only WriteStatus changes the status, by compare-and-swap.
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
-  stalled change of the writer starts over, how long a switchover waits for its target, and when certificates are due.
+  stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
+  time limits and pauses of changes of the shards.
 """
 
 from collections.abc import Mapping
@@ -25,6 +26,9 @@ from lakebase_operator.resources.shard_map import ShardAddress
 from lakebase_operator.resources.site import Role, Site
 
 Report = TypeVar("Report")
+
+HASHES = 1 << 32
+"""The number of hash values that the shards divide among them."""
 
 
 def _no_members() -> Mapping[str, "ObservedMember"]:
@@ -190,6 +194,35 @@ class StorageTrouble:
 
 
 @dataclass(frozen=True)
+class ShardRange:
+    """A shard and its hash values, as in `cluster.json` and in stored shard maps."""
+
+    shard: int
+    begin: int
+    end: int
+
+
+@dataclass(frozen=True)
+class StoredShardMap:
+    """One version of the shard map in object storage. It is *steady* without joining and leaving shards."""
+
+    version: int
+    next_shard: int
+    """The first shard number that was never used."""
+    serving: tuple[ShardRange, ...]
+    joining: tuple[ShardRange, ...] = ()
+    leaving: tuple[ShardRange, ...] = ()
+
+
+class Standing(StrEnum):
+    """A page server's part in a change of the shards."""
+
+    JOINING = "joining"
+    SERVING = "serving"
+    LEAVING = "leaving"
+
+
+@dataclass(frozen=True)
 class PageServerReport:
     """`GET /v1/status` of a page server. It listens only after it has attached its shard."""
 
@@ -203,6 +236,41 @@ class PageServerReport:
     troubles: tuple[str, ...] = ()
     storage_trouble: StorageTrouble | None = None
     """Why the page server's uploads fail; None if they succeed."""
+    standing: Standing | None = None
+    """None from an older engine, which cannot split or merge."""
+    shard_map: StoredShardMap | None = None
+    """The newest stored map that the page server knows."""
+    is_ready: bool = False
+    """An heir has a manifest of its own, and the layers that it needs to answer quickly."""
+    readers: int = 0
+    """Open connections to the page port."""
+    busy_permille: int = 0
+    """Processor time over the last 10 s; 1000 is one core."""
+    layer_bytes: int = 0
+
+
+@dataclass(frozen=True)
+class LoadMinute:
+    """A page server's mean processor time and its least lag in one minute."""
+
+    busy_permille: int
+    lag_bytes: int
+
+
+@dataclass(frozen=True)
+class ShardLoad:
+    """A page server's load, as far as this operator has observed it (`load.py`)."""
+
+    minutes: tuple[LoadMinute, ...] = ()
+    """The last few full minutes, oldest first."""
+    idle_ms: int = 0
+    """How long the page server has been idle."""
+    open_ms: int = 0
+    """The observed part of the current minute."""
+    open_busy: int = 0
+    """In the current minute: the sum of `busy_permille` times milliseconds."""
+    open_lag_bytes: int = 0
+    """In the current minute: the least lag."""
 
 
 class ComputeRole(StrEnum):
@@ -232,6 +300,8 @@ class ComputeReport:
     replay_lsn: Lsn = NO_LSN
     replay_lag_ms: int = 0
     shard_map_version: int = 0
+    shards: tuple[int, ...] = ()
+    """The shards in the agent's map."""
     driver: str = ""
     last_error: str = ""
     failed_starts: int | None = None
@@ -245,15 +315,6 @@ class ComputeReport:
     """Settings that PostgreSQL rejects and runs without, each with the reason."""
     raised_settings: tuple[str, ...] = ()
     """`name = value` of the settings that are higher than declared because replaying the log requires it."""
-
-
-@dataclass(frozen=True)
-class ShardRange:
-    """A shard in `cluster.json`."""
-
-    shard: int
-    begin: int
-    end: int
 
 
 @dataclass(frozen=True)
@@ -272,6 +333,8 @@ class ClusterDescription:
     """Whether there may be commits since the import. False if no page server has ever claimed a shard, because PostgreSQL cannot
     start without pages. Checked only while the status does not know the lakebase.
     """
+    shard_map: StoredShardMap | None = None
+    """The newest stored map when the file was read. It replaces `shards`, which are those of the import."""
 
 
 class StoreAnswer(StrEnum):
@@ -391,6 +454,8 @@ class Observed:
     safekeepers: Mapping[str, LastReport[SafekeeperReport]] = field(default_factory=lambda: MappingProxyType({}))
     page_servers: Mapping[str, LastReport[PageServerReport]] = field(default_factory=lambda: MappingProxyType({}))
     computes: Mapping[str, LastReport[ComputeReport]] = field(default_factory=lambda: MappingProxyType({}))
+    loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))
+    """By page server; empty without `spec.pageServers.autoscale`."""
     identity_hint: str = ""
     """The cluster's UUID from a source that outlives the status (its certificate authority); empty if there is none."""
     store: StoreAnswer = StoreAnswer.UNKNOWN
@@ -556,6 +621,37 @@ class PushShardMap:
     shards: tuple[ShardAddress, ...]
 
 
+class MapStep(StrEnum):
+    """A step from one stored shard map to the next."""
+
+    BEGIN = "begin"
+    SWITCH = "switch"
+    GIVE_UP = "give_up"
+    FINISH = "finish"
+
+
+@dataclass(frozen=True)
+class ChangeShardMap:
+    """`POST /v1/shard-map` on one page server: stores the map that follows version `after`, unless there is one already.
+
+    Either way the page server knows the newest map afterwards, and its next report has it.
+    """
+
+    member: str
+    after: int
+    step: MapStep
+    heirs: tuple[ShardRange, ...] = ()
+
+
+@dataclass(frozen=True)
+class ForgetShard:
+    """`DELETE .../shards/{shard}` on one safekeeper, which then keeps no more WAL for the shard."""
+
+    member: str
+    identity: Identity
+    shard: int
+
+
 @dataclass(frozen=True)
 class DeclareDatabase:
     """Creates the declared user and database on the primary, and the operator's schema `lakebase`; idempotent.
@@ -602,6 +698,8 @@ Step = (
     | Grant
     | Demote
     | PushShardMap
+    | ChangeShardMap
+    | ForgetShard
     | DeclareDatabase
     | PointEndpoints
     | RenewAuthority

@@ -15,7 +15,7 @@ from lakebase_operator.plan.model import ComputeReport, LastReport, Observed, Pl
 STEP_SECONDS = 0.01
 """The pause after a round with new steps: members need a moment to act on them."""
 CHANGE_SECONDS = 0.05
-"""The pause between rounds that wait for the next writer. Clients cannot write until a round finds it ready."""
+"""The pause between rounds that wait for the next writer, without which clients cannot write, or for a change of the shards."""
 CHANGES_PER_SECOND = 1000
 """The limit on such rounds for all lakebases together, if all changed their writer at once; never slower than the usual pace."""
 CHANGE_PATIENCE_SECONDS = 5.0
@@ -53,7 +53,8 @@ def round_seconds(
     """
     if plan.steps and still_seconds == 0:
         return STEP_SECONDS
-    if plan.status.failover is not None and not plan.steps and still_seconds < CHANGE_PATIENCE_SECONDS:
+    is_urgent = plan.status.failover is not None or plan.status.resharding is not None
+    if is_urgent and not plan.steps and still_seconds < CHANGE_PATIENCE_SECONDS:
         return min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND))
     if _is_changing(observed, plan) and still_seconds < PATIENCE_SECONDS:
         return usual_seconds

@@ -82,7 +82,7 @@ def _safekeepers(draft: Draft) -> list[Manifest]:
 def _page_servers(draft: Draft) -> list[Manifest]:
     stored = draft.stored
     outdated: list[Manifest] = []
-    for shard in stored.shards:
+    for shard in stored.owned_shards:
         if stored.identity is None:
             break
         name = page_server(draft.name, shard.shard)

@@ -1,5 +1,7 @@
 """Grants a shard's next generation when its page server is lost, before the new one starts; sends agents the shard map."""
 
+from collections.abc import Iterable
+
 from lakebase_operator.api.status import ShardGrant
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.draft import Draft
@@ -27,30 +29,36 @@ waiting for its pages. A page server sends a message every second.
 """
 QUICK_ENDS_MAX = 5
 """A page server that crashed at startup this many times in a row will not come up with its generation."""
+TAKEOVER_STEP = 1 << 32
+"""A copy that takes over its original's shards raises their generations to a multiple of this. The original's operator adds one
+at a time, after failed starts, and never catches up.
+"""
 
 
 def reconcile_shards(draft: Draft, log: Log) -> None:
     """Grants the next generation of each shard whose page server is lost, and records the disk of a new page server."""
     stored = draft.stored
     shards: list[ShardGrant] = []
-    is_moved = False
-    for grant in stored.shards:
+    moved: set[int] = set()
+    for grant in stored.owned_shards:
         name = page_server(draft.name, grant.shard)
         member = draft.observed.members.get(name)
         why = _lost(draft, log, grant, member)
         if why:
             shards.append(grant.model_copy(update={"generation": grant.generation + 1, "disk": ""}))
-            is_moved = True
+            moved.add(grant.shard)
             text = f"shard {grant.shard}: {why}; generation {grant.generation + 1} begins on {name}"
             draft.event("ShardMoved", text, warning=True)
         elif not grant.disk and member is not None and _has_generation(member, grant):
             shards.append(grant.model_copy(update={"disk": member.disk}))
         else:
             shards.append(grant)
-    if is_moved:
-        draft.grant(shards=tuple(shards), shard_map_version=stored.shard_map_version + 1)
-    elif tuple(shards) != stored.shards:
-        draft.note(shards=tuple(shards))
+    if moved:
+        # Computes do not know the heirs yet, so an heir's new generation does not change their map.
+        is_mapped = any(grant.shard in moved for grant in stored.shards)
+        draft.grant(**stored.with_owners(shards), shard_map_version=stored.shard_map_version + is_mapped)
+    elif tuple(shards) != stored.owned_shards:
+        draft.note(**stored.with_owners(shards))
 
 
 def push_shard_map(draft: Draft) -> None:
@@ -62,8 +70,22 @@ def push_shard_map(draft: Draft) -> None:
     wanted = shard_map(draft.name, version, stored.stripe_blocks, stored.shards, draft.site)
     for grant in stored.computes:
         last = draft.observed.computes.get(grant.name)
-        if last is not None and last.now is not None and last.now.shard_map_version < version:
+        if last is None or last.now is None or last.now.shard_map_version >= version:
+            continue
+        # Shard numbers only rise. An agent with a higher one shows that the status is outdated, and its shards may be gone.
+        if max(last.now.shards, default=0) <= max(shard.shard for shard in stored.shards):
             draft.do(PushShardMap(grant.name, version, wanted.shards))
+
+
+def next_map_version(draft: Draft) -> int:
+    """A version for the computes' shard map that is above the status' and every answering agent's."""
+    known = [last.now.shard_map_version for last in draft.observed.computes.values() if last.now]
+    return max([draft.stored.shard_map_version, *known]) + 1
+
+
+def first_generation(others: Iterable[int]) -> int:
+    """The generation that a new shard begins with, given those of other shards: 1, unless a copy has taken the lakebase over."""
+    return max(others, default=0) // TAKEOVER_STEP * TAKEOVER_STEP + 1
 
 
 def _lost(draft: Draft, log: Log, grant: ShardGrant, member: ObservedMember | None) -> str:

@@ -7,11 +7,13 @@ import psycopg
 from lakebase_operator.plan.bootstrap import STATEMENT_FAILED
 from lakebase_operator.plan.model import (
     CallProblem,
+    ChangeShardMap,
     CreateLog,
     Demote,
     DemoteReply,
     Fence,
     FenceReply,
+    ForgetShard,
     Grant,
     Outcome,
     PushShardMap,
@@ -25,7 +27,7 @@ from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.statements import StatementFailed
 
 Answer = FenceReply | DemoteReply | None
-Call = CreateLog | Fence | SetMembership | Grant | Demote | PushShardMap
+Call = CreateLog | Fence | SetMembership | Grant | Demote | PushShardMap | ChangeShardMap | ForgetShard
 
 
 async def call(clients: Clients, step: Call) -> Answer:
@@ -47,6 +49,10 @@ async def call(clients: Clients, step: Call) -> Answer:
             return await clients.compute(member).demote(term)
         case PushShardMap(member, version, shards):
             await clients.compute(member).replace_shards(version, shards)
+        case ChangeShardMap(member):
+            await clients.page_server(member).change_shard_map(step)
+        case ForgetShard(member, identity, shard):
+            await clients.safekeeper(member).forget_shard(identity, shard)
     return None
 
 

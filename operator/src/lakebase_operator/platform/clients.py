@@ -2,6 +2,7 @@
 
 import asyncio
 import ssl
+from collections.abc import Container
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
@@ -65,6 +66,11 @@ class Clients:
                 return self.page_server(name)
             case Role.COMPUTE:
                 return self.compute(name)
+
+    def keep_only(self, members: Container[str]) -> None:
+        """Closes the clients of members that are gone. Page servers' names are never reused, so those would pile up."""
+        for name in [name for name in self._clients if name not in members]:
+            self._close(self._clients.pop(name)[1])
 
     async def close(self) -> None:
         """Closes all connections."""

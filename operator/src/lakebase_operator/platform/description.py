@@ -1,6 +1,7 @@
-"""Reads `cluster.json`, the immutable description of a lakebase in object storage (`docs/formats/object-store.md`)."""
+"""Reads a lakebase's `cluster.json` and its newest shard map from object storage (`docs/formats/object-store.md`)."""
 
 import asyncio
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -10,8 +11,9 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, TypeAdapter, Valida
 
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import Identity
-from lakebase_operator.plan.model import ClusterDescription, ShardRange, StorageTrouble, StoreAnswer
+from lakebase_operator.plan.model import ClusterDescription, ShardRange, StorageTrouble, StoreAnswer, StoredShardMap
 from lakebase_operator.platform.programs import DENIED, NO_LAKEBASE, ProgramFailed, run
+from lakebase_operator.platform.shard_map_json import ShardMapJson
 
 # The only supported format version, as in the engine.
 _VERSION = 1
@@ -52,7 +54,35 @@ async def read_description(
     except ValidationError as error:
         problem = error.errors()[0]
         return StoreAnswer.UNKNOWN, None, StorageTrouble(f"cluster.json: {problem['loc']}: {problem['msg']}")
+    try:
+        found = replace(found, shard_map=await _read_shard_map(lakebase, url, found.identity, environment))
+    except ProgramFailed as error:
+        return StoreAnswer.UNKNOWN, None, _trouble(error)
+    except OSError as error:
+        return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
+    except ValidationError as error:
+        problem = error.errors()[0]
+        return StoreAnswer.UNKNOWN, None, StorageTrouble(f"the shard map: {problem['loc']}: {problem['msg']}")
     return StoreAnswer.FOUND, found, None
+
+
+async def _read_shard_map(
+    lakebase: str, url: str, identity: Identity, environment: Mapping[str, str] | None
+) -> StoredShardMap | None:
+    """Returns the newest shard map; None or version 0 if none is stored. Raises: ProgramFailed, OSError, ValidationError."""
+    if url.startswith("file://"):
+        maps = Path(url.removeprefix("file://")) / identity.cluster / identity.branch / "shard-maps"
+        text = await asyncio.to_thread(_read_newest, maps)
+    else:
+        where = ["--object-storage", url, "--cluster", identity.cluster, "--branch", identity.branch]
+        text = await run([lakebase, "inspect", "shard-map", *where], environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
+    return None if text is None else ShardMapJson.model_validate_json(text).parsed()
+
+
+def _read_newest(maps: Path) -> str | None:
+    # Other names belong to objects that are still being written.
+    found = [path for path in maps.iterdir() if re.fullmatch("[0-9a-f]{16}", path.name)] if maps.exists() else []
+    return max(found).read_text() if found else None
 
 
 def _trouble(error: ProgramFailed) -> StorageTrouble:

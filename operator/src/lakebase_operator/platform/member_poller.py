@@ -10,11 +10,13 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Generic, TypeVar
 
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.plan.load import track
 from lakebase_operator.plan.model import (
     ClusterDescription,
     ComputeReport,
     LastReport,
     Observed,
+    ShardLoad,
     StorageTrouble,
     StoreAnswer,
     Stored,
@@ -31,6 +33,8 @@ _SILENT_SECONDS = 0.05
 # The probe interval while the endpoint is healthy; each probe makes PostgreSQL fork a process.
 _PROBE_SECONDS = 1.0
 _FRESH_IDS = 32
+# While no page server answers, how often the shard map is read from object storage instead.
+_SHARD_MAP_SECONDS = 10.0
 
 Description = tuple[StoreAnswer, ClusterDescription | None, StorageTrouble | None]
 """Whether object storage has a lakebase, its description if so, and the error if reading failed."""
@@ -80,6 +84,8 @@ class _StorePoll:
         self._is_known = False
         self._answer = _NO_ANSWER
         self._ask_at = 0.0
+        # When the shard map was last asked for, or reported by a page server.
+        self._map_at = 0.0
 
     @property
     def answer(self) -> Description:
@@ -87,9 +93,11 @@ class _StorePoll:
         return self._answer
 
     def begin(
-        self, cluster: LakebaseCluster, identity: str, now: float, *, is_known: bool, changed: bool
+        self, cluster: LakebaseCluster, identity: str, now: float, *, is_known: bool, changed: bool, needs_map: bool
     ) -> dict[asyncio.Task[None], bool]:
-        """Sends a request, unless the immutable description is already known or the last request was too recent.
+        """Sends a request, unless the description is already known or the last request was too recent.
+
+        needs_map: no page server reports the shard map, the only part of a description that changes.
 
         Returns the request in flight, if any, and whether the store counts as silent.
         """
@@ -101,11 +109,15 @@ class _StorePoll:
         if self._request is not None and not self._request.done():
             return {self._request: True}
         answer, _, trouble = self._answer
-        if not identity or answer is StoreAnswer.FOUND or now < self._ask_at:
+        is_found = answer is StoreAnswer.FOUND
+        if not needs_map:
+            self._map_at = now
+        if not identity or now < self._ask_at or (is_found and now - self._map_at < _SHARD_MAP_SECONDS):
             return {}
+        self._map_at = now
         self._ask_at = now + self._interval_seconds
         self._request = asyncio.ensure_future(self._ask(cluster, identity))
-        return {self._request: bool(trouble)}
+        return {self._request: is_found or bool(trouble)}
 
     async def close(self) -> None:
         """Cancels the request in flight."""
@@ -145,6 +157,9 @@ class MemberPoller:
         self._began_at = 0.0
         self._store = _StorePoll(describe, store_seconds)
         self._requests: dict[asyncio.Task[None], bool] = {}
+        self._clients = clients
+        self._loads: dict[str, ShardLoad] = {}
+        self._has_page_server = False
 
     async def observe(
         self,
@@ -161,21 +176,32 @@ class MemberPoller:
 
         The caller adds what the platform sees itself. store_changed: polls object storage even if that is not due.
         """
+        elapsed_ms = round((began_at - self._began_at) * 1000)
+        self._clients.keep_only(roles)
         self._begin(roles, began_at)
         known = stored.status.identity if stored is not None else None
         identity = known.cluster if known is not None else hint
         self._requests |= self._store.begin(
-            cluster, identity, began_at, is_known=known is not None, changed=store_changed
+            cluster,
+            identity,
+            began_at,
+            is_known=known is not None,
+            changed=store_changed,
+            needs_map=not self._has_page_server,
         )
         await self._wait()
         store, description, store_trouble = self._store.answer
+        page_servers = self._page_servers.last_report(began_at)
+        self._has_page_server = any(last.now is not None for last in page_servers.values())
+        self._loads = track(self._loads, page_servers, elapsed_ms) if cluster.spec.page_servers.autoscale else {}
         return Observed(
             name=cluster.metadata.name,
             generation=cluster.metadata.generation,
             site=site,
             stored=stored,
             safekeepers=self._safekeepers.last_report(began_at),
-            page_servers=self._page_servers.last_report(began_at),
+            page_servers=page_servers,
+            loads=self._loads,
             computes=self._computes.last_report(began_at),
             identity_hint=hint,
             store=store,

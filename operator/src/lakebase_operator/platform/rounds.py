@@ -17,6 +17,7 @@ from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.plan import pace
 from lakebase_operator.plan.model import (
     Applied,
+    ChangeShardMap,
     ComputeReport,
     DeclareDatabase,
     Demote,
@@ -189,8 +190,9 @@ class Rounds:
         for step in plan.steps:
             if len(self._pending) < _PENDING_MAX and not any(_is_same(step, other) for other, _ in self._pending):
                 begun.append((step, asyncio.ensure_future(self._run_step(cluster, step))))
-        # Do not wait for a demotion: the successor is elected while the old primary's processes exit.
-        awaited = [task for step, task in begun if not isinstance(step, Demote)]
+        # Do not wait for a demotion: the successor is elected while the old primary's processes exit. Nor for a
+        # stored shard map: slow object storage must not delay a failover.
+        awaited = [task for step, task in begun if not isinstance(step, Demote | ChangeShardMap)]
         if awaited:
             await asyncio.wait(awaited, timeout=_APPLY_SECONDS)
         self._pending = [pair for pair in (*self._pending, *begun) if not pair[1].done()]

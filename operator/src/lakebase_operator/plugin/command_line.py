@@ -13,6 +13,7 @@ from lakebase_operator.naming import check_cluster_name
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.credentials import NoApiServer, find_access
+from lakebase_operator.platform.reshard import HELP, TIMEOUT_SECONDS, parse_count
 from lakebase_operator.plugin.export import export
 from lakebase_operator.plugin.fence import fence
 from lakebase_operator.plugin.lakebase import Lakebase, NotDone
@@ -22,6 +23,7 @@ from lakebase_operator.plugin.psql import psql
 from lakebase_operator.plugin.render import ENGINE_IMAGE, render
 from lakebase_operator.plugin.report import report
 from lakebase_operator.plugin.requests import failover, switchover
+from lakebase_operator.plugin.reshard import reshard
 from lakebase_operator.plugin.status import status
 
 Verb = Callable[[Lakebase, argparse.Namespace], Awaitable[int]]
@@ -80,6 +82,11 @@ def _parser() -> argparse.ArgumentParser:
     )
     added = verb("fence", fence, "stop all writes, and wait until the fence is in force")
     added.add_argument("--release", action="store_true", help="allow writes again")
+    added = verb("reshard", reshard, HELP)
+    added.add_argument("count", type=parse_count, metavar="COUNT", help="the number of page servers")
+    added.add_argument(
+        "--timeout", type=int, default=TIMEOUT_SECONDS, metavar="S", help="seconds to wait for it (3600)"
+    )
     added = verb("orphans", orphans, "show relation files left by transactions that a crash interrupted")
     added.add_argument("--remove", action="store_true", help="remove these files")
     added = verb("export", export, "copy the current or an earlier state to a volume, for a new lakebase to import")

@@ -51,9 +51,10 @@ async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
     except ManifestError as error:
         raise NotDone(f"its manifest has a mistake, correct that first: {error}") from error
     stored = read_status(found)
-    if stored is None or stored.status.identity is None:
+    if stored is None or stored.status.identity is None or not stored.status.shards:
         raise NotDone(f"{lakebase.name} has no data yet")
-    server = naming.page_server(lakebase.name, 0)
+    shards = [grant.shard for grant in stored.status.serving_shards]
+    server = naming.page_server(lakebase.name, shards[0])
     pod = await lakebase.api.get("Pod", lakebase.namespace, server)
     if pod is None:
         raise NotDone(
@@ -63,7 +64,7 @@ async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
     image = next(each["image"] for each in containers if each["name"] == Role.PAGE_SERVER.value)
     # The copy runs as the same user as the page server: the chart or the cluster may have chosen another one than the default.
     user = cast("dict[str, dict[str, int]]", pod["spec"]).get("securityContext", {}).get("runAsUser")
-    return export_pod(cluster, owner_of(found), stored.status.identity, Defaults(image, user=user), claim, at)
+    return export_pod(cluster, owner_of(found), stored.status.identity, shards, Defaults(image, user=user), claim, at)
 
 
 async def _ensure_claim(lakebase: Lakebase, claim: str, size_bytes: int) -> None:

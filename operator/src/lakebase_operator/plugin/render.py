@@ -9,6 +9,7 @@ from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ShardGrant
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import EnsureMember, Observed, StoreAnswer, Stored
+from lakebase_operator.plan.resharding import even_ranges
 from lakebase_operator.plugin.documents import as_yaml
 from lakebase_operator.plugin.lakebase import NotDone
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
@@ -56,7 +57,7 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
         safekeeper_budget(owner, spec.safekeepers.count),
     ]
     if spec.bootstrap.import_ is None and status.identity is not None:
-        found.append(import_pod(cluster, owner, status.identity, spec.page_servers.shards, "first", defaults))
+        found.append(import_pod(cluster, owner, status.identity, spec.page_servers.first_shards, "first", defaults))
     for step in plan(_active(cluster), _observed(cluster, Stored(status, "1"))).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)
@@ -66,10 +67,8 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
 def _granted(cluster: LakebaseCluster) -> ClusterStatus:
     """Returns a status from which the planner starts all members: its first grants, plus made-up shards and disk ids."""
     begun = plan(_active(cluster), _observed(cluster, None)).status
-    count = cluster.spec.page_servers.shards
-    shards = tuple(
-        ShardGrant(shard=n, begin=(n << 32) // count, end=((n + 1) << 32) // count, generation=1) for n in range(count)
-    )
+    ranges = even_ranges(cluster.spec.page_servers.first_shards)
+    shards = tuple(ShardGrant(shard=n, begin=begin, end=end, generation=1) for n, (begin, end) in enumerate(ranges))
     safekeepers = tuple(
         grant.model_copy(update={"disk": disk}) for grant, disk in zip(begun.safekeepers, _IDS[-8:], strict=False)
     )

@@ -271,6 +271,8 @@ function show(state) {
   text(byId("replicas"), `replicas ${lakebase.replicas}`);
   text(byId("safekeepers"), lakebase.safekeepers);
   text(byId("page-servers"), lakebase.page_servers);
+  text(byId("shards-note"), lakebase.shards_note);
+  byId("shards-note").hidden = !lakebase.shards_note;
   for (const kind of ["compute", "safekeeper", "pageserver"]) {
     const members = lakebase.members.filter((member) => member.kind === kind);
     keyed(byId(kind), members, (member) => member.name, makeMember, showMember);

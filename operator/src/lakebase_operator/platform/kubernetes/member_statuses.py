@@ -146,7 +146,8 @@ def _state(observed: Observed, member: Member, current: MemberStatus) -> tuple[s
         return "silent", note or f"no answer to the operator{why}"
     if member.silence:
         return (current.state, current.message) if current.state else ("starts", note)
-    return RUNS if member.state in ("running", "serves") else member.state, note
+    # A page server that joins or leaves is healthy. Any other state than RUNS would be posted as a warning.
+    return RUNS if member.state in ("running", "serves", "joins", "leaves") else member.state, note
 
 
 def _lag(count: int, current: str) -> str:

@@ -148,9 +148,11 @@ class Applier:
             # The files are deleted after the process has ended. The planner repeats the step until then.
             return
         supervisor.release(name)
-        shutil.rmtree(self._directory.member(name), ignore_errors=True)
         if volume:
             shutil.rmtree(self._directory.volume(name), ignore_errors=True)
+        # The member's files go after its volume: while they exist, the planner repeats an interrupted removal.
+        shutil.rmtree(self._directory.member(name), ignore_errors=True)
+        self._site.forget(name)
 
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 

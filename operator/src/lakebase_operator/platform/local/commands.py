@@ -24,7 +24,7 @@ from lakebase_operator.api.cluster import check_object_storage
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.writer import REFUSED
-from lakebase_operator.platform import StatusUnreadable, VersionConflict
+from lakebase_operator.platform import StatusUnreadable, VersionConflict, reshard
 from lakebase_operator.platform.local import invocation, procfs
 from lakebase_operator.platform.local.copies import check_settled
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory, MemberNote
@@ -39,6 +39,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.picture import failovers
 from lakebase_operator.platform.local.psql import become_psql
+from lakebase_operator.platform.local.reshard import change_shards
 from lakebase_operator.platform.local.stopped import is_stopped, stopped
 from lakebase_operator.platform.local.store import StoreDamaged
 from lakebase_operator.platform.local.supervisor import AlreadyRunning, Supervisor, running_supervisor
@@ -138,6 +139,11 @@ def add_verbs(local: argparse.ArgumentParser) -> None:
     )
     fencing = verb("fence", _fence, "stop all writes, and wait until the fence is in force")
     fencing.add_argument("--release", action="store_true", help="allow writes again")
+    resharding = verb("reshard", _reshard, reshard.HELP)
+    resharding.add_argument("count", type=reshard.parse_count, metavar="COUNT", help="the number of page servers")
+    resharding.add_argument(
+        "--timeout", type=_seconds, default=reshard.TIMEOUT_SECONDS, metavar="S", help="seconds to wait for it (3600)"
+    )
     orphans = verb("orphans", _orphans, "show relation files left by transactions that a crash interrupted")
     orphans.add_argument("--remove", action="store_true", help="remove these files")
     down = verb("down", _down, "stop everything; data stays, and `up` starts it again")
@@ -408,6 +414,11 @@ def _failover(arguments: argparse.Namespace) -> int:
 
 def _fence(arguments: argparse.Namespace) -> int:
     print(fence(_existing(arguments), release=arguments.release))
+    return 0
+
+
+def _reshard(arguments: argparse.Namespace) -> int:
+    print(change_shards(_existing(arguments), arguments.count, arguments.timeout))
     return 0
 
 

@@ -13,11 +13,14 @@ volumes/NAME/         its disk
 certificates/ secrets/ jobs/ objects/ logs/ events.jsonl
 """
 
+import fcntl
 import json
 import os
 import random
 import socket
 import weakref
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from shlex import quote
@@ -262,17 +265,35 @@ class Ports:
         Raises: NotReady if no port is free, or a preferred port is in use.
         """
         known = self.all()
-        missing = [name for name in what if name not in known]
-        for name in missing:
-            preferred_port = (preferred or {}).get(name)
-            known[name] = self._take_preferred(preferred_port) or self._free(set(known.values()))
-        if missing:
-            write_durably(self._path, json.dumps(known, indent=1))
+        if any(name not in known for name in what):
+            with self._editing() as known:
+                for name in (name for name in what if name not in known):
+                    known[name] = self._take_preferred((preferred or {}).get(name)) or self._free(set(known.values()))
         chosen = [known[name] for name in what]
         for port in chosen:
             # Claim known ports too: their members may be about to start.
             self._claim(port)
         return chosen
+
+    def release(self, member: str) -> None:
+        """Gives up the ports of a member that is gone for good."""
+        with self._editing() as known:
+            for what in [what for what in known if what.startswith(f"{member} ")]:
+                claim = self._claims.pop(known.pop(what), None)
+                if claim is not None:
+                    claim.close()
+
+    @contextmanager
+    def _editing(self) -> Generator[dict[str, int]]:
+        """Yields the ports to change, and writes them. Locks the directory, because commands choose ports beside the operator."""
+        descriptor = os.open(self._path.parent, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+            known = self.all()
+            yield known
+            write_durably(self._path, json.dumps(known, indent=1))
+        finally:
+            os.close(descriptor)
 
     def _take_preferred(self, port: int | None) -> int | None:
         if port is not None and not self._take(port):

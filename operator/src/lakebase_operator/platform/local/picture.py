@@ -35,6 +35,8 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
     parts += [Text(f"waiting  {line}", style=_BUSY) for line in moment.waiting[:_WAITING_MAX]]
     if len(moment.waiting) > _WAITING_MAX:
         parts.append(Text(f"waiting  for {len(moment.waiting) - _WAITING_MAX} more", style=_BUSY))
+    if moment.shards_note:
+        parts.append(Text(f"page servers: {moment.shards_note}", style="dim"))
     if moment.change is not None:
         parts.append(_under_way(moment.change))
     return Group(*parts, *(_finished_change(change) for change in moment.changes))

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.naming import page_server
 from lakebase_operator.platform.clients import AdminAddress
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import Directory, Settings
@@ -86,6 +87,14 @@ class LocalSite:
                 authority=os.fspath(certificates / "ca.pem"),
             )
         return known
+
+    def forget(self, name: str) -> None:
+        """Gives up the ports and the certificate of a removed page server. Other members' names may be used again."""
+        if name.startswith(page_server(self._settings.name, 0)[:-1]):
+            self._places.pop(name, None)
+            self._directory.ports.release(name)
+            for suffix in ("pem", "key"):
+                (self._directory.certificates / f"{name}.{suffix}").unlink(missing_ok=True)
 
     def superuser_at(self, compute: str) -> str:
         """Returns libpq's connection string of the superuser, through the socket of a compute, without a database."""

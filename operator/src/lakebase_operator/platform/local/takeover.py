@@ -11,13 +11,11 @@ from pydantic import TypeAdapter
 
 from lakebase_operator.api.status import ShardGrant
 from lakebase_operator.naming import page_server
+from lakebase_operator.plan.shards import TAKEOVER_STEP
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.documents import read_status, write_status
 from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.programs import ProgramFailed, run
-
-# The jump in generation at a takeover. The original's operator adds one at a time, after failed starts, and never catches up.
-_STEP = 1 << 32
 
 
 @dataclass(frozen=True)
@@ -30,7 +28,7 @@ class _StoredShard:
 
 
 def is_older(directory: Directory, url: str) -> bool:
-    """Whether the lakebase has run elsewhere since this copy was made: a shard has a later generation or a later layer.
+    """Whether the lakebase has run elsewhere since this copy was made: a shard is new, or has a later generation or layer.
 
     Raises: NotReady if object storage cannot be read.
     """
@@ -44,11 +42,12 @@ def is_older(directory: Directory, url: str) -> bool:
         output = asyncio.run(run([find_engine().lakebase, "inspect", "shards", "--object-storage", url, *log]))
     except ProgramFailed as error:
         raise NotReady(f"{url} cannot be checked for newer writes: {str(error).splitlines()[-1]}") from error
-    found = {shard.shard: shard for shard in TypeAdapter(list[_StoredShard]).validate_json(output)}
+    grants = {grant.shard: grant for grant in stored.status.owned_shards}
     return any(
-        found[grant.shard].generation > grant.generation
-        or (found[grant.shard].newest_layer or "") > _last_layer(directory, grant)
-        for grant in stored.status.shards
+        found.shard not in grants
+        or found.generation > grants[found.shard].generation
+        or (found.newest_layer or "") > _last_layer(directory, grants[found.shard])
+        for found in TypeAdapter(list[_StoredShard]).validate_json(output)
     )
 
 
@@ -57,14 +56,13 @@ def grant_shards(directory: Directory) -> None:
     stored = read_status(directory)
     if stored is None:
         return
-    shards = tuple(
-        grant.model_copy(update={"generation": (grant.generation // _STEP + 1) * _STEP, "disk": ""})
-        for grant in stored.status.shards
+    status = stored.status
+    shards = (
+        grant.model_copy(update={"generation": (grant.generation // TAKEOVER_STEP + 1) * TAKEOVER_STEP, "disk": ""})
+        for grant in (*status.shards, *(status.resharding.joining if status.resharding else ()))
     )
-    version = stored.status.shard_map_version + 1
-    write_status(
-        directory, stored.version, stored.status.model_copy(update={"shards": shards, "shard_map_version": version})
-    )
+    changes = {**status.with_owners(shards), "shard_map_version": status.shard_map_version + 1}
+    write_status(directory, stored.version, status.model_copy(update=changes))
 
 
 def _last_layer(directory: Directory, grant: ShardGrant) -> str:

@@ -283,6 +283,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         is_news = is_current and stored != old
         if is_news:
             _check_statements(status)
+            _check_resharding(status, is_usable=is_usable)
         failed = status.reason("StartFails") if is_news else None
         if failed is None:
             may_start_at = time.monotonic()
@@ -395,6 +396,13 @@ def _check_statements(status: ClusterStatus) -> None:
     failed = status.reason("StatementFails")
     if failed is not None:
         raise NotReady(failed.message)
+
+
+def _check_resharding(status: ClusterStatus, *, is_usable: bool) -> None:
+    """Raises: NotReady if the declared number of page servers has failed; the next attempt is minutes away."""
+    failed = status.reason("ReshardingFailed")
+    if failed is not None and is_usable:
+        raise NotReady(f"available, but a change was given up, and is tried again later: {failed.message}")
 
 
 def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_there: bool) -> None:

@@ -1,5 +1,7 @@
 """The pod that exports a lakebase to a volume, as of the present or an earlier moment (`docs/import-export.md`)."""
 
+from collections.abc import Sequence
+
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster, Volume
 from lakebase_operator.api.status import Identity
@@ -21,18 +23,24 @@ exec lakebase export "$@"
 
 
 def export_pod(
-    cluster: LakebaseCluster, owner: Owner, identity: Identity, defaults: Defaults, claim: str, at: str
+    cluster: LakebaseCluster,
+    owner: Owner,
+    identity: Identity,
+    shards: Sequence[int],
+    defaults: Defaults,
+    claim: str,
+    at: str,
 ) -> Object:
     """Returns the export pod. It uses a page server's certificate, which may read pages but cannot write to the log.
 
-    claim: the volume claim to write to; at: a time or WAL position in the format of `lakebase export`, or empty for the
-    present.
+    shards: those that serve; claim: the volume claim to write to; at: a time or WAL position in the format of `lakebase export`,
+    or empty for the present.
     """
     storage = cluster.spec.object_storage
-    servers = [naming.page_server(owner.name, shard) for shard in range(cluster.spec.page_servers.shards)]
+    servers = [naming.page_server(owner.name, shard) for shard in shards]
     arguments = ["--to", f"{_TO}/{DIRECTORY}", "--object-storage", storage.url]
     arguments += ["--cluster", identity.cluster, "--branch", identity.branch]
-    for shard, name in enumerate(servers):
+    for shard, name in zip(shards, servers, strict=True):
         arguments += ["--shard", f"{shard}={name}:{PORTS[Port.PAGES]}"]
     arguments += ["--tls-dir", CERTIFICATES, "--tls-name", "own", *(["--at", at] if at else [])]
     container: Object = {
