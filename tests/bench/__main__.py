@@ -21,6 +21,8 @@ from bench import (
     pages,
     recovery,
     replicas,
+    reshard,
+    sharded_ingest,
     tpcb,
     virtual_disk,
     writer_changes,
@@ -40,6 +42,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "disk": (("P7", "P7-values"), pages.measure_disk),
     "redo": (("P9",), recovery.measure_redo),
     "ingest": (("P10",), recovery.measure_ingest),
+    "sharded_ingest": (("P10-shards",), sharded_ingest.measure),
     "virtual_disk": (("P11", "P11-read", "P11-call"), virtual_disk.measure),
     "cold_start": (
         ("P12-200MB", "P12-1GB", "P12-disks", "P12-tables", "P12-relation", "scan-cold", "select-cold"),
@@ -47,6 +50,8 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     ),
     "cold_start_large": (("P12-5GB",), cold_start.measure_large),
     "replicas": (("R-start", "R-lag-p50", "R-lag-p99", "R-replay", "R-select"), replicas.measure),
+    "reshard": (("R-reshard-read", "R-reshard-commit", "R-reshard-500MB"), reshard.measure),
+    "reshard_large": (("R-reshard-5GB",), reshard.measure_large),
     "endpoint": (("dsn-reads", "dsn-tpcb"), endpoint.measure),
     "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure_pooled),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
@@ -60,7 +65,9 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
 }
 # These parts prepare for minutes to measure for seconds, and a whole run has to end within 45 minutes on two cores. The documents
 # show their figures from the last run that named them, with its date.
-LONG: Sequence[str] = () if os.environ.get("LAKEBASE_BENCH_LARGE") else ("cold_start_large", "bulk_load")
+LONG: Sequence[str] = (
+    () if os.environ.get("LAKEBASE_BENCH_LARGE") else ("cold_start_large", "reshard_large", "bulk_load")
+)
 _ON_DISK = "/var/tmp"
 
 

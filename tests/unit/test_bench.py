@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from bench import __main__ as bench
-from bench import flames, report
+from bench import flames, report, reshard
 from bench.report import Row, fact
 from bench.servers import ending
 from lakebase_testing.metrics import quantile
@@ -151,3 +151,15 @@ def test_benchmarks_avoid_a_temporary_directory_in_memory(monkeypatch: pytest.Mo
     bench.use_disk()
 
     assert tempfile.gettempdir() == "/var/tmp"
+
+
+def test_longest_transaction_is_compared_over_equal_times() -> None:
+    """A longer time without a change would have a longer transaction by chance, and hide a pause."""
+    # The lines end 1, 3, 5 and 7 s into a time of 8 s; the client was 5 ms behind its schedule for each.
+    lines = [f"0 1 {1000 * ms + 5000} 0 {at} 0 5000" for at, ms in ((101, 10), (103, 90), (105, 20), (107, 30))]
+    transactions = [reshard.parse(line) for line in lines]
+
+    usual = [round(reshard.usual_longest_ms(transactions, 100, 108, seconds=seconds)) for seconds in (2, 4, 60)]
+
+    assert usual == [25, 60, 90]
+    assert round(reshard.longest_ms(transactions, 100, 102.95)) == 90, "a transaction that began before the end counts"
