@@ -109,10 +109,10 @@ E2E_CI := test_chart.py test_install.py test_failover.py test_nodes.py test_repl
 e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, scaling, cold start, chart
 	@LAKEBASE_E2E_SHARED=1 scripts/e2e $(addprefix tests/e2e/,$(E2E_CI))
 
-sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; PROFILE=release for many
+sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; WORLD=log or WORLD=pages for one side only; PROFILE=release for many
 	@# Build with --workspace. On its own the crate would get different features, and all dependencies would be rebuilt.
 	$(ENGINE) $(CARGO) build --profile $(PROFILE) --workspace --bin sim
-	$(ENGINE) "$${CARGO_TARGET_DIR:-target}/$(PROFILE:dev=debug)/sim" $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000) --first $(or $(FIRST),1))
+	$(ENGINE) "$${CARGO_TARGET_DIR:-target}/$(PROFILE:dev=debug)/sim" $(if $(WORLD),--world $(WORLD)) $(if $(SEED),--seed $(SEED),--seeds $(or $(SEEDS),1000) --first $(or $(FIRST),1))
 
 fuzz: ## Fuzz every decoder: FUZZ_SECONDS for each target
 	@scripts/fuzz $(or $(FUZZ_SECONDS),30)

@@ -1,30 +1,39 @@
 #!/usr/bin/env bash
-# Proves that the simulator finds bugs: each planted bug must break a safety rule within 10,000 seeds, and without any the
-# same seeds must be clean. Prints "N passed, M failed" at the end.
+# Proves that the simulator finds bugs: each planted bug must break a safety rule within the seeds of its world, and without
+# any the same seeds must be clean. Prints "N passed, M failed" at the end.
 set -euo pipefail
 
 cd "$(dirname "$0")/../../engine"
 export PATH="$PATH:$HOME/.cargo/bin"
 directory=$(mktemp -d)
 trap 'rm -rf "$directory"' EXIT
-seeds=10000
+# Bugs of the page side have to show within the seeds of `make test`.
+declare -A seeds=([log]=10000 [pages]=2000)
 passed=0
 failed=0
 highest=1000
 
-# Rules that each bug may break: a lack of progress does not count as found.
+# Rules that each bug may break, after the name of its world: a lack of progress does not count as found.
 declare -A rules=(
-    [ack-before-flush]="lost commit|differ|served|never proposed|after ballot"
-    [accept-stale-term]="fenced|lost commit|differ|after ballot"
-    [forget-term-on-restart]="won twice|fenced|lost commit|differ|after ballot|two writers"
-    [commit-older-term]="lost commit|differ|served|after ballot"
-    [forget-promises]="stale read"
-    [serve-incomplete-record]="no end of a record"
-    [replaced-disk-votes]="lost commit|differ|after ballot"
-    [begin-at-the-end]="object storage only up to"
-    [serve-uncommitted]="served"
-    [remove-before-begun]="does not start"
-    [trust-copies]="two logs|lost commit|differ"
+    [log/ack-before-flush]="lost commit|differ|served|never proposed|after ballot"
+    [log/accept-stale-term]="fenced|lost commit|differ|after ballot"
+    [log/forget-term-on-restart]="won twice|fenced|lost commit|differ|after ballot|two writers"
+    [log/commit-older-term]="lost commit|differ|served|after ballot"
+    [log/forget-promises]="stale read"
+    [log/serve-incomplete-record]="no end of a record"
+    [log/replaced-disk-votes]="lost commit|differ|after ballot"
+    [log/begin-at-the-end]="object storage only up to"
+    [log/serve-uncommitted]="served"
+    [log/remove-before-begun]="does not start"
+    [log/trust-copies]="two logs|lost commit|differ"
+    [pages/remove-without-survey]="was removed, but|is missing, but"
+    [pages/survey-ignores-claims]="was removed, but|is missing, but"
+    [pages/survey-ignores-map-change]="was removed, but|is missing, but"
+    [pages/survey-skips-new-heir]="was removed, but|is missing, but"
+    [pages/release-at-start]="WAL was released"
+    [pages/no-claim-check]="was removed, but|is missing, but|WAL was released"
+    [pages/manifest-before-upload]="is missing, but"
+    [pages/sweep-own-layers]="was removed, but|is missing, but"
 )
 
 # A build with all bugs, of which `--planted` switches one on. A copy: another build of `sim` takes its place.
@@ -32,8 +41,9 @@ cargo build --locked --quiet --workspace --bin sim --features sim/planted-bugs
 cp "${CARGO_TARGET_DIR:-target}/debug/sim" "$directory/sim"
 
 for bug in "${!rules[@]}"; do
-    if output=$("$directory/sim" --planted "$bug" --safety --seeds "$seeds" 2>/dev/null); then
-        echo "FAILED $bug: not found within $seeds seeds"
+    world=${bug%/*}
+    if output=$("$directory/sim" --world "$world" --planted "${bug#*/}" --safety --seeds "${seeds[$world]}" 2>/dev/null); then
+        echo "FAILED $bug: not found within ${seeds[$world]} seeds"
         failed=$((failed + 1))
         continue
     fi
@@ -53,7 +63,7 @@ if output=$("$directory/sim" --seeds "$highest" 2>/dev/null); then
     echo "ok clean: $(head -n 1 <<<"$output")"
     passed=$((passed + 1))
 else
-    echo "FAILED clean: $(head -n 1 <<<"$output")"
+    echo "FAILED clean: $(tail -n 2 <<<"$output")"
     failed=$((failed + 1))
 fi
 echo "$passed passed, $failed failed"

@@ -18,6 +18,7 @@ use crate::{
     command::{Answer, Command, Lane, Read, Request},
     durability::Durable,
     map::{ShardMap, Standing},
+    planted::Bug,
     removal::Removal,
 };
 
@@ -180,7 +181,8 @@ impl ShardMachine {
 
     /// The proof that safekeepers need to release WAL; `None` until this owner's first manifest is durable.
     pub fn durable(&self) -> Option<Durable> {
-        self.durable
+        // Planted bug: the manifest that was found at the start counts as a proof.
+        self.durable.or_else(|| Bug::ReleaseAtStart.is_planted().then(|| Durable::confirmed(&self.manifest)))
     }
 
     /// The newest durable manifest.
@@ -266,7 +268,8 @@ impl ShardMachine {
     fn has_uploads_of(&self, change: &Change) -> bool {
         match change {
             Change::Flushed { layers, .. } | Change::Compacted { edit: Edit { add: layers, .. }, .. } => {
-                layers.iter().all(|layer| self.is_uploaded(layer.id))
+                // Planted bug: a manifest does not wait for its layers.
+                layers.iter().all(|layer| self.is_uploaded(layer.id)) || Bug::ManifestBeforeUpload.is_planted()
             }
             Change::Announced => true,
         }
@@ -312,7 +315,10 @@ impl ShardMachine {
             (Some(step), Answer::Failed) => self.ask_commit(step),
             (Some(Commit::Put(manifest)), Answer::Done) => self.ask_commit(Commit::CheckClaims(manifest)),
             (Some(Commit::Put(_)), Answer::Taken) => self.stop(End::Superseded { generation, newest: generation }),
-            (Some(Commit::CheckClaims(_)), Answer::Claim(Some(newest))) if newest > generation => {
+            // Planted bug: a replaced owner takes its manifest for durable.
+            (Some(Commit::CheckClaims(_)), Answer::Claim(Some(newest)))
+                if newest > generation && !Bug::NoClaimCheck.is_planted() =>
+            {
                 self.stop(End::Superseded { generation, newest });
             }
             (Some(Commit::CheckClaims(manifest)), Answer::Claim(_)) => {

@@ -16,6 +16,7 @@ use crate::{
     command::{Answer, Read, Request},
     durability::Durable,
     map::ShardMap,
+    planted::Bug,
     survey::{Survey, Surveyed},
 };
 
@@ -176,7 +177,13 @@ impl Removal {
     /// a manifest, and are left alone.
     fn add_orphans(&mut self, mut listed: Vec<LayerId>, own: &Manifest) {
         let named = names(core::slice::from_ref(own));
-        listed.retain(|layer| (layer.shard != own.shard || *layer < self.first_layer) && !named.contains(layer));
+        // Planted bug: layers of this process count as orphans, too.
+        let end = if Bug::SweepOwnLayers.is_planted() {
+            LayerId { number: u64::MAX, ..self.first_layer }
+        } else {
+            self.first_layer
+        };
+        listed.retain(|layer| (layer.shard != own.shard || *layer < end) && !named.contains(layer));
         listed.retain(|layer| !self.waiting.contains(layer));
         self.add(listed.iter().copied());
         self.orphans.extend(listed.into_iter().filter(|layer| self.waiting.contains(layer)));
@@ -189,7 +196,8 @@ impl Removal {
         let others =
             live.filter(|other| other.shard != own.shard && (has_inherited || other.range.overlaps(&own.range)));
         let others: Vec<ShardId> = others.map(|other| other.shard).collect();
-        match map.filter(|_| !others.is_empty()) {
+        // Planted bug: no other shard is asked.
+        match map.filter(|_| !others.is_empty() && !Bug::RemoveWithoutSurvey.is_planted()) {
             None => self.delete_unnamed(batch, &[], own),
             Some(map) => {
                 let survey = Survey::new(map, others);

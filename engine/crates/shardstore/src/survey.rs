@@ -15,6 +15,7 @@ use layers::{Manifest, ShardId};
 use crate::{
     command::{Answer, Read},
     map::ShardMap,
+    planted::Bug,
 };
 
 /// How a survey ended.
@@ -56,17 +57,22 @@ impl Survey {
     /// Takes the answer to [`Survey::request`], other than [`Answer::Failed`]; `None` if there is a further request.
     pub(crate) fn handle_answer(&mut self, answer: Answer) -> Option<Surveyed> {
         match (self.unread.last().copied(), self.unchecked.take(), answer) {
+            // Planted bug: an heir without a manifest counts as needing no layer.
+            (Some(_), None, Answer::Manifest(None)) if Bug::SurveySkipsNewHeir.is_planted() => _ = self.unread.pop(),
             (Some(shard), None, Answer::Manifest(None)) => return Some(Surveyed::Unsettled(shard)),
             (Some(_), None, Answer::Manifest(manifest)) => self.unchecked = manifest,
             (Some(shard), Some(manifest), Answer::Claim(newest)) => {
-                if newest > Some(manifest.generation) {
+                // Planted bug: the late manifest of a replaced owner counts as settled.
+                if newest > Some(manifest.generation) && !Bug::SurveyIgnoresClaims.is_planted() {
                     return Some(Surveyed::Unsettled(shard));
                 }
                 self.settled.push(*manifest);
                 self.unread.pop();
             }
             (None, _, Answer::Map(map)) => {
-                let is_same = map.is_some_and(|map| map.version == self.map_version);
+                // Planted bug: heirs that joined during the survey are overlooked.
+                let is_same =
+                    map.is_some_and(|map| map.version == self.map_version) || Bug::SurveyIgnoresMapChange.is_planted();
                 let settled = core::mem::take(&mut self.settled);
                 return Some(if is_same { Surveyed::Settled(settled) } else { Surveyed::MapChanged });
             }

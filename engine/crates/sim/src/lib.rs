@@ -1,8 +1,8 @@
-//! Simulation of writers and safekeepers: runs their pure code with simulated disks, networks and clocks, with random faults.
+//! Runs the pure machines with simulated disks, networks, clocks and object storage, with random faults.
 //!
-//! [`run`] simulates one seed. The crate promises that the same seed always gives the same trace. It may not touch real
-//! processes, files or sockets, nor be linked into products. See `faults.rs` for the faults, `checker.rs` for the rules, and
-//! `docs/testing.md` for how to replay a seed.
+//! There are two worlds: [`run`] simulates one seed of the log (writers and safekeepers), [`pages::run`] one of the page side.
+//! The crate promises that the same seed always gives the same trace. It may not touch real processes, files or sockets, nor be
+//! linked into products. For the log see `faults.rs` and `checker.rs`; for how to replay a seed, `docs/testing.md`.
 #![forbid(unsafe_code)]
 
 mod checker;
@@ -12,20 +12,18 @@ mod faults;
 mod follower;
 mod network;
 mod operator;
+mod outcome;
+pub mod pages;
 mod random;
 mod safekeeper;
 mod trace;
 mod world;
 mod writer;
 
-pub use world::{Counts, Outcome, Rules};
+pub use outcome::{Outcome, Rules};
+pub use world::Counts;
 
-/// Simulates a seed. `print`: write every event to standard output.
+/// Simulates the log under a seed. `print`: write every event to standard output.
 pub fn run(seed: u64, rules: Rules, print: bool) -> Outcome {
-    let played = std::panic::catch_unwind(|| world::World::new(seed, rules, print).run(seed));
-    played.unwrap_or_else(|panic| {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default();
-        Outcome { seed, trace_hash: 0, counts: Counts::default(), broken: Some(format!("panic: {text}")) }
-    })
+    Outcome::catching_panics(seed, || world::World::new(seed, rules, print).run(seed))
 }

@@ -1,17 +1,24 @@
 //! `sim`: simulates many seeds, and reports those that break a rule.
 
 use std::{
+    fmt::Debug,
     process::ExitCode,
     sync::atomic::{AtomicU64, Ordering},
     time::Instant,
 };
 
-use clap::Parser;
-use sim::{Counts, Outcome, Rules};
+use clap::{Parser, ValueEnum};
+use sim::{Counts, Outcome, Rules, pages::Cases};
 
-/// Plays the writers and safekeepers of one log over simulated disks, networks and clocks with faults.
+/// This many seeds of the page side have to reach each of its cases.
+const SEEDS_FOR_ALL_CASES: u64 = 2000;
+
+/// Plays the log and the page side of a lakebase over simulated disks, networks, clocks and object storage with faults.
 #[derive(Parser)]
 struct Arguments {
+    /// Play this world only, instead of both.
+    #[arg(long)]
+    world: Option<WorldName>,
     /// Play this seed only and print its trace hash.
     #[arg(long, conflicts_with_all = ["seeds", "first", "jobs"])]
     seed: Option<u64>,
@@ -27,10 +34,10 @@ struct Arguments {
     /// Check safety only: a lack of progress is no failure.
     #[arg(long)]
     safety: bool,
-    /// A mistake that the machines make: `engine/crates/consensus/src/planted.rs`.
+    /// A mistake that the machines make: `src/planted.rs` of the crates `consensus` and `shardstore`.
     #[cfg(feature = "planted-bugs")]
-    #[arg(long, value_parser = |name: &str| consensus::Bug::plant(name).ok_or("there is no such bug"))]
-    planted: Option<consensus::Bug>,
+    #[arg(long, value_parser = plant)]
+    planted: Option<String>,
     /// Threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: u64,
@@ -42,62 +49,109 @@ impl Arguments {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum WorldName {
+    /// Writers and safekeepers.
+    Log,
+    /// Page servers and object storage.
+    Pages,
+}
+
+/// A simulated world with the statistics `C`.
+struct World<C> {
+    name: &'static str,
+    run: fn(u64, Rules, bool) -> Outcome<C>,
+    add: fn(&mut C, &C),
+}
+
+const LOG: World<Counts> = World { name: "log", run: sim::run, add: Counts::add };
+const PAGES: World<Cases> = World { name: "pages", run: sim::pages::run, add: Cases::add };
+
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    match arguments.seed {
-        Some(seed) => play_one(seed, arguments.rules(), arguments.trace),
-        None => play_many(&arguments),
-    }
-}
-
-fn play_one(seed: u64, rules: Rules, trace: bool) -> ExitCode {
-    let outcome = sim::run(seed, rules, trace);
-    println!("seed {seed}: trace {:016x}, {:?}", outcome.trace_hash, outcome.counts);
-    match outcome.broken {
-        None => ExitCode::SUCCESS,
-        Some(rule) => {
-            println!("seed {seed}: {rule}");
-            ExitCode::FAILURE
+    let mut passed = 0;
+    if arguments.world != Some(WorldName::Pages) {
+        if LOG.play(&arguments).is_none() {
+            return ExitCode::FAILURE;
         }
+        passed += arguments.seeds;
     }
-}
-
-fn play_many(arguments: &Arguments) -> ExitCode {
-    let began = Instant::now();
-    let next = AtomicU64::new(arguments.first);
-    let end = arguments.first.saturating_add(arguments.seeds);
-    // Always report the lowest broken seed, so that the result does not depend on the speed of the threads.
-    let lowest = AtomicU64::new(u64::MAX);
-    let play = || {
-        let mut totals = Counts::default();
-        let mut broken: Option<Outcome> = None;
-        loop {
-            let seed = next.fetch_add(1, Ordering::Relaxed);
-            if seed >= end || seed > lowest.load(Ordering::Relaxed) {
-                return (totals, broken);
-            }
-            let outcome = sim::run(seed, arguments.rules(), false);
-            totals.add(&outcome.counts);
-            if outcome.broken.is_some() {
-                lowest.fetch_min(seed, Ordering::Relaxed);
-                broken = Some(outcome);
-            }
+    if arguments.world != Some(WorldName::Log) {
+        let Some(cases) = PAGES.play(&arguments) else { return ExitCode::FAILURE };
+        let missed = cases.rarer_than(1);
+        if arguments.seed.is_none() && arguments.seeds >= SEEDS_FOR_ALL_CASES && !arguments.safety && !missed.is_empty()
+        {
+            println!("pages: no seed has reached {missed:?}");
+            return ExitCode::FAILURE;
         }
-    };
-    let results: Vec<(Counts, Option<Outcome>)> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..arguments.jobs).map(|_| scope.spawn(play)).collect();
-        threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
-    });
-    let mut totals = Counts::default();
-    results.iter().for_each(|(counts, _)| totals.add(counts));
-    let broken = results.into_iter().filter_map(|(_, broken)| broken).min_by_key(|outcome| outcome.seed);
-    let seconds = began.elapsed().as_secs_f64();
-    if let Some(outcome) = broken {
-        println!("seed {}: {}", outcome.seed, outcome.broken.unwrap_or_default());
-        println!("replay: make sim SEED={}", outcome.seed);
-        return ExitCode::FAILURE;
+        passed += arguments.seeds;
     }
-    println!("{} seeds clean ({} to {}) in {seconds:.1} s: {totals:?}", arguments.seeds, arguments.first, end - 1);
-    println!("{} passed, 0 failed", arguments.seeds);
+    if arguments.seed.is_none() {
+        println!("{passed} passed, 0 failed");
+    }
     ExitCode::SUCCESS
+}
+
+#[cfg(feature = "planted-bugs")]
+fn plant(name: &str) -> Result<String, &'static str> {
+    let is_known = consensus::Bug::plant(name).is_some() || shardstore::Bug::plant(name).is_some();
+    is_known.then(|| name.to_owned()).ok_or("there is no such bug")
+}
+
+impl<C: Default + Debug + Send> World<C> {
+    /// Plays the seeds, and returns their statistics; `None` if a seed breaks a rule.
+    fn play(&self, arguments: &Arguments) -> Option<C> {
+        match arguments.seed {
+            Some(seed) => self.play_one(seed, arguments),
+            None => self.play_many(arguments),
+        }
+    }
+
+    fn play_one(&self, seed: u64, arguments: &Arguments) -> Option<C> {
+        let outcome = (self.run)(seed, arguments.rules(), arguments.trace);
+        println!("seed {seed}: trace {:016x}, {:?} ({})", outcome.trace_hash, outcome.counts, self.name);
+        let Some(rule) = outcome.broken else { return Some(outcome.counts) };
+        println!("seed {seed}: {rule}");
+        None
+    }
+
+    fn play_many(&self, arguments: &Arguments) -> Option<C> {
+        let began = Instant::now();
+        let next = AtomicU64::new(arguments.first);
+        let end = arguments.first.saturating_add(arguments.seeds);
+        // Always report the lowest broken seed, so that the result does not depend on the speed of the threads.
+        let lowest = AtomicU64::new(u64::MAX);
+        let play = || {
+            let mut totals = C::default();
+            let mut broken: Option<Outcome<C>> = None;
+            loop {
+                let seed = next.fetch_add(1, Ordering::Relaxed);
+                if seed >= end || seed > lowest.load(Ordering::Relaxed) {
+                    return (totals, broken);
+                }
+                let outcome = (self.run)(seed, arguments.rules(), false);
+                (self.add)(&mut totals, &outcome.counts);
+                if outcome.broken.is_some() {
+                    lowest.fetch_min(seed, Ordering::Relaxed);
+                    broken = Some(outcome);
+                }
+            }
+        };
+        let results: Vec<(C, Option<Outcome<C>>)> = std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..arguments.jobs).map(|_| scope.spawn(play)).collect();
+            threads.into_iter().filter_map(|thread| thread.join().ok()).collect()
+        });
+        let mut totals = C::default();
+        results.iter().for_each(|(counts, _)| (self.add)(&mut totals, counts));
+        let broken = results.into_iter().filter_map(|(_, broken)| broken).min_by_key(|outcome| outcome.seed);
+        let (name, seconds) = (self.name, began.elapsed().as_secs_f64());
+        if let Some(outcome) = broken {
+            println!("seed {}: {}", outcome.seed, outcome.broken.unwrap_or_default());
+            println!("replay: make sim SEED={} WORLD={name}", outcome.seed);
+            return None;
+        }
+        let (seeds, first) = (arguments.seeds, arguments.first);
+        println!("{seeds} seeds clean ({first} to {}) in {seconds:.1} s: {totals:?} ({name})", end - 1);
+        Some(totals)
+    }
 }

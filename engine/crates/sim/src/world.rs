@@ -18,6 +18,7 @@ use crate::{
     follower::Follower,
     network::{Connection, Network},
     operator::Operator,
+    outcome::{Outcome, Rules},
     random::Random,
     safekeeper::Safekeeper,
     trace::Trace,
@@ -99,26 +100,6 @@ impl Counts {
         self.damaged += other.damaged;
         self.log_restarts += other.log_restarts;
     }
-}
-
-/// The rules that a run must keep.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Rules {
-    /// Safety and progress.
-    All,
-    /// Only safety: nothing forbidden may happen, but progress is not required. For planted bugs, which may also stop progress.
-    Safety,
-}
-
-/// The result of a run.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Outcome {
-    pub seed: u64,
-    /// Hash of all events in order. Runs with the same seed have the same hash.
-    pub trace_hash: u64,
-    pub counts: Counts,
-    /// The broken rule, if any.
-    pub broken: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

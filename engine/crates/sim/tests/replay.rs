@@ -1,6 +1,8 @@
 //! Tests that the seed alone determines a run.
 
-use sim::{Counts, Rules, run};
+use std::collections::BTreeSet;
+
+use sim::{Counts, Rules, pages, run};
 
 #[test]
 fn seed_run_twice_gives_the_same_trace() {
@@ -38,4 +40,24 @@ fn seeds_are_clean_and_cover_all_faults() {
     assert!(totals.failed_disks > 20, "{totals:?}");
     assert!(totals.full_disks > 20, "{totals:?}");
     assert!(totals.damaged > 3, "{totals:?}");
+}
+
+#[test]
+fn seed_of_the_page_side_gives_one_trace_of_its_own() {
+    let outcomes = || (1..=40).map(|seed| pages::run(seed, Rules::All, false)).collect::<Vec<_>>();
+    let first = outcomes();
+    assert_eq!(first, outcomes());
+    assert_eq!(40, first.iter().map(|outcome| outcome.trace_hash).collect::<BTreeSet<_>>().len());
+}
+
+/// The rules of removal are only tested where shards share layers, and where writes come late.
+#[test]
+fn seeds_of_the_page_side_are_clean_and_reach_all_cases() {
+    let mut totals = pages::Cases::default();
+    for seed in 1..=2000 {
+        let outcome = pages::run(seed, Rules::All, false);
+        assert_eq!(None, outcome.broken, "seed {seed}");
+        totals.add(&outcome.counts);
+    }
+    assert_eq!(Vec::<pages::Case>::new(), totals.rarer_than(5), "{totals:?}");
 }
