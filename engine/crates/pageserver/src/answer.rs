@@ -10,10 +10,12 @@ use layers::{Key, KeyKind};
 use pgtypes::Lsn;
 use redo::{PAGE_BYTES, Page};
 use shard::{Advisory, Presence, StripeOf, is_kept_by_itself};
+use shardstore::Standing;
 use wal::{Fork, RelFileLocator};
 use wire::page::{
     AdvisoryTaken, FindLsn, GetMetadata, GetPages, GetSizes, LeaseGranted, LsnFound, MetadataPart, NEWEST,
-    PageErrorCode, PageFailed, PageMessage, Pages, SIZES_MAX, Sizes, StripeLength, TakeLease, metadata_parts,
+    PageErrorCode, PageFailed, PageMessage, Pages, ReaderRole, SIZES_MAX, Sizes, StripeLength, TakeLease,
+    metadata_parts,
 };
 
 use crate::{
@@ -36,6 +38,8 @@ const SIZES_PER_TURN: usize = 4096;
 
 /// Metadata values that are read and sent as one group. With SLRU pages a group has 8 MiB.
 const METADATA_AT_A_TIME: usize = 1024;
+
+const MOVED: &str = "a split or merge has moved the metadata and the files outside WAL to another shard";
 
 /// A request of a reader.
 pub enum Request {
@@ -319,6 +323,10 @@ async fn metadata(owner: &Owner, session: &Session, request: GetMetadata) -> Res
         let text = "the metadata is on the shard that begins with hash 0".to_owned();
         return Err((PageErrorCode::WrongShardOwner, text));
     }
+    // A compute would start with configuration files that the heir may have replaced since. An export that began here may finish.
+    if owner.standing() == Standing::Leaving && session.role != ReaderRole::Tool {
+        return Err((PageErrorCode::WrongShardOwner, MOVED.to_owned()));
+    }
     let lsn = position(owner, request.at).await?;
     // Files that wait for a position are newer than those in layers.
     let newer = if lsn >= owner.ingested() { owner.advisories.borrow().clone() } else { BTreeMap::new() };
@@ -398,9 +406,7 @@ async fn advisory(owner: &Owner, session: &Session, id: u64, file: &Advisory) ->
     } else if !owner.keep_file(file).await.map_err(|error| bad(&error))? {
         return Err(match owner.is_stopping() {
             true => (PageErrorCode::Stopping, "this page server is stopping".to_owned()),
-            false => {
-                (PageErrorCode::WrongShardOwner, "a split or merge has moved the files to another shard".to_owned())
-            }
+            false => (PageErrorCode::WrongShardOwner, MOVED.to_owned()),
         });
     }
     let lsn = owner.ingested();

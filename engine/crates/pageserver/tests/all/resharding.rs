@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use layers::{HashRange, LayerId, ShardId};
 use remote_storage::{RemoteStorage, ShardStore, WalArchive, block_on};
 use serde_json::{Value, json};
-use wire::page::{PageErrorCode, PageMessage, PutAdvisory, ReaderRole};
+use wire::page::{GetMetadata, NEWEST, PageErrorCode, PageMessage, PutAdvisory, ReaderRole};
 
 use crate::{
     files_outside_wal::{WRITER, files, put},
@@ -137,6 +137,8 @@ fn kept_files_reach_the_heir_or_are_refused() {
     writer.send(&PageMessage::PutAdvisory(PutAdvisory { id: 6, name: "pg_hba.conf", contents: b"too late" }));
     let refused = writer.answer().1.unwrap_err();
     assert_eq!(PageErrorCode::WrongShardOwner, refused.code, "{refused:?}");
+    writer.send(&PageMessage::GetMetadata(GetMetadata { id: 7, at: NEWEST, slrus: false }));
+    assert_eq!(PageErrorCode::WrongShardOwner, writer.answer().1.unwrap_err().code, "its files may be outdated");
 
     finish(&heirs[0], 2);
     heirs[0].call("POST", "/v1/compact");
