@@ -147,7 +147,7 @@ class Moment:
     commit_lsn: str = ""
     """The highest position that any member reports as committed; empty without an observation."""
     members: tuple[Member, ...] = ()
-    """Sorted by role (computes first), then by name, so that rows stay put in a failover. Empty without an observation."""
+    """Sorted by role (computes first), then by number, so that rows stay put in a failover. Empty without an observation."""
     conditions: tuple[Condition, ...] = ()
     waiting: tuple[str, ...] = ()
     """What is not done yet, and what it waits for."""
@@ -183,7 +183,7 @@ def from_observed(observed: Observed, events: tuple[TimedEvent, ...] = ()) -> Mo
     """Builds a moment from an observation: the stored status plus the members. events: newest first."""
     status = observed.stored.status if observed.stored is not None else ClusterStatus()
     commit = _commit_lsn(observed, status)
-    members = sorted(observed.members.items(), key=lambda item: (_ORDER[item[1].role], item[0]))
+    members = sorted(observed.members.items(), key=lambda item: (_ORDER[item[1].role], len(item[0]), item[0]))
     return replace(
         from_status(observed.name, status, observed.now_ms),
         commit_lsn=format_lsn(commit),

@@ -65,7 +65,9 @@ def grant_map(draft: Draft, log: Log, found: StoredShardMap) -> None:
     if before is not None and change is None:
         record_end(draft, before, is_done=not _is_given_up(before, found))
     elif before is not None and change is not None and change.phase is ReshardPhase.SWITCH:
-        draft.event("ReshardingSwitched", f"{change.to_shards} shards serve in place of {change.from_shards}")
+        draft.event(
+            "ReshardingSwitched", f"from {change.from_shards} to {change.to_shards} page servers: the new ones serve"
+        )
 
 
 def record_end(draft: Draft, change: ReshardState, *, is_done: bool) -> None:
