@@ -50,7 +50,8 @@ fmt: ## Format Rust and Python
 	$(VENV)/ruff check --fix --quiet operator packaging tests --config operator/pyproject.toml || true
 	$(VENV)/ruff format --quiet operator packaging tests --config operator/pyproject.toml
 
-lint: build ## Check formatting, clippy, types and import layers
+lint: export LAKEBASE_SETUP_SUITES := lint
+lint: setup build ## Check formatting, clippy, types and import layers, and compile for arm64
 	@scripts/lint
 
 # The planner's random walks take minutes, so they are left to `make check`.
@@ -60,7 +61,7 @@ quick: ## The inner loop, within a minute once built: the pure crates' tests tha
 	@$(VENV)/pytest -c operator/pyproject.toml --rootdir operator -q tests/unit/plan \
 	  --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
 
-check: export LAKEBASE_SETUP_SUITES := browser documents
+check: export LAKEBASE_SETUP_SUITES := lint browser documents
 check: setup lint ## Before a commit: lint, Rust and Python unit tests, documents with their links and commands, the operator's page in a browser
 	$(BUILD_TESTS)
 	@scripts/test rust python documents browser
@@ -122,8 +123,8 @@ bench: setup ## Benchmark against reference systems; prints a table and writes b
 	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p append-load -p page-load"
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
-soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres)
-soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and shards, 1.5 GB imported and exported, consensus to its full bounds, ten minutes of chaos without and with page servers, 200 fenced reads (ONLY="soak-redo soak-chaos" for some)
+soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64)
+soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and shards, 1.5 GB imported and exported, consensus to its full bounds, ten minutes of chaos without and with page servers, 200 fenced reads, the pure crates on emulated arm64 (ONLY="soak-redo soak-chaos" for some)
 	@$(MAKE) build PROFILE=release
 	@scripts/test --soak $(ONLY)
 
