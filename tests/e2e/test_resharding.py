@@ -4,6 +4,7 @@ import json
 import re
 from typing import cast
 
+import pytest
 import yaml
 
 from lakebase_operator.api.status import ClusterStatus
@@ -19,8 +20,8 @@ from lakebase_testing.kubernetes import (
     without_power,
 )
 
-_CHANGE_SECONDS = 420
-"""With a lost node: Kubernetes takes a minute to give up its pods, and their open connections last for another."""
+_CHANGE_SECONDS = 600
+"""With a lost node: an heir that was placed on it moves after five minutes."""
 _TPCB = """
 until pgbench --initialize --quiet --scale=1; do sleep 1; done
 echo initialised
@@ -73,6 +74,7 @@ def missing_layers(lakebase: Lakebase, shard: int) -> set[str]:
     return named - {f"{owner}/{name}" for owner, name in re.findall(r"/shards/(\w+)/layers/(\S+)", listed)}
 
 
+@pytest.mark.timeout(1800)
 def test_page_servers_split_and_merge_under_load_while_a_node_is_lost(namespace: Namespace) -> None:
     """No acknowledged row is lost, a compute that starts afterwards finds all pages intact, and nothing is left of old shards."""
     # Ten page servers run at once, beside all other members, on two workers.

@@ -255,6 +255,30 @@ def test_a_change_whose_heir_does_not_start_is_given_up_and_tried_again_after_a_
         assert [heir.shard for heir in change.joining] == [4, 5, 6]
 
 
+def test_a_long_fill_survives_a_late_answer() -> None:
+    """Regression: after 15 minutes one missed observation counted as an heir that never started, and the change was given up."""
+    world = about_to_switch()
+    observed = later(look(world), resharding.START_MS_MAX + 60_000)
+    late = replace(observed.page_servers["demo-ps-2"], age_ms=500, silent_ms=400, failures=2)
+
+    decided = plan(world.cluster, replace(observed, page_servers={**observed.page_servers, "demo-ps-2": late}))
+
+    assert phase_of(decided.status) is ReshardPhase.FILL
+
+
+@pytest.mark.parametrize(("accepted", "changes"), [(2, False), (1, True)])
+def test_an_unrelated_edit_during_an_upgrade_changes_no_shards(accepted: int, changes: bool) -> None:
+    """The older operator ran one shard, whatever its last manifest said. Only an edit of that number is a wish."""
+    world = ready()
+    older = {"declared_shards": 0, "accepted_spec": {"pageServers": {"shards": accepted}}}
+    restore(world, status_of(world).model_copy(update=older))
+    observed = look(world)
+
+    decided = plan(cluster(pageServers={"shards": 2}), replace(observed, generation=observed.generation + 1))
+
+    assert decided.status.ignores_declared_shards is not changes
+
+
 def test_a_change_that_the_page_server_refuses_is_dropped_with_the_reason() -> None:
     """Nothing was stored, and repeating the step would not help."""
     world = changing(ReshardPhase.BEGIN)

@@ -120,6 +120,8 @@ def _what_to_write(problem: ErrorDetails) -> str:
             return f"{problem['input']!r} is no text: write it in quotes"
         case _ if problem["input"] is None:
             return "it has no value: write one, or leave the field out"
+        case "model_type":
+            return f"{problem['input']!r}: write its fields, as in {{name: value}}; the reference lists them"
         case _:
             message = problem["msg"]
             return f"{problem['input']!r}: {message[:1].lower()}{message[1:]}"

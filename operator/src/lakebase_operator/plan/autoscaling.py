@@ -31,7 +31,9 @@ _REASONS = {
     ReshardCause.BEHIND: f"has been behind for {MINUTES} minutes",
     ReshardCause.LARGE: f"has over {LARGE_BYTES >> 30} GiB of layers",
 }
-CALM = "no page server is busy, behind or very large, and no two neighbours can be merged after an idle day"
+CALM = (
+    "autoscale: no page server needs a split, and no merge is due (it takes an idle day, and more than autoscale.min)"
+)
 
 
 @dataclass(frozen=True)

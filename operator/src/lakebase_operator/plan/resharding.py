@@ -9,7 +9,8 @@ harmless. `shard_maps.py` moves the status on when a step is stored; `rollout.py
 by load.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from typing import cast
 
 from lakebase_operator.api.status import (
     ClusterStatus,
@@ -47,9 +48,9 @@ from lakebase_operator.plan.shards import (
 from lakebase_operator.resources.site import Role
 
 START_MS_MAX = ATTACH_MS_MAX
-"""A change is given up if an heir does not answer this long after it was stored: it finds no node, say, or keeps crashing."""
+"""A change is given up if an heir has never answered this long after it was stored: it finds no node, say, or keeps crashing."""
 FILL_MS_MAX = 7_200_000
-"""The limit while all heirs answer, and still fetch layers or catch up. Two hours are enough for 200 GB at 30 MB/s."""
+"""The limit once all heirs have started, and still fetch layers or catch up. Two hours are enough for 200 GB at 30 MB/s."""
 RETRY_MS = 600_000
 """The pause after a change has failed, so that the next attempt does not load the parents at once. A new manifest ends it."""
 READERS_MS_MAX = 21_600_000
@@ -69,12 +70,20 @@ def note_declared_shards(draft: Draft) -> None:
     An older operator ran the shards that it found, whatever the manifest said. An upgrade alone must not change them.
     """
     stored, declared = draft.stored, draft.spec.page_servers.shards
-    is_inherited = not stored.declared_shards and stored.observed_generation == draft.observed.generation
-    if is_inherited and stored.shards:
+    if not stored.declared_shards and stored.shards and _was_declared_before(draft):
         if declared != len(stored.shards):
             draft.note(declared_shards=declared, ignores_declared_shards=True)
     elif declared != stored.declared_shards:
         draft.note(declared_shards=declared, ignores_declared_shards=False)
+
+
+def _was_declared_before(draft: Draft) -> bool:
+    """Whether the operator that wrote the status saw the same `spec.pageServers.shards`. Other fields may have changed since."""
+    stored = draft.stored
+    if stored.observed_generation == draft.observed.generation or stored.accepted_spec is None:
+        return stored.observed_generation == draft.observed.generation
+    accepted = cast("Mapping[str, object]", stored.accepted_spec.get("pageServers") or {})
+    return accepted.get("shards", 1) == draft.spec.page_servers.shards
 
 
 def reshard(draft: Draft, log: Log) -> None:
@@ -226,8 +235,10 @@ def _fill(draft: Draft, log: Log, change: ReshardState) -> None:
     """Switches once all heirs are ready, or gives the change up."""
     stored = draft.stored
     unready = {heir.shard: why for heir in change.joining if (why := _why_not_ready(draft, log, change, heir))}
-    all_answer = all(_report(draft, heir) is not None for heir in change.joining)
-    limit_ms = FILL_MS_MAX if all_answer else START_MS_MAX
+    # Any earlier report counts: one late answer, or a restart, must not throw a long fill away.
+    calls = [draft.observed.page_servers.get(page_server(draft.name, heir.shard)) for heir in change.joining]
+    have_started = all(last is not None and (last.report is not None or last.failures <= 1) for last in calls)
+    limit_ms = FILL_MS_MAX if have_started else START_MS_MAX
     if not _is_wanted(draft, change):
         draft.grant(resharding=change.model_copy(update={"phase": ReshardPhase.GIVE_UP}))
     elif unready and _elapsed_ms(draft, change.stored_ms) >= limit_ms:
@@ -275,7 +286,10 @@ def _failed(draft: Draft, change: ReshardState, problem: str) -> ReshardState:
 
 
 def _move_computes(draft: Draft, change: ReshardState) -> None:
-    """Grants computes the new map, once every heir admits readers. Until then the parents answer their reads."""
+    """Grants computes the new map, once every heir admits readers.
+
+    Until then the parents answer the reads of running computes. A cold start waits: a leaving shard gives it no metadata.
+    """
     reports = {heir.shard: _report(draft, heir) for heir in change.joining}
     late = [shard for shard, report in reports.items() if report is None or report.standing is not Standing.SERVING]
     if late:
@@ -328,7 +342,11 @@ def _retire(draft: Draft, change: ReshardState) -> None:
         _wait(draft, change, "those that are not needed any more are being stopped")
     else:
         _send(draft, MapStep.FINISH, draft.stored.shards[:1])
-        _wait(draft, change, f"waits for {page_server(draft.name, draft.stored.shards[0].shard)} to finish the change")
+        _wait(
+            draft,
+            change,
+            f"waits for {page_server(draft.name, draft.stored.shards[0].shard)} to store the end of the change",
+        )
 
 
 def _may_run(draft: Draft, name: str) -> bool:

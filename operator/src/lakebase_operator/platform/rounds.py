@@ -187,8 +187,10 @@ class Rounds:
         The plan's events are recorded once its status is written, however long that takes: no later plan repeats them.
         """
         begun: list[tuple[Step, asyncio.Task[Result]]] = []
+        # Steps of the shard map wait for object storage, at most one for each page server. They must not crowd out a failover.
+        has_room = sum(not isinstance(step, ChangeShardMap) for step, _ in self._pending) < _PENDING_MAX
         for step in plan.steps:
-            if len(self._pending) < _PENDING_MAX and not any(_is_same(step, other) for other, _ in self._pending):
+            if has_room and not any(_is_same(step, other) for other, _ in self._pending):
                 begun.append((step, asyncio.ensure_future(self._run_step(cluster, step))))
         # Do not wait for a demotion: the successor is elected while the old primary's processes exit. Nor for a
         # stored shard map: slow object storage must not delay a failover.
