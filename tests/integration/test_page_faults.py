@@ -199,6 +199,8 @@ def test_ingest_goes_on_without_object_storage(storage: ObjectStorage, outage: O
         if storage == "s3" and own_s3() is None:
             pytest.skip("the S3 server is not this run's to stop")
         cluster.expect_log("object storage does not take", "compaction", "no connection to the page server")
+        # The outage may begin between a manifest and the removal of what it replaces.
+        cluster.expect_log("stay for now")
         writer = cluster.start_writer(_QUIET)
         with writer.connect() as connection:
             create_table(connection)
