@@ -122,5 +122,5 @@ async fn close_when_unneeded(shared: Rc<Shared>, parent: Rc<Link>) {
 
 /// The links whose shards have a part of `range`.
 fn overlapping(links: &[Rc<Link>], range: HashRange) -> impl Iterator<Item = &Rc<Link>> {
-    links.iter().filter(move |link| link.address().range.begin < range.end && range.begin < link.address().range.end)
+    links.iter().filter(move |link| link.address().range.overlaps(&range))
 }
