@@ -64,7 +64,12 @@ impl Store {
                 return Answer::Layers(self.layers.iter().copied().filter(|layer| layer.shard == shard).collect());
             }
             Request::PutLayer(layer) => drop(self.layers.insert(layer.id)),
-            Request::PutManifest(manifest) => drop(self.manifests.insert(manifest.shard, *manifest)),
+            Request::PutManifest(manifest) => {
+                let version = (manifest.generation, manifest.sequence);
+                let before = self.manifests.insert(manifest.shard, *manifest);
+                // The highest version counts, so a manifest with a lower one would never be read.
+                assert!(before.is_none_or(|before| (before.generation, before.sequence) < version), "{version:?}");
+            }
             Request::DeleteOldManifests => {}
             Request::DeleteLayers(layers) => self.layers.retain(|layer| !layers.contains(layer)),
             Request::DeleteRecords(shard) => drop(self.manifests.remove(&shard)),
