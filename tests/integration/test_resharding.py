@@ -112,7 +112,8 @@ def assert_bucket_is_exact(lakebase: LocalLakebase) -> None:
     def is_exact() -> bool:
         for admin in admins:
             assert admin.call("POST", "/v1/freeze").status == 200
-        # The shard with hash 0 goes last: it removes the layers of retired shards that the others have just let go of.
+        # Compact the shard with hash 0 last. Only its sweep removes the layers of retired shards, and only those that
+        # the compactions of the other shards have already dropped from their manifests.
         for admin in reversed(admins):
             assert admin.call("POST", "/v1/compact").status == 200
         named = {str(it["id"]) for admin in admins for it in cast("list[Json]", admin.get("/v1/layers")["layers"])}
