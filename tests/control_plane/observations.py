@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from control_plane.world import SimulatedSite
+from control_plane.site import SimulatedSite
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     ClusterStatus,

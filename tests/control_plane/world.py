@@ -5,14 +5,14 @@ Time passes in ticks of 50 ms, and every writer tries one commit per tick. A cal
 """
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from types import MappingProxyType
 from typing import TypeVar
 
 from control_plane.acceptor import START_LSN, Acceptor, Refused
 from control_plane.agent import Agent
 from control_plane.page_service import IMPORTED, PageServer, ShardMaps, numbers
+from control_plane.site import SimulatedSite
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import FailoverCause, Identity, Signal
@@ -61,10 +61,9 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.quorum import NOBODY, all_members, is_majority
 from lakebase_operator.plan.shards import QUICK_ENDS_MAX
 from lakebase_operator.resources.manifest import Manifest
-from lakebase_operator.resources.site import Place, Port, Role
+from lakebase_operator.resources.site import Role
 
 TICK_MS = 50
-PORTS = {port: 7000 + number for number, port in enumerate(Port)}
 _RESTART_MS = 200
 """After this time the platform restarts a page server that has ended."""
 CALLS_MAX = 40
@@ -76,25 +75,6 @@ Report = TypeVar("Report")
 
 class Violation(AssertionError):
     """A rule of the simulated world was broken."""
-
-
-class SimulatedSite:
-    """Addresses and paths for manifests, which nothing in the simulation uses."""
-
-    postgres_bin_dir = "/postgresql/bin"
-    vfs_library = "/liblakebase_vfs.so"
-    postgres_user = ""
-    postgres_parameters: Mapping[str, str] = MappingProxyType({})
-    superusers = ("postgres",)
-    operator_role = ""
-    has_volumes = True
-    ends_with_term = False
-    object_storage_url = "file:///objects"
-
-    def place(self, name: str, role: Role) -> Place:
-        """The place of a member. Every member is a host of its own, so all of them have the same ports."""
-        del role
-        return Place(name, "0.0.0.0", PORTS, "/data", "/tls/own.pem", "/tls/own.key", "/tls/ca.pem")
 
 
 @dataclass

@@ -8,7 +8,7 @@ from typing import NoReturn
 import pytest
 
 from control_plane.clusters import demo
-from control_plane.world import SimulatedSite
+from control_plane.site import SimulatedSite
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.model import CallProblem, Observed, StoreAnswer
 from lakebase_operator.platform import CallFailed

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from control_plane.clusters import demo
-from control_plane.world import SimulatedSite
+from control_plane.site import SimulatedSite
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.platform.lifetime import lifetime

@@ -11,7 +11,7 @@ from typing import cast
 import pytest
 
 from control_plane.clusters import demo
-from control_plane.world import SimulatedSite
+from control_plane.site import SimulatedSite
 from lakebase_operator.api.engine_config import KEYS
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant, ShardGrant
 from lakebase_operator.resources.compute import compute

@@ -1,0 +1,27 @@
+"""A site for tests that build the manifests of members without a platform."""
+
+from collections.abc import Mapping
+from types import MappingProxyType
+
+from lakebase_operator.resources.site import Place, Port, Role
+
+PORTS = {port: 7000 + number for number, port in enumerate(Port)}
+
+
+class SimulatedSite:
+    """Addresses and paths for manifests, which nothing in the simulation uses."""
+
+    postgres_bin_dir = "/postgresql/bin"
+    vfs_library = "/liblakebase_vfs.so"
+    postgres_user = ""
+    postgres_parameters: Mapping[str, str] = MappingProxyType({})
+    superusers = ("postgres",)
+    operator_role = ""
+    has_volumes = True
+    ends_with_term = False
+    object_storage_url = "file:///objects"
+
+    def place(self, name: str, role: Role) -> Place:
+        """The place of a member. Every member is a host of its own, so all of them have the same ports."""
+        del role
+        return Place(name, "0.0.0.0", PORTS, "/data", "/tls/own.pem", "/tls/own.key", "/tls/ca.pem")
