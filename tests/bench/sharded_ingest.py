@@ -67,16 +67,17 @@ def measure() -> list[Row]:
     with ExitStack() as stack:
         database = stack.enter_context(pgbench_database(SCALE))
         sharded, single = _start(stack, database, SHARDS), _start(stack, database, 1)
+        page_server = single[0].page_servers[0]
+        before = Spent.of(page_server)
         for number in range(ROUNDS):
             many, one = _take_in(*sharded), _take_in(*single)
             rounds.append((many, one))
             print(f"  round {number + 1}: {many.total_ms:.1f} / {one.total_ms:.1f} ms for each MiB", flush=True)
-        page_server = single[0].page_servers[0]
-        before = Spent.of(page_server)
+        # The page server may have compacted by itself already, so the time of all rounds counts, with their pauses.
         reply = page_server.admin.call("POST", "/v1/compact")
         assert reply.status == 200, reply.text
-        assert reply.body["rounds"], "nothing was compacted"
-        compaction = Spent.of(page_server).since(before)
+        assert page_server.figure("compactions_total"), "nothing was compacted"
+        with_compaction = Spent.of(page_server).since(before)
     ingest = [one.spent[0] for _, one in rounds]
     total = [(many.total_ms, one.total_ms) for many, one in rounds]
     busiest = [(many.busiest_ms, one.total_ms) for many, one in rounds]
@@ -86,9 +87,7 @@ def measure() -> list[Row]:
             "P10-shards-busiest", "CPU per MiB of WAL, the busiest of the four ÷ one", "ms", busiest, None, "lower"
         ),
         _core_share("P10-shards-core", "under ingest", ingest),
-        _core_share(
-            "P10-shards-core-compacted", "under ingest and the compaction of its layers", [*ingest, compaction]
-        ),
+        _core_share("P10-shards-core-compacted", "under ingest and the compaction of its layers", [with_compaction]),
     ]
 
 
