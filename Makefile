@@ -20,7 +20,7 @@ VENV := operator/.venv/bin
 # Compile the tests first, so that running suites do not compete with the compiler.
 BUILD_TESTS = $(ENGINE) $(CARGO) test --workspace --no-run
 
-.PHONY: help setup build generate fmt lint quick check demo test images images-twice wheel wheel-postgres release api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
+.PHONY: help setup build generate fmt lint quick check demo test images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -93,6 +93,9 @@ release: ## Build the artifacts of a release: images, and build/release/ with ch
 	@$(MAKE) build PROFILE=release
 	@$(MAKE) wheel-postgres
 	@scripts/release
+
+rehearsal: ## Install the files of `make release` on an empty cluster of kind, which KUBECONFIG and LAKEBASE_KIND_CLUSTER name
+	@$(WITH_ENV) pytest -c operator/pyproject.toml --rootdir operator -v -s tests/release
 
 api-server: build ## The operator on a real API server, whose nodes are simulated (root; LAKEBASE_KUBERNETES_BIN's programs, or official releases)
 	@# Download the programs here rather than in a test, which has a timeout.

@@ -81,8 +81,12 @@ def test_the_commands_of_documents_are_found() -> None:
 
 
 def test_every_command_is_typed_by_a_test() -> None:
-    """The integration, e2e and wheel suites fetch commands by document and heading. `NOT_TYPED` lists the exceptions."""
-    files = [file for suite in ("integration", "e2e", "wheel") for file in (TOP / "tests" / suite).glob("test_*.py")]
+    """These suites fetch commands by document and heading. `NOT_TYPED` lists the exceptions."""
+    files = [
+        file
+        for suite in ("integration", "e2e", "wheel", "release")
+        for file in (TOP / "tests" / suite).glob("test_*.py")
+    ]
     asked = re.findall(r'\bcommands\("([^"]+)"(?:, "([^"]+)")?\)', "".join(file.read_text() for file in files))
     there = [
         (str(path.relative_to(TOP)), heading)
