@@ -180,9 +180,10 @@ class ApiInMemory:
 
 
 def _has(found: Object, fields: str) -> bool:
-    """Whether it has `spec.NAME=VALUE`."""
-    name, _, value = fields.removeprefix("spec.").partition("=")
-    return not fields or str(cast("Object", found.get("spec") or {}).get(name, False)).lower() == value
+    """Whether it has `PART.NAME=VALUE`, such as `spec.unschedulable=true`."""
+    path, _, value = fields.partition("=")
+    part, _, name = path.partition(".")
+    return not fields or str(cast("Object", found.get(part) or {}).get(name, False)).lower() == value
 
 
 def _entries(found: Object) -> list[Object]:

@@ -14,9 +14,9 @@ from lakebase_operator import naming
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.plan.model import Endpoints, EnsureMember, Observed, Outcome, Result, Step
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.cordons import Cordons
 from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, read_manifest
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects
 from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.resources.compute import compute
@@ -50,6 +50,7 @@ class Scene:
     declared: AcceptedManifest
     gone: asyncio.Event
     """It was told that an object is no more."""
+    nodes: Nodes
 
     async def carry_out(self, step: Step) -> Result:
         """What became of a step."""
@@ -86,7 +87,7 @@ async def scene(store: ApiInMemory, *, owner: Owner = OWNER, **spec: object) -> 
     found: Object = {**document, "metadata": meta}
     async with served(store.answer) as access:
         api = Api(access)
-        gone, cordons = asyncio.Event(), Cordons(api)
+        gone, nodes = asyncio.Event(), Nodes(api)
 
         def listener(noted: Object, is_gone: bool) -> None:
             if is_gone:
@@ -95,12 +96,12 @@ async def scene(store: ApiInMemory, *, owner: Owner = OWNER, **spec: object) -> 
 
         objects = Objects(api, ["shop"], listener)
         declared = AcceptedManifest(lambda _: None)
-        platform = KubernetesPlatform(api, objects, cordons, found, read_settings("system"), declared)
+        platform = KubernetesPlatform(api, objects, nodes, found, read_settings("system"), declared)
         watching = asyncio.create_task(objects.run())
         try:
             await asyncio.wait_for(objects.ready(), 10)
-            await cordons.refresh()
-            yield Scene(platform, found, declared, gone)
+            await nodes.refresh()
+            yield Scene(platform, found, declared, gone, nodes)
         finally:
             await platform.close()
             watching.cancel()

@@ -345,6 +345,75 @@ def test_members_on_a_cordoned_node_are_marked(store: ApiInMemory) -> None:
     asyncio.run(whole())
 
 
+CREATING: Object = {"waiting": {"reason": "ContainerCreating"}}
+
+
+def starting_page_server(store: ApiInMemory, node: str, state: Object | None, age_seconds: int, **meta: str) -> None:
+    """Writes a page server's pod with this container state, and its claim, for which node `a` is selected."""
+    created = (datetime.now(UTC) - timedelta(seconds=age_seconds)).isoformat()
+    own = metadata(OWNER, "demo-ps-0", role="pageserver", member="demo-ps-0")
+    prepared = {"type": "PodReadyToStartContainers", "status": "True", "lastTransitionTime": created}
+    reported = {"conditions": [prepared], "containerStatuses": [{"name": "pageserver", "state": state}]}
+    pod: Object = {
+        "kind": "Pod",
+        "metadata": own | {"creationTimestamp": created} | meta,
+        "spec": {"nodeName": node} if node else {},
+        "status": {"phase": "Pending", **(reported if state else {})},
+    }
+    store.write(f"{SHOP}/pods/demo-ps-0", pod)
+    placed = own | {"annotations": {"volume.kubernetes.io/selected-node": "a"}}
+    store.write(f"{SHOP}/persistentvolumeclaims/demo-ps-0", {"kind": "PersistentVolumeClaim", "metadata": placed})
+
+
+@pytest.mark.parametrize(
+    ("node", "state", "age_seconds", "has_disk"),
+    [
+        # The volume is never provisioned, so the pod gets no node.
+        ("", None, 60, False),
+        ("a", None, 60, False),
+        ("a", CREATING, 60, False),
+        ("a", {"terminated": {"exitCode": 1}}, 60, False),
+        # The node may have come back since the last poll.
+        ("a", CREATING, 1, True),
+        # Only the kubelet may be away. The planner replaces a running page server if it is silent.
+        ("a", {"running": {"startedAt": LONG_AGO}}, 60, True),
+        # A slow image pull, with a network volume that was provisioned for the dead node.
+        ("b", CREATING, 3600, True),
+    ],
+)
+def test_page_server_that_waits_for_a_dead_node_loses_its_disk(
+    store: ApiInMemory, node: str, state: Object | None, age_seconds: int, has_disk: bool
+) -> None:
+    """Regression: an heir on a node that had just died moved after five minutes, or never if its container was being created."""
+    for name, ready in (("a", "Unknown"), ("b", "True")):
+        status = {"conditions": [{"type": "DiskPressure", "status": "False"}, {"type": "Ready", "status": ready}]}
+        store.write(f"/api/v1/nodes/{name}", {"kind": "Node", "metadata": {"name": name}, "status": status})
+    starting_page_server(store, node, state, age_seconds)
+
+    async def whole() -> None:
+        async with scene(store) as found:
+            await found.observed()
+            await found.nodes.refresh()
+            assert bool((await found.observed()).members["demo-ps-0"].disk) is has_disk
+
+    asyncio.run(whole())
+
+
+@pytest.mark.parametrize(("overdue_seconds", "has_disk"), [(30, False), (-30, True)])
+def test_page_server_leaves_a_dead_node_after_its_eviction_if_nodes_are_unknown(
+    store: ApiInMemory, overdue_seconds: int, has_disk: bool
+) -> None:
+    """An operator restricted to namespaces sees no nodes. Regression: the evicted pod stayed `Terminating` for ever."""
+    deadline = datetime.now(UTC) - timedelta(seconds=overdue_seconds)
+    starting_page_server(store, "a", CREATING, 400, deletionTimestamp=deadline.isoformat())
+
+    async def whole() -> None:
+        async with scene(store) as found:
+            assert bool((await found.observed()).members["demo-ps-0"].disk) is has_disk
+
+    asyncio.run(whole())
+
+
 def test_unbound_claim_is_reported_with_its_storage_class(store: ApiInMemory) -> None:
     """If the storage class does not exist, the scheduler says only that a claim is unbound."""
     meta = metadata(OWNER, "demo-sk-0", role="safekeeper", member="demo-sk-0")

@@ -121,7 +121,8 @@ rules: {{- include "lakebase-operator.rules" . | nindent 2 }}
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [list, watch]
-  # To see which nodes are cordoned, so that a primary can move before its node is drained.
+  # To see which nodes are cordoned, so that a primary can move before its node is drained, and which are down, so that a
+  # page server does not wait for one.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]

@@ -23,9 +23,9 @@ from lakebase_operator.metrics_server import MetricsServer
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.cordons import Cordons
 from lakebase_operator.platform.kubernetes.credentials import Access, find_access
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
 from lakebase_operator.platform.kubernetes.reconciler import ClusterReconciler
 from lakebase_operator.platform.kubernetes.removal import begin_removals
@@ -55,7 +55,7 @@ class Fleet(Collector):
         self._api = api
         self._settings = settings
         self.objects = Objects(api, settings.namespaces, self._changed)
-        self.cordons = Cordons(api)
+        self.nodes = Nodes(api)
         self._reconcilers: dict[tuple[str, str], tuple[str, ClusterReconciler, asyncio.Task[None]]] = {}
         self._share = TimeShare(lambda: len(self._reconcilers))
         # UIDs of lakebases deleted with `Retain`. Their removal note may still exist, if the policy changed just before the
@@ -105,7 +105,7 @@ class Fleet(Collector):
 
     def _start(self, key: tuple[str, str], found: Object) -> None:
         _log.info("reconciling %s/%s", *key)
-        reconciler = ClusterReconciler(self._api, self.objects, self.cordons, found, self._settings, plan, self._share)
+        reconciler = ClusterReconciler(self._api, self.objects, self.nodes, found, self._settings, plan, self._share)
         task = asyncio.create_task(reconciler.run())
         self._reconcilers[key] = (str(metadata(found)["uid"]), reconciler, task)
 
@@ -225,7 +225,7 @@ async def _lead(fleet: Fleet, lease: Lease, settings: Settings, access: Access, 
         tasks.create_task(lease.keep())
         tasks.create_task(fleet.objects.run())
         if not settings.namespaces:
-            tasks.create_task(fleet.cordons.run())
+            tasks.create_task(fleet.nodes.run())
         tasks.create_task(_watch(fleet, settings, access, ending))
         tasks.create_task(_forget_vanished(fleet))
         tasks.create_task(_remove_objects(fleet))

@@ -13,10 +13,10 @@ from lakebase_operator.platform.clients import AdminAddress, Clients
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply import Applier
 from lakebase_operator.platform.kubernetes.certificates import Authority
-from lakebase_operator.platform.kubernetes.cordons import Cordons
 from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, owner_of, with_mistake
 from lakebase_operator.platform.kubernetes.jobs import Jobs
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, labels, version
 from lakebase_operator.platform.kubernetes.observe import Observer
 from lakebase_operator.platform.kubernetes.pods import target_of
@@ -39,7 +39,7 @@ class KubernetesPlatform:
         self,
         api: Api,
         objects: Objects,
-        cordons: Cordons,
+        nodes: Nodes,
         found: Object,
         settings: Settings,
         declared: AcceptedManifest,
@@ -57,7 +57,7 @@ class KubernetesPlatform:
         unborn, taken = set[str](), dict[Role, Template]()
         self._ends, self._clocks = ProcessExits(), NodeClocks()
         seen = unborn, taken, self._ends, self._clocks
-        self._observer = Observer(api, objects, cordons, owner, authority, self._clients, jobs, *seen, settings)
+        self._observer = Observer(api, objects, nodes, owner, authority, self._clients, jobs, *seen, settings)
         known = unborn, taken, self._ends
         self._applier = Applier(
             api, objects, owner, authority, self._clients, self._newest, jobs, *known, self.seen, settings

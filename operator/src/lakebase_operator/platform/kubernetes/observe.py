@@ -25,11 +25,11 @@ from lakebase_operator.platform.description import read_description
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.certificates import Authority
 from lakebase_operator.platform.kubernetes.copies import is_stray
-from lakebase_operator.platform.kubernetes.cordons import Cordons
 from lakebase_operator.platform.kubernetes.documents import read_request, read_status
 from lakebase_operator.platform.kubernetes.jobs import Jobs
 from lakebase_operator.platform.kubernetes.logins import Logins
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced
 from lakebase_operator.platform.kubernetes.pods import (
@@ -40,6 +40,7 @@ from lakebase_operator.platform.kubernetes.pods import (
     node_of,
     process_of,
     since,
+    waits_for_dead_node,
 )
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.settings import Settings
@@ -77,7 +78,7 @@ class Observer:
         self,
         api: Api,
         objects: Objects,
-        cordons: Cordons,
+        nodes: Nodes,
         owner: Owner,
         authority: Authority,
         clients: Clients,
@@ -94,7 +95,7 @@ class Observer:
         """
         self._api = api
         self._objects = objects
-        self._cordons = cordons
+        self._nodes = nodes
         self._owner = owner
         self._authority = authority
         self._jobs = jobs
@@ -176,7 +177,7 @@ class Observer:
         disk = process.uid if role is Role.COMPUTE and process is not None and process.running else ""
         if claim is not None and "deletionTimestamp" not in metadata(claim) and not is_left_over(claim, self._owner):
             disk = str(metadata(claim)["uid"])
-            if role is Role.PAGE_SERVER and pod is not None and is_stranded(pod, claim, now):
+            if role is Role.PAGE_SERVER and pod is not None and self._is_stuck(pod, claim, now):
                 # Report no disk for a page server that cannot reach its volume, as after a drain: its cache counts as lost. A
                 # safekeeper's volume holds the log, and is waited for.
                 disk = ""
@@ -190,7 +191,7 @@ class Observer:
             sighted=not is_lost,
             lost=is_lost,
             leaving=process is not None and process.leaving,
-            cordoned=pod is not None and node_of(pod) in self._cordons.nodes,
+            cordoned=pod is not None and node_of(pod) in self._nodes.cordoned,
             machine=node_of(pod) if pod is not None else "",
             instance=process.instance if process is not None else "",
             running_ms=process.running_ms if process is not None else 0,
@@ -208,6 +209,9 @@ class Observer:
             size_refusal=annotations(claim).get(naming.ANNOTATION_REFUSAL, "") if claim is not None else "",
             start_problem=_trouble(process, claim, now),
         )
+
+    def _is_stuck(self, pod: Object, claim: Object, now: datetime) -> bool:
+        return is_stranded(pod, claim, now) or waits_for_dead_node(pod, claim, self._nodes.is_down, now)
 
     async def _get_confirmed(self, kind: str, name: str) -> Object | None:
         """Returns one of the lakebase's objects; a cache miss is confirmed with the API server. Raises: ApiFailed."""

@@ -1,7 +1,7 @@
 """Reads the state of a member's process from its pod. A process counts as exited only if its node says so, never by silence."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from typing import cast
@@ -20,6 +20,8 @@ _ABANDONED_SECONDS = 10.0
 """A pod that still exists this long after its deletion deadline is on an unreachable node."""
 _STRANDED_SECONDS = 5.0
 """How long a pod may be unschedulable: the scheduler retries within moments if the obstacle is temporary."""
+_STARTING_SECONDS = 15.0
+"""The least age of a pod before its node is suspected. Most pods run by then, and a node that has come back was polled again."""
 _NO_PROGRESS_SECONDS = 300.0
 """A live node reports on a container much sooner, even while it pulls the image. No volume takes this long to provision."""
 PREPARED = "PodReadyToStartContainers"
@@ -134,6 +136,24 @@ def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:
         return True
     status = cast("Object", pod.get("status") or {})
     return _lacks(status, "PodScheduled", _STRANDED_SECONDS, now) or _lacks(status, PREPARED, _NO_PROGRESS_SECONDS, now)
+
+
+def waits_for_dead_node(pod: Object, claim: Object, is_down: Callable[[str], bool], now: datetime) -> bool:
+    """Returns whether a pod's container does not run, and the node that is to start it or to provision its volume is dead.
+
+    The pod's status looks the same during a slow image pull, so this takes Kubernetes' word: the node is not ready, or has not
+    confirmed the pod's deletion. Kubernetes evicts the pods of a dead node after five minutes, which an operator that may not
+    read nodes sees, too. A running page server is left to the planner: it may still answer while its kubelet does not.
+    """
+    meta, phase = metadata(pod), cast("Object", pod.get("status") or {}).get("phase")
+    if phase in _OVER or "running" in cast("Object", container_of(pod).get("state") or {}):
+        return False
+    gone_at = meta.get("deletionTimestamp")
+    if gone_at is not None and since(str(gone_at), now) > _ABANDONED_SECONDS:
+        return True
+    # A pod gets its node only after its volume has been provisioned there.
+    node = node_of(pod) or annotations(claim).get(_NODE_OF_VOLUME, "")
+    return bool(node) and since(str(meta["creationTimestamp"]), now) > _STARTING_SECONDS and is_down(node)
 
 
 def made_for(*documents: Object | None) -> dict[str, str]:

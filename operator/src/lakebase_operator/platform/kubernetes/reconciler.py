@@ -12,10 +12,10 @@ from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.model import Event
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.cordons import Cordons
 from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, owner_of
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWriter
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, metadata
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
@@ -36,7 +36,7 @@ class ClusterReconciler:
         self,
         api: Api,
         objects: Objects,
-        cordons: Cordons,
+        nodes: Nodes,
         found: Object,
         settings: Settings,
         planner: Planner,
@@ -49,7 +49,7 @@ class ClusterReconciler:
         self._owner = owner_of(found)
         self._directory = settings.directory / self._owner.uid
         self._declared = AcceptedManifest(self._record)
-        self._platform = KubernetesPlatform(self._api, objects, cordons, found, settings, self._declared)
+        self._platform = KubernetesPlatform(self._api, objects, nodes, found, settings, self._declared)
         self._rounds = Rounds(self._platform, planner, metrics, self._record, _ROUND_SECONDS, share)
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()
