@@ -18,7 +18,7 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.members import Phase
 from lakebase_operator.resources.site import Port
 from lakebase_testing.admin import Json
-from lakebase_testing.block_comparison import compare_blocks, write_page_kinds
+from lakebase_testing.block_comparison import compare_blocks, pause_standby
 from lakebase_testing.certificates import Credentials
 from lakebase_testing.clients import Auditor, Pgbench, create_table, tpcb_sums
 from lakebase_testing.environment import environment, give_to_postgres, scratch
@@ -160,16 +160,9 @@ def stock_standby(lakebase: LocalLakebase) -> Generator[StockServer]:
 
 def assert_blocks_equal(lakebase: LocalLakebase, standby: StockServer) -> None:
     """Asserts that an export has every block as the stock standby has it at the same position."""
-    kinds, export = standby.directory / "kinds", standby.directory / "export"
+    export = standby.directory / "export"
     sql(lakebase, "checkpoint")
-    end = parse_lsn(sql(lakebase, "select pg_current_wal_flush_lsn()"))
-    wait_for("the standby to replay the log", lambda: standby.replayed() >= end)
-    write_page_kinds(standby.connect, kinds)
-    with standby.connect() as connection:
-        connection.execute("select pg_wal_replay_pause()")
-        wait_for("the pause", lambda: value(connection, "select pg_get_wal_replay_pause_state()") == "paused")
-        # The primary's checkpoint lets this become a restart point, which writes all pages.
-        connection.execute("checkpoint")
+    kinds = pause_standby(standby, parse_lsn(sql(lakebase, "select pg_current_wal_flush_lsn()")))
     lakebase.export(export, "--at", format_lsn(standby.replayed()))
     assert compare_blocks(export, standby.data, kinds) > 5000
 

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import environment
-from lakebase_testing.postgres import Connection
+from lakebase_testing.postgres import Connection, StockServer, value
 from lakebase_testing.stock_recovery import StockRecovery
+from lakebase_testing.waiting import wait_for
 
 # The resource manager for the pages of an access method, by its handler (access/rmgrlist.h); other methods use generic records.
 _RESOURCE_MANAGERS = {
@@ -56,6 +57,22 @@ def assert_blocks_are_exported(
     cluster.export(export)
 
     assert compare_blocks(export, theirs, kinds) > blocks_min < relations * 5
+
+
+def pause_standby(standby: StockServer, end: int) -> Path:
+    """Pauses a standby at or behind `end`, with all its pages in its files; returns a file with their kinds.
+
+    The primary must have made a checkpoint before `end`.
+    """
+    kinds = standby.directory / "kinds"
+    wait_for("the standby to replay the log", lambda: standby.replayed() >= end)
+    write_page_kinds(standby.connect, kinds)
+    with standby.connect() as connection:
+        connection.execute("select pg_wal_replay_pause()")
+        wait_for("the pause", lambda: value(connection, "select pg_get_wal_replay_pause_state()") == "paused")
+        # The primary's checkpoint lets this become a restart point, which writes all pages.
+        connection.execute("checkpoint")
+    return kinds
 
 
 def compare_blocks(export: Path, theirs: Path, kinds: Path) -> int:
