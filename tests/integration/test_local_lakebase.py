@@ -30,7 +30,7 @@ from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.programs import DENIED, NO_LAKEBASE
 from lakebase_testing.certificates import reissue
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.environment import postgres_owner, scratch
+from lakebase_testing.environment import environment, postgres_owner, scratch
 from lakebase_testing.local import LocalLakebase, load, time_of_first_write
 from lakebase_testing.page_service import storage_url
 from lakebase_testing.ports import free_port
@@ -253,6 +253,19 @@ def test_down_keeps_the_data_and_up_finds_it() -> None:
 
         assert not left
         assert dsn == lakebase.dsn()
+
+
+def test_up_after_down_runs_all_members_with_the_engine_that_it_finds() -> None:
+    """Regression: after an upgrade to an engine at another path, safekeepers and page servers went on with the old program."""
+    with LocalLakebase(shards=1) as lakebase:
+        (lakebase.root / "bin").mkdir()
+        other = Path(shutil.copy(environment().lakebase, lakebase.root / "bin")).resolve()
+        lakebase.command("down")
+        lakebase.environment["LAKEBASE_BIN"] = str(other.parent)
+
+        lakebase.up()
+
+        assert lakebase.programs() == {other}
 
 
 def test_up_repairs_an_outdated_login_and_expired_certificates() -> None:
@@ -565,8 +578,8 @@ def test_up_names_a_missing_program_or_file_in_one_line(tmp_path_factory: pytest
         "the program lakebase is not in /nowhere: run `make build`": {"LAKEBASE_BIN": "/nowhere"},
         "/nowhere.so does not exist: run `make build`": {"LAKEBASE_VFS": "/nowhere.so"},
     }
-    for text, environment in cases.items():
-        with LocalLakebase(up=False, environment=environment) as lakebase:
+    for text, variables in cases.items():
+        with LocalLakebase(up=False, environment=variables) as lakebase:
             line = _fails(lakebase)
             assert text in line
             assert len(line.splitlines()) == 1

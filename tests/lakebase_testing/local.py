@@ -81,12 +81,12 @@ class LocalLakebase:
                 "failover": {"detection": detection},
             },
         }
-        self._environment = dict(environment or {})
+        self.environment = dict(environment or {})
         self._wrapper: list[str] = []
         if ordinary_user:
             name = give_to_postgres(self.root).owner()
             self._wrapper = as_ordinary_user()
-            self._environment |= {"HOME": str(self.root), "USER": name, "LOGNAME": name}
+            self.environment |= {"HOME": str(self.root), "USER": name, "LOGNAME": name}
         self._up = up
         self._dsns: dict[bool, str] = {}
         if places is not None:
@@ -173,7 +173,7 @@ class LocalLakebase:
         program = [*self._wrapper, sys.executable, "-m", "lakebase_operator"]
         line = [*program, "local", *arguments, "--dir", str(self.directory.root)]
         return subprocess.Popen(
-            line, stdout=output, stderr=output, text=True, env=os.environ | self._environment, start_new_session=True
+            line, stdout=output, stderr=output, text=True, env=os.environ | self.environment, start_new_session=True
         )
 
     def command(
@@ -355,6 +355,12 @@ class LocalLakebase:
         assert state.pid is not None
         assert state.start_ticks is not None
         return procfs.Process(state.pid, state.start_ticks)
+
+    def programs(self) -> set[Path]:
+        """The executables of all running computes, safekeepers and page servers."""
+        states = self.directory.supervisor.member_states()
+        pids = [it.pid for name, it in states.items() if name.startswith(NAME) and it.phase is Phase.RUNNING]
+        return {Path(f"/proc/{pid}/exe").readlink() for pid in pids}
 
     def kill(self, member: str) -> procfs.Process:
         """Kills a member's process, also that of the operator; returns the process."""

@@ -47,6 +47,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase, WantedM
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
 from lakebase_operator.platform.local.progress import Progress
+from lakebase_operator.platform.local.stopped import is_stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.probe import probe
@@ -97,6 +98,7 @@ def bring_up(
             _choose_ports(directory, port)
             generation = declare(directory, wish.completed(directory, settings.object_storage_url))
             _print_location(directory, wish, settings)
+            _use_engine(directory, engine)
             _start(directory, ui)
             # Release the claim on the setup: from here on, a second `up` adopts the running processes.
             claim.close()
@@ -213,6 +215,21 @@ def _print_location(directory: Directory, wish: Wish, settings: Settings) -> Non
     print(f"  {settings.engine.describe_postgres()}")
     if wish.storage_url not in (None, settings.object_storage_url):
         print(f"  pages go to {settings.object_storage_url} instead of {wish.storage_url} (--object-storage)")
+
+
+def _use_engine(directory: Directory, engine: Engine) -> None:
+    """Makes the members of a stopped lakebase start with this engine. A running lakebase is left alone.
+
+    The supervisor starts members with their stored commands, and the operator replaces a command only with the configuration.
+    """
+    if not is_stopped(directory):
+        return
+    files = directory.supervisor
+    for name, member in files.wanted_members().items():
+        if name not in (OPERATOR, FORWARDER):
+            # `Applier._ensure` puts the command together.
+            *wrapper, _, role, option, file = member.command
+            files.want(replace(member, command=[*wrapper, engine.lakebase, role, option, file]))
 
 
 def _start(directory: Directory, ui: bool | None) -> None:
