@@ -23,6 +23,7 @@ jobs:
     steps:
       - run: apt-get update && apt-get install --yes --no-install-recommends git make ca-certificates
       - uses: actions/checkout@v5
+        with: {fetch-depth: 0} # soak-upgrade builds the last release
       - run: git config --global --add safe.directory "$PWD"
       - run: make setup
       - run: ${{ matrix.run }}

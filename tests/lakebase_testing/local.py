@@ -17,7 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import TracebackType
 from typing import Self, cast
@@ -358,9 +358,13 @@ class LocalLakebase:
 
     def programs(self) -> set[Path]:
         """The executables of all running computes, safekeepers and page servers."""
-        states = self.directory.supervisor.member_states()
-        pids = [it.pid for name, it in states.items() if name.startswith(NAME) and it.phase is Phase.RUNNING]
-        return {Path(f"/proc/{pid}/exe").readlink() for pid in pids}
+        found: set[Path] = set()
+        for name, state in self.directory.supervisor.member_states().items():
+            if name.startswith(NAME) and state.phase is Phase.RUNNING:
+                # The member may have ended since the supervisor's report.
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    found.add(Path(f"/proc/{state.pid}/exe").readlink())
+        return found
 
     def kill(self, member: str) -> procfs.Process:
         """Kills a member's process, also that of the operator; returns the process."""

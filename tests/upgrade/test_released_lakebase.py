@@ -1,0 +1,156 @@
+"""A lakebase of the last release under today's programs, and the way back (`docs/release.md`). Needs `scripts/released`."""
+
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+from lakebase_operator.naming import page_server
+from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.directory import OPERATOR
+from lakebase_testing.clients import create_table, stored_ids
+from lakebase_testing.documents import TOP
+from lakebase_testing.environment import environment
+from lakebase_testing.local import NAME, LocalLakebase, load
+from lakebase_testing.waiting import wait_for
+
+ROWS = 100_000
+REFUSAL = "manifest format 2 is not known"
+
+
+@dataclass(frozen=True)
+class Version:
+    """The programs of one commit."""
+
+    engine: Path
+    library: Path
+    operator_source: Path
+
+
+def test_a_released_lakebase_opens_and_can_go_back_until_it_splits() -> None:
+    """Fixtures show that each old format is read. Only a whole lakebase shows that no file or step was forgotten."""
+    today = Version(environment().lakebase.resolve(), environment().vfs.resolve(), TOP.resolve() / "operator/src")
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        released = install_released(lakebase.root / "released")
+        start(lakebase, released)
+        sql(lakebase, "alter system set work_mem = '7MB'")
+        write_table(lakebase, 0)
+        lakebase.command("down")
+
+        start(lakebase, today)
+        assert_whole(lakebase, tables=1)
+        write_table(lakebase, 1)
+        lakebase.command("down")
+        assert manifest_formats(lakebase) == {1}
+
+        prepare_going_back(lakebase)
+        start(lakebase, released)
+        assert_whole(lakebase, tables=2)
+        lakebase.command("down")
+
+        start(lakebase, today)
+        with lakebase.connect() as connection:
+            create_table(connection)
+        with load(lakebase) as inserters:
+            assert [len(lakebase.reshard(count).shards) for count in (3, 2)] == [3, 2]
+        lakebase.command("down")
+        for volume in (lakebase.directory.root / "volumes").glob("*-ps-*"):
+            shutil.rmtree(volume)
+        start(lakebase, today)
+        assert_whole(lakebase, tables=2)
+        lakebase.command("down")
+        assert 2 in manifest_formats(lakebase)
+
+        before = objects(lakebase)
+        prepare_going_back(lakebase)
+        assert_refused(lakebase, released)
+        lakebase.command("down")
+        assert before - objects(lakebase) == set()
+
+        start(lakebase, today)
+        assert_whole(lakebase, tables=2)
+        with lakebase.connect() as connection:
+            assert inserters.ids() <= stored_ids(connection)
+
+
+def install_released(target: Path) -> Version:
+    """Copies the released engine to where PostgreSQL's user can read the library."""
+    built = Path(subprocess.check_output([TOP / "scripts" / "released"], text=True).strip())
+    shutil.copytree(built / "bin", target)
+    return Version(target / "lakebase", target / "liblakebase_vfs.so", built / "operator" / "src")
+
+
+def choose(lakebase: LocalLakebase, version: Version) -> None:
+    """Makes the following commands those of `version`."""
+    lakebase.environment |= {
+        "LAKEBASE_BIN": str(version.engine.parent),
+        "LAKEBASE_VFS": str(version.library),
+        "PYTHONPATH": str(version.operator_source),
+    }
+
+
+def start(lakebase: LocalLakebase, version: Version) -> None:
+    """Runs `up`, and asserts that operator, members and PostgreSQL's library are those of `version`."""
+    choose(lakebase, version)
+    lakebase.up()
+    status = lakebase.wait_ready()
+    assert lakebase.programs() == {version.engine}
+    assert str(version.library) in Path(f"/proc/{lakebase.postmaster(status.primary).pid}/maps").read_text()
+    line = [sys.executable, "-c", "import lakebase_operator; print(lakebase_operator.__file__)"]
+    imported = subprocess.check_output(line, env=procfs.environment(lakebase.process(OPERATOR).pid), text=True)
+    assert Path(imported).is_relative_to(version.operator_source)
+
+
+def prepare_going_back(lakebase: LocalLakebase) -> None:
+    """Removes the operator's files that `docs/release.md` names."""
+    lakebase.directory.manifest_file.unlink()
+    shutil.rmtree(lakebase.directory.supervisor.wanted)
+
+
+def assert_refused(lakebase: LocalLakebase, version: Version) -> None:
+    """Asserts that `up` fails and shows the documented words, with which each page server ends."""
+    names = [page_server(NAME, grant.shard) for grant in lakebase.status().shards]
+    choose(lakebase, version)
+    result = lakebase.up("--timeout=20", check=False)
+    assert result.returncode != 0
+    assert REFUSAL in result.stdout
+    assert lakebase.programs() == {version.engine}
+    wait_for("the refusals", lambda: all(REFUSAL in lakebase.directory.log(name).read_text() for name in names))
+
+
+def sql(lakebase: LocalLakebase, statement: str) -> str:
+    """Runs a statement as the superuser on the primary; returns its output."""
+    options = ("--no-psqlrc", "--tuples-only", "--no-align", f"--command={statement}", "app")
+    return lakebase.administer(lakebase.status().primary, "psql", *options).stdout.strip()
+
+
+def write_table(lakebase: LocalLakebase, number: int) -> None:
+    """Writes a table into new layers in object storage, and then a last row that is only in the log."""
+    before = objects(lakebase)
+    sql(lakebase, f"create table t{number} (i int primary key, digest text)")
+    sql(lakebase, f"insert into t{number} select i, md5(i::text) from generate_series(2, {ROWS}) i")
+    lakebase.wait_page_server(0, after_generation=0)
+    assert lakebase.admin(page_server(NAME, 0)).call("POST", "/v1/freeze").status == 200
+    wait_for("a new layer", lambda: any(path.parent.name == "layers" for path in objects(lakebase) - before))
+    sql(lakebase, f"insert into t{number} values (1, md5('1'))")
+
+
+def assert_whole(lakebase: LocalLakebase, tables: int) -> None:
+    """Asserts that the setting and all rows are there, and that `pg_amcheck` finds nothing."""
+    assert sql(lakebase, "show work_mem") == "7MB"
+    for number in range(tables):
+        found = sql(lakebase, f"select count(*), sum(i) from t{number} where digest = md5(i::text)")
+        assert found == f"{ROWS}|{ROWS * (ROWS + 1) // 2}"
+    lakebase.administer(lakebase.status().primary, "pg_amcheck", "--install-missing", "--heapallindexed", "app")
+
+
+def objects(lakebase: LocalLakebase) -> set[Path]:
+    """The files in object storage."""
+    return {path for path in (lakebase.directory.root / "objects").rglob("*") if path.is_file()}
+
+
+def manifest_formats(lakebase: LocalLakebase) -> set[int]:
+    """The format versions of all shards' manifests (`docs/formats/manifest.md`)."""
+    manifests = [path for path in objects(lakebase) if path.parent.name == "manifests"]
+    return {int.from_bytes(path.read_bytes()[8:10], "little") for path in manifests}
