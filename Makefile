@@ -94,7 +94,7 @@ release: ## Build the artifacts of a release: images, and build/release/ with ch
 	@$(MAKE) wheel-postgres
 	@scripts/release
 
-rehearsal: ## Install the files of `make release` on an empty cluster of kind, which KUBECONFIG and LAKEBASE_KIND_CLUSTER name
+rehearsal: ## Install the files of `make release` on an empty cluster of kind, which KUBECONFIG names
 	@$(WITH_ENV) pytest -c operator/pyproject.toml --rootdir operator -v -s tests/release
 
 api-server: build ## The operator on a real API server, whose nodes are simulated (root; LAKEBASE_KUBERNETES_BIN's programs, or official releases)

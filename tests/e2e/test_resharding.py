@@ -28,8 +28,8 @@ from lakebase_testing.kubernetes_operator import kill_leader
 from lakebase_testing.kubernetes_standby import compare_with_export, stock_standby
 
 SEED = int(os.environ.get("LAKEBASE_SEED", "1"))
-_CHANGE_SECONDS = 600
-"""With a lost node: an heir that was placed on it moves after a minute, and one that Kubernetes had to evict after six."""
+_CHANGE_SECONDS = 280
+"""With a lost node: an heir that was placed on it moves after a minute, well before Kubernetes evicts it after five."""
 _TPCB = """
 until pgbench --initialize --quiet --scale=2; do sleep 1; done
 echo initialised
@@ -98,14 +98,16 @@ def change_with_kills(lakebase: Lakebase, random: Random, count: int, roles: Seq
     wait_for("the change begins", lambda: status_of(lakebase).resharding, 120)
     hits = 0
     for role in random.sample(roles, len(roles)):
-        change, victim = status_of(lakebase).resharding, role
         if role == "operator":
+            # The next leader may finish the change before `kill_leader` returns.
+            change, victim = status_of(lakebase).resharding, role
             kill_leader()
         else:
             victim = wait_for(f"a running {role} is killed", partial(kill_any, lakebase, random, role), 60)
+            change = status_of(lakebase).resharding
         print(f"to {count} page servers, phase {change and change.phase}: killed {victim}")
         hits += change is not None
-    assert hits, "no fault met the change"
+    assert hits >= len(roles) - 1, "too few kills met the change"
     wait_shards(lakebase, count)
 
 

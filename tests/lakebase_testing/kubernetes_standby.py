@@ -2,7 +2,9 @@
 
 import base64
 import json
+import os
 import shutil
+import signal
 import subprocess
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -22,6 +24,8 @@ from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import StockServer, format_lsn, parse_lsn
 
 _COPY_SECONDS = 300
+# Longer than any test; ends the restarts of a forwarder whose test was killed.
+_FORWARD_SECONDS_MAX = 3600
 _SETTINGS = {
     # A standby needs at least as many as its primary, which has those of examples/cluster.yaml.
     "max_connections": "200",
@@ -74,14 +78,21 @@ def compare_with_export(lakebase: Lakebase, standby: StockServer) -> int:
 
 @contextmanager
 def _forwarded(namespace: Namespace, pod: str, port: int) -> Generator[int]:
-    """Yields a port on loopback that leads to a pod's port, for as long as the pod and its node live."""
+    """Yields a port on loopback that leads to a pod's port. kubectl ends with the pod or its node, so it is restarted."""
     local = free_port()
     command = ["kubectl", "--namespace", namespace.name, "port-forward", f"pod/{pod}", f"{local}:{port}"]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as forwarder:
+    again = [
+        "bash",
+        "-c",
+        f'while [ $SECONDS -lt {_FORWARD_SECONDS_MAX} ]; do "$@"; sleep 5; done',
+        "forward",
+        *command,
+    ]
+    with subprocess.Popen(again, stdout=subprocess.DEVNULL, start_new_session=True) as forwarder:
         try:
             yield local
         finally:
-            forwarder.kill()
+            os.killpg(forwarder.pid, signal.SIGKILL)
 
 
 def _credentials(namespace: Namespace, member: str, directory: Path) -> Credentials:

@@ -1,6 +1,6 @@
 """The files of `make release`, used as a stranger does: in a directory of their own, without a checkout or its variables.
 
-KUBECONFIG names a cluster of kind that has no operator yet, and LAKEBASE_KIND_CLUSTER its name.
+KUBECONFIG names a cluster of kind that has no operator yet. Its nodes must have the S3 server's image, or be able to fetch it.
 """
 
 import os
@@ -27,7 +27,7 @@ def test_the_files_of_a_release_make_a_lakebase_on_an_empty_cluster() -> None:
         (user.home / "bin" / "kubectl-lakebase").symlink_to(user.venv / "bin" / "kubectl-lakebase")
         for program in (helm, shutil.which("kubectl") or "kubectl"):
             shutil.copy(program, user.home / "bin")
-        cluster = os.environ.get("LAKEBASE_KIND_CLUSTER", "kind")
+        cluster = kubectl("config", "current-context").strip().removeprefix("kind-")
         run("kind", "load", "image-archive", "--name", cluster, str(files / "images.tar"), seconds=600)
         variables = {"HOME": str(user.home), "PATH": f"{user.home}/bin:/usr/bin:/bin"}
 
@@ -46,5 +46,6 @@ def test_the_files_of_a_release_make_a_lakebase_on_an_empty_cluster() -> None:
     assert " PostgreSQL 17." in said
     assert "examples/" not in said, "the chart's notes name a folder of the checkout"
     images = kubectl("get", "pods", "--all-namespaces", "--output=jsonpath={..spec.containers[*].image}").split()
-    ours = {image.rpartition("/")[2] for image in images if "lakebase/" in image}
+    names = {image.rpartition("/")[2] for image in images}
+    ours = {name for name in names if name.startswith(("engine:", "operator:"))}
     assert ours == {f"engine:{version}", f"operator:{version}"}
