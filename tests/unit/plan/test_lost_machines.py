@@ -217,6 +217,22 @@ def test_a_primary_on_a_cordoned_machine_moves_where_it_can_stay(cordoned: list[
     assert changes == ([FailoverCause.SWITCHOVER] if primary != "demo-0" else [])
 
 
+@pytest.mark.parametrize(
+    ("neighbours", "target"), [(["demo-1"], "demo-2"), (["demo-2"], "demo-1"), (["demo-1", "demo-2"], "demo-1")]
+)
+def test_an_evicted_primary_prefers_a_replica_on_another_node(neighbours: list[str], target: str) -> None:
+    """Regression: a drain evicted the primary, then the replica beside it during its promotion, and a failover followed."""
+    observed = look(ready())
+    members = {name: replace(member, machine=name) for name, member in observed.members.items()}
+    members |= {name: replace(members[name], machine="demo-0") for name in neighbours}
+    members["demo-0"] = replace(members["demo-0"], leaving=True)
+
+    change = plan(cluster(), replace(observed, members=members)).status.failover
+
+    assert change is not None
+    assert (change.cause, change.target) == (FailoverCause.SWITCHOVER, target)
+
+
 def test_a_primary_is_moved_off_a_cordoned_machine_once_where_that_fails() -> None:
     """Only the safekeepers are cut off from the replica, which shows only when it should write. Each further attempt would make
     clients wait again.

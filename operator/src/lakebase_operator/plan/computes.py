@@ -55,9 +55,20 @@ def replicas(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]
 
 
 def successors(draft: Draft) -> list[ComputeGrant]:
-    """The replicas that a switchover can go to, best first; those on cordoned nodes or about to stop come last."""
-    found = replicas(draft, excluded={draft.stored.primary})
-    return sorted(found, key=lambda grant: (is_leaving(draft, grant.name), is_cordoned(draft, grant.name)))
+    """The replicas that a switchover can go to, best first; those that will or may have to stop soon come last."""
+
+    def risks(grant: ComputeGrant) -> tuple[bool, ...]:
+        return is_leaving(draft, grant.name), _may_be_drained(draft, grant.name), is_cordoned(draft, grant.name)
+
+    return sorted(replicas(draft, excluded={draft.stored.primary}), key=risks)
+
+
+def _may_be_drained(draft: Draft, name: str) -> bool:
+    """Whether the compute shares a node with a primary that was told to stop. A drain evicts pods one after the other, and its
+    cordon is seen seconds later, or never by an operator that may not read nodes.
+    """
+    primary, member = draft.observed.members.get(draft.stored.primary), draft.observed.members.get(name)
+    return primary is not None and member is not None and primary.leaving and primary.machine == member.machine != ""
 
 
 def is_cordoned(draft: Draft, name: str) -> bool:
