@@ -70,7 +70,8 @@ def test_page_servers_keep_what_a_replica_may_still_ask_for() -> None:
         with primary.connect() as connection:
             connection.execute(_TABLE.encode())
             connection.execute("checkpoint")
-            replica = cluster.start_replica(_QUIET)
+            # After a pause longer than this setting's 30 s, the replay would cancel the very statement that resumes it.
+            replica = cluster.start_replica({**_QUIET, "max_standby_streaming_delay": "-1"})
             begin = _position(connection)
             connection.execute(f"select pg_logical_emit_message(true, 'test', repeat('x', {_MIB}))".encode())
             followed(primary, replica)
