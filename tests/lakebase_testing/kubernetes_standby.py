@@ -46,7 +46,6 @@ def stock_standby(lakebase: Lakebase) -> Generator[StockServer]:
             "hostaddr": ",".join(["127.0.0.1"] * len(ports)),
             "port": ",".join(map(str, ports)),
             "user": "lakebase",
-            "connect_timeout": "3",
             **_credentials(namespace, safekeepers[0], directory).libpq(),
         }
         options = ["--pgdata=-", "--format=tar", "--wal-method=fetch", "--checkpoint=fast", "--no-manifest"]
@@ -78,16 +77,15 @@ def compare_with_export(lakebase: Lakebase, standby: StockServer) -> int:
 
 @contextmanager
 def _forwarded(namespace: Namespace, pod: str, port: int) -> Generator[int]:
-    """Yields a port on loopback that leads to a pod's port. kubectl ends with the pod or its node, so it is restarted."""
+    """Yields a port on loopback that leads to a pod's port, with short interruptions.
+
+    After a fault kubectl may end, or accept connections that it never answers, and a WAL receiver waits for those for ever. So
+    kubectl is restarted every half minute.
+    """
     local = free_port()
     command = ["kubectl", "--namespace", namespace.name, "port-forward", f"pod/{pod}", f"{local}:{port}"]
-    again = [
-        "bash",
-        "-c",
-        f'while [ $SECONDS -lt {_FORWARD_SECONDS_MAX} ]; do "$@"; sleep 5; done',
-        "forward",
-        *command,
-    ]
+    loop = f'while [ $SECONDS -lt {_FORWARD_SECONDS_MAX} ]; do timeout --foreground 30 "$@"; sleep 2; done'
+    again = ["bash", "-c", loop, "forward", *command]
     with subprocess.Popen(again, stdout=subprocess.DEVNULL, start_new_session=True) as forwarder:
         try:
             yield local
