@@ -24,7 +24,7 @@ class Version:
     """The programs of one commit."""
 
     engine: Path
-    library: Path
+    vfs: Path
     operator_source: Path
 
 
@@ -85,7 +85,7 @@ def choose(lakebase: LocalLakebase, version: Version) -> None:
     """Makes the following commands those of `version`."""
     lakebase.environment |= {
         "LAKEBASE_BIN": str(version.engine.parent),
-        "LAKEBASE_VFS": str(version.library),
+        "LAKEBASE_VFS": str(version.vfs),
         "PYTHONPATH": str(version.operator_source),
     }
 
@@ -96,7 +96,7 @@ def start(lakebase: LocalLakebase, version: Version) -> None:
     lakebase.up()
     status = lakebase.wait_ready()
     assert lakebase.programs() == {version.engine}
-    assert str(version.library) in Path(f"/proc/{lakebase.postmaster(status.primary).pid}/maps").read_text()
+    assert str(version.vfs) in Path(f"/proc/{lakebase.postmaster(status.primary).pid}/maps").read_text()
     line = [sys.executable, "-c", "import lakebase_operator; print(lakebase_operator.__file__)"]
     imported = subprocess.check_output(line, env=procfs.environment(lakebase.process(OPERATOR).pid), text=True)
     assert Path(imported).is_relative_to(version.operator_source)
