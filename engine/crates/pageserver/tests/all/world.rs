@@ -219,6 +219,8 @@ impl World {
         let (status, answer) = self.server.try_call("POST", "/v1/freeze").unwrap();
         assert!([200, 504].contains(&status), "{status} {answer}");
         eventually("everything to be durable", || self.server.position("durable_lsn") >= end);
+        // The position moves as soon as the manifest is written. The server replaces or releases the local layer a step later.
+        eventually("no layer to wait for its upload", || self.server.status()["waiting_layers"] == 0);
     }
 
     pub fn end(&self) -> Lsn {
