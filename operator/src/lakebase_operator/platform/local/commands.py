@@ -35,6 +35,7 @@ from lakebase_operator.platform.local.fence import fence
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.forwarder import Forwarder
 from lakebase_operator.platform.local.forwarder import Port as Endpoint
+from lakebase_operator.platform.local.interrupts import unwrapped
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.picture import failovers
@@ -191,7 +192,8 @@ def run(arguments: argparse.Namespace) -> int:
     """Runs a verb and returns the exit status. Errors that the user can fix are printed without a traceback."""
     try:
         verb: Callable[[argparse.Namespace], int] = arguments.run
-        return verb(arguments)
+        with unwrapped():
+            return verb(arguments)
     except (NotReady, StatusUnreadable, StoreDamaged, FileDamaged, AlreadyRunning) as error:
         print(f"{invocation.program()}: {error}", file=sys.stderr)
         return 1

@@ -40,7 +40,7 @@ from lakebase_operator.platform.local.documents import read_manifest, read_statu
 from lakebase_operator.platform.local.down import bring_down, left_behind
 from lakebase_operator.platform.local.engine import Engine, NotReady, find_engine
 from lakebase_operator.platform.local.files import clear, last_line, write_durably
-from lakebase_operator.platform.local.interrupts import held
+from lakebase_operator.platform.local.interrupts import held, unwrapped
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.manifests import Wish, read_wish
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
@@ -94,16 +94,17 @@ def bring_up(
             settle(directory, port=port, original_is_gone=original_is_gone)
             settings = replace(settings, object_storage_url=directory.settings().object_storage_url)
         try:
-            directory.create(settings)
-            _choose_ports(directory, port)
-            generation = declare(directory, wish.completed(directory, settings.object_storage_url))
-            _print_location(directory, wish, settings)
-            _use_engine(directory, engine)
-            _start(directory, ui)
-            # Release the claim on the setup: from here on, a second `up` adopts the running processes.
-            claim.close()
-            with Progress(Console(highlight=False)) as progress:
-                _wait_available(directory, generation, timeout_seconds, progress)
+            with unwrapped():
+                directory.create(settings)
+                _choose_ports(directory, port)
+                generation = declare(directory, wish.completed(directory, settings.object_storage_url))
+                _print_location(directory, wish, settings)
+                _use_engine(directory, engine)
+                _start(directory, ui)
+                # Release the claim on the setup: from here on, a second `up` adopts the running processes.
+                claim.close()
+                with Progress(Console(highlight=False)) as progress:
+                    _wait_available(directory, generation, timeout_seconds, progress)
         except BaseException as error:
             clean_up(directory, error, is_new=is_new, was_there=was_there)
             raise
