@@ -17,9 +17,10 @@ from lakebase_testing.waiting import wait_for
 REPLICAS = 2
 CLIENTS = 16
 SCALE = 20
-# Many short measurements: other programs share the machine, so the two measurements of a round have to be close in time.
-ROUNDS = 10
-SECONDS = 3
+# Short measurements: other programs share the machine, so the two measurements of a round have to be close in time. Many of them:
+# single rounds scatter by more than the 5 % that the goal allows.
+ROUNDS = 30
+SECONDS = 2
 KILLS = 5
 
 
