@@ -233,6 +233,20 @@ def test_an_evicted_primary_prefers_a_replica_on_another_node(neighbours: list[s
     assert (change.cause, change.target) == (FailoverCause.SWITCHOVER, target)
 
 
+def test_a_deleted_primary_prefers_its_own_node_to_a_cordoned_one() -> None:
+    """The drain of the primary's node is only a guess, and the primary would have to leave the cordoned node again."""
+    observed = look(ready())
+    members = dict(observed.members)
+    members["demo-0"] = replace(members["demo-0"], machine="healthy", leaving=True)
+    members["demo-1"] = replace(members["demo-1"], machine="cordoned", cordoned=True)
+    members["demo-2"] = replace(members["demo-2"], machine="healthy")
+
+    change = plan(cluster(), replace(observed, members=members)).status.failover
+
+    assert change is not None
+    assert (change.cause, change.target) == (FailoverCause.SWITCHOVER, "demo-2")
+
+
 def test_a_primary_is_moved_off_a_cordoned_machine_once_where_that_fails() -> None:
     """Only the safekeepers are cut off from the replica, which shows only when it should write. Each further attempt would make
     clients wait again.

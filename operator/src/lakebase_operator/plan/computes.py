@@ -58,7 +58,7 @@ def successors(draft: Draft) -> list[ComputeGrant]:
     """The replicas that a switchover can go to, best first; those that will or may have to stop soon come last."""
 
     def risks(grant: ComputeGrant) -> tuple[bool, ...]:
-        return is_leaving(draft, grant.name), _may_be_drained(draft, grant.name), is_cordoned(draft, grant.name)
+        return is_leaving(draft, grant.name), is_cordoned(draft, grant.name), _may_be_drained(draft, grant.name)
 
     return sorted(replicas(draft, excluded={draft.stored.primary}), key=risks)
 
