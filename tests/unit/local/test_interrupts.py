@@ -1,5 +1,6 @@
 """Ctrl-C during work that must not be interrupted."""
 
+import gc
 import signal
 import sys
 from collections.abc import Callable
@@ -56,11 +57,14 @@ def _run_interrupted(work: Callable[[], object], at_call: int | None) -> int:
         if calls == at_call:
             raise KeyboardInterrupt
 
+    # A garbage collection would add calls of its callbacks.
+    gc.disable()
     sys.setprofile(count)
     try:
         work()
     finally:
         sys.setprofile(None)
+        gc.enable()
     return calls
 
 
