@@ -1,6 +1,5 @@
 """Settings for all integration tests."""
 
-import signal
 from collections.abc import Iterator
 
 import pytest
@@ -14,9 +13,3 @@ def base_backups_end_with_the_run() -> Iterator[None]:
     yield
     remove_templates()
     end_s3()
-
-
-@pytest.fixture(scope="session", autouse=True)
-def interrupts_interrupt() -> None:
-    """Restores SIGINT: a shell starts background jobs with SIGINT ignored, and the programs of the tests would inherit that."""
-    signal.signal(signal.SIGINT, signal.default_int_handler)
