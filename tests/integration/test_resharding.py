@@ -109,6 +109,10 @@ def assert_bucket_is_exact(lakebase: LocalLakebase) -> None:
     admins = [lakebase.admin(page_server(NAME, shard)) for shard in shards(status)]
     differences: list[str] = []
 
+    def objects(pattern: str) -> list[Path]:
+        # A write stages its object as `name#digits`. That file is no object, and stays if the page server is killed meanwhile.
+        return [path for path in root.glob(pattern) if "#" not in path.name]
+
     def is_exact() -> bool:
         for admin in admins:
             assert admin.call("POST", "/v1/freeze").status == 200
@@ -117,16 +121,16 @@ def assert_bucket_is_exact(lakebase: LocalLakebase) -> None:
         for admin in reversed(admins):
             assert admin.call("POST", "/v1/compact").status == 200
         named = {str(it["id"]) for admin in admins for it in cast("list[Json]", admin.get("/v1/layers")["layers"])}
-        stored = {f"{path.parents[1].name}/{path.name}" for path in root.glob("*/layers/*")}
+        stored = {f"{path.parents[1].name}/{path.name}" for path in objects("*/layers/*")}
         differences[:] = [f"missing {it}" for it in named - stored] + [f"unnamed {it}" for it in stored - named]
         return bool(named) and not differences
 
     try:
-        # Layers come and go in the background, so one comparison may differ.
-        wait_for("the bucket to have the named layers and no others", is_exact, 30)
+        # Layers come and go in the background, so one comparison may differ. Each of its requests may take 30 s.
+        wait_for("the bucket to have the named layers and no others", is_exact)
     finally:
         print(differences)
-    retired = [path for path in root.glob("*/*/*") if int(path.parents[1].name, 16) not in shards(status)]
+    retired = [path for path in objects("*/*/*") if int(path.parents[1].name, 16) not in shards(status)]
     others = sorted(f"{int(it.parents[1].name, 16)} {it.parent.name}" for it in retired if it.parent.name != "layers")
     # The claims and the last manifest of the import's shard stay, to stop older engines.
     assert others == [*["0 claims"] * (len(others) - 1), "0 manifests"]

@@ -57,13 +57,19 @@ fn read_of_a_future_position_fails_at_the_limit() {
     let mut world = World::new("limit");
     world.server.wait_limit = "1s".to_owned();
     world.server.start();
-    let end = world.write(0..3);
+    // The limit applies to every read, and on a busy machine committed WAL may take longer than that to arrive.
+    let write_and_ingest = |world: &mut World| {
+        let end = world.write(0..3);
+        eventually("the WAL to be ingested", || world.server.position("ingested_lsn") >= end);
+        end
+    };
+    let end = write_and_ingest(&mut world);
     let mut reader = world.server.reader(ReaderRole::Tool);
     reader.newest(1, end).unwrap();
     let failed = reader.newest(1, end.advance(8)).unwrap_err();
     assert_eq!(PageErrorCode::NotYetThere, failed.code, "{failed:?}");
     assert!(failed.text.contains("within 1s") && failed.text.contains(&format!("is at {end}")), "{failed:?}");
-    let end = world.write([1]);
+    let end = write_and_ingest(&mut world);
     reader.newest(1, end).unwrap();
 }
 
@@ -130,11 +136,14 @@ fn orphans_of_a_dead_owner_are_removed() {
     let left = world.server.objects_of("layers");
     let orphan = left.last().unwrap();
     assert!(orphan.to_str().unwrap().ends_with("0000000000000001-0000000000000001"), "{left:?}");
+    // The first search for orphans comes after one lease period. This process must leave the orphan to the next, which counts it.
+    let lease_period = std::mem::replace(&mut world.server.lease_period, "3600s".to_owned());
     world.server.start();
     world.freeze();
     // The newest manifest is from this owner, but from its earlier life. This process does not know which layers that one was
     // about to remove.
     world.server.kill();
+    world.server.lease_period = lease_period;
     world.server.start();
     eventually("the orphan to go", || !orphan.exists());
     eventually("its count", || world.server.metric("orphans_total") == 1.0);

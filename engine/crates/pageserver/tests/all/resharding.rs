@@ -186,7 +186,9 @@ fn heir_fetches_its_layers_where_object_storage_is_slow() {
     world.freeze();
     let parents = [world.take_server()];
     let mut heirs = begin(&parents, 0, 8, 1);
-    heirs[0].environment.insert("LAKEBASE_STORAGE_FAULTS", "seed:1,delay:300".to_owned());
+    // Delays are random from 0 ms on, and one probe within 5 ms makes the heir take object storage for quick. Timing decides
+    // which random numbers the probes get. This seed gives no delay that short in the first 118 requests.
+    heirs[0].environment.insert("LAKEBASE_STORAGE_FAULTS", "seed:5457,delay:300".to_owned());
     start_ready(&mut heirs);
     let layers = heirs[0].call("GET", "/v1/layers");
     let largest = layers["layers"].as_array().unwrap().iter().max_by_key(|layer| layer["bytes"].as_u64()).unwrap();

@@ -1,7 +1,12 @@
 //! A page server as its readers see it: whatever dies, is lost or is damaged, a read returns the page as of its position, or an
 //! error.
 
-use std::{ops::Range, path::PathBuf, time::Duration};
+use std::{
+    ops::Range,
+    path::PathBuf,
+    sync::mpsc::{self, RecvTimeoutError},
+    time::Duration,
+};
 
 use layers::{Key, KeyKind};
 use pgtypes::{Lsn, Term};
@@ -595,20 +600,28 @@ fn history_is_removed_unless_leased() {
             other => panic!("{other:?}"),
         });
     };
-    for round in 0..10 {
-        world.write(some_blocks(round, 150));
-        world.freeze();
-        hold(held);
-        world.server.call("POST", "/v1/compact");
-        hold(held);
-    }
-    assert!(world.server.position("horizon_lsn") <= held);
-    world.check(held);
+    hold(held);
+    std::thread::scope(|scope| {
+        // A thread renews the lease, because on a busy machine one freeze or compaction may outlast it. The thread ends when the
+        // sender is dropped, also after a failed assertion.
+        let (_sender, receiver) = mpsc::channel::<()>();
+        scope.spawn(move || {
+            while receiver.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
+                hold(held);
+            }
+        });
+        for round in 0..10 {
+            world.write(some_blocks(round, 150));
+            world.freeze();
+            world.server.call("POST", "/v1/compact");
+        }
+        world.check(held);
+        assert!(world.server.position("horizon_lsn") <= held);
+    });
 
     // The lease ends after five seconds, and then the history that only this lease needed is removed.
-    let begun = world.server.position("horizon_lsn");
     eventually("history to be given up", || world.server.position("horizon_lsn") > held);
-    assert!(begun <= held && world.server.metric("collected_total") > 0.0);
+    assert!(world.server.metric("collected_total") > 0.0);
     eventually("layers to go", || {
         world.server.call("POST", "/v1/compact");
         let status = world.server.status();
