@@ -5,6 +5,7 @@ settings.
 from collections.abc import Generator
 from contextlib import contextmanager
 from itertools import pairwise
+from statistics import fmean
 
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
@@ -51,8 +52,9 @@ def measure() -> Generator[Row]:
                 rates.append((found[addresses[0]], found[addresses[1]]))
                 print(f"  round {number + 1}: {rates[-1][0]:.0f} / {rates[-1][1]:.0f} tps", flush=True)
         what = f"{CLIENTS} clients, by the address that `dsn` has ÷ by the port of the primary itself"
-        yield compare("dsn-reads", f"pgbench -S, {what}", "tps", reads, 0.95, "higher")
-        yield compare("dsn-tpcb", f"TPC-B, {what}", "tps", writes, 0.95, "higher")
+        # Means: by chance alone their ratio scatters by 2 %, that of the medians by up to the 5 % that the goal allows.
+        yield compare("dsn-reads", f"pgbench -S, {what}", "tps", reads, 0.95, "higher", fmean)
+        yield compare("dsn-tpcb", f"TPC-B, {what}", "tps", writes, 0.95, "higher", fmean)
 
 
 def measure_pooled() -> list[Row]:

@@ -4,7 +4,7 @@ import json
 import statistics
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
@@ -60,13 +60,14 @@ def compare(
     rounds: Sequence[tuple[float, float]],
     goal: float | None,
     better: Literal["higher", "lower"],
+    average: Callable[[Iterable[float]], float] = statistics.median,
 ) -> Row:
-    """Makes a row from the pairs (ours, reference) of all rounds: their medians, and the ratio of the medians.
+    """Makes a row from the pairs (ours, reference) of all rounds: their averages, and the ratio of the averages.
 
     rounds: at least one pair; the two figures of a pair were measured directly after each other.
     """
-    ours = statistics.median(pair[0] for pair in rounds)
-    reference = statistics.median(pair[1] for pair in rounds)
+    ours = average(pair[0] for pair in rounds)
+    reference = average(pair[1] for pair in rounds)
     ratios = [a / b for a, b in rounds]
     spread = (max(ratios) - min(ratios)) / statistics.median(ratios)
     return Row(row_id, what, unit, ours / reference, goal, better, ours, reference, spread)
