@@ -23,6 +23,8 @@ _GOAL_LAKEBASES = 1000
 _USUAL_LAKEBASES = _GOAL_LAKEBASES if os.environ.get("LAKEBASE_BENCH_LARGE") else 100
 LAKEBASES = int(os.environ.get("LAKEBASE_BENCH_LAKEBASES", _USUAL_LAKEBASES))
 _READY_SECONDS = 6 * LAKEBASES
+# Declared at once. With 300 at once, two cores are so busy that calls time out and the first writers are replaced again and again.
+_BATCH = 50
 _QUIET_SECONDS = 300
 _SETTLED_SECONDS = 10
 _IDLE_SECONDS = 60
@@ -31,12 +33,13 @@ _GLANCES = "lakebase_operator_glances_total"
 
 
 def measure() -> list[Row]:
-    """Creates all lakebases at once, leaves them idle, and then restarts the operator. Raises: Unavailable."""
+    """Creates the lakebases in batches, leaves them idle, and then restarts the operator. Raises: Unavailable."""
     with ApiServer(), Simulation() as simulation, simulation.operator("operator") as operator:
         namespace = Namespace("bench", has_object_store=False)
         begun = perf_counter()
-        fleet = Fleet(namespace, LAKEBASES, simulation.object_storage)
-        fleet.wait_ready(_READY_SECONDS, operator.check)
+        for count in (*range(_BATCH, LAKEBASES, _BATCH), LAKEBASES):
+            Fleet(namespace, count, simulation.object_storage).wait_ready(_READY_SECONDS, operator.check)
+            print(f"  {count} are ready after {perf_counter() - begun:.0f} s", flush=True)
         converged = perf_counter() - begun
         _wait_quiet()
 
@@ -63,7 +66,7 @@ def measure() -> list[Row]:
         _of_many("P15-round", f"99 % of the rounds of {many} take at most", "s", quantile(rounds, 0.99), 1.0),
         _of_many("P15-memory", f"resident memory of the operator of {many}", "MB", resident_mb, 300),
         _of_many("P15-start", f"from the operator's start to the first round of each of {many}", "s", started, 30),
-        fact("P15-converge", f"from the declaration of {LAKEBASES} lakebases until all are ready", "s", converged),
+        fact("P15-converge", f"until {LAKEBASES} lakebases are ready, declared {_BATCH} at a time", "s", converged),
         fact("P15-writes", f"writes to the API server in {_IDLE_SECONDS} s of {many}, leases aside", "", written, 0),
     ]
 
