@@ -23,7 +23,7 @@ _GOAL_LAKEBASES = 1000
 _USUAL_LAKEBASES = _GOAL_LAKEBASES if os.environ.get("LAKEBASE_BENCH_LARGE") else 100
 LAKEBASES = int(os.environ.get("LAKEBASE_BENCH_LAKEBASES", _USUAL_LAKEBASES))
 _READY_SECONDS = 6 * LAKEBASES
-# Declared at once. With 300 at once, two cores are so busy that calls time out and the first writers are replaced again and again.
+# Declared at once. With 300, two cores are so busy that calls time out and the first writers are replaced again and again.
 _BATCH = 50
 _QUIET_SECONDS = 300
 _SETTLED_SECONDS = 10
