@@ -23,7 +23,8 @@ _GOAL_LAKEBASES = 1000
 _USUAL_LAKEBASES = _GOAL_LAKEBASES if os.environ.get("LAKEBASE_BENCH_LARGE") else 100
 LAKEBASES = int(os.environ.get("LAKEBASE_BENCH_LAKEBASES", _USUAL_LAKEBASES))
 _READY_SECONDS = 6 * LAKEBASES
-# Declared at once. With 300, two cores are so busy that calls time out and the first writers are replaced again and again.
+# How many lakebases are declared at once. If 300 begin together on two cores, calls time out and their first primaries are
+# replaced again and again.
 _BATCH = 50
 _QUIET_SECONDS = 300
 _SETTLED_SECONDS = 10

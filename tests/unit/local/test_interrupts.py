@@ -4,7 +4,6 @@ import gc
 import signal
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from types import FrameType
 
 import pytest
@@ -14,8 +13,9 @@ from pydantic_core import PydanticSerializationError
 
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.platform.local.interrupts import held, unwrapped
+from lakebase_testing.documents import TOP
 
-EXAMPLE = Path(__file__).parents[3] / "examples" / "cluster.yaml"
+EXAMPLE = TOP / "examples" / "cluster.yaml"
 
 
 def test_ctrl_c_waits_until_a_held_block_is_done() -> None:
