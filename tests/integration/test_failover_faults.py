@@ -15,6 +15,7 @@ from lakebase_operator.api.status import ClusterStatus, FailoverCause, FailoverP
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.documents import read_request
 from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.halting_operator import halting_operator
 from lakebase_testing.local import LocalLakebase, load, time_of_first_write
 from lakebase_testing.postgres import Connection, number, value
 from lakebase_testing.waiting import hold, wait_for
@@ -22,11 +23,6 @@ from lakebase_testing.waiting import hold, wait_for
 # How long a primary stays frozen after its replacement. After the thaw, the fence and the expired lease (1.5 s) keep it from
 # answering: a longer freeze changes neither. `make soak-failover` uses a full minute, in which TCP gives up, too.
 FROZEN_SECONDS = float(os.environ.get("LAKEBASE_FROZEN_SECONDS", "5"))
-
-# The maximum of failovers in which the test kills the operator, until it hits the wanted phase.
-PHASE_TRIES_MAX = 12
-# The interval in which the test reads the current phase.
-_LOOK_SECONDS = 0.005
 
 
 @pytest.fixture(scope="module")
@@ -223,75 +219,41 @@ def test_a_safekeeper_is_dead_during_the_failover(lakebase: LocalLakebase) -> No
 
 
 def test_the_target_dies_in_the_middle_of_its_promotion(lakebase: LocalLakebase) -> None:
-    """Another replica takes over in a higher term.
+    """The target has accepted its term, and dies before the operator has seen it write: another replica takes over."""
+    with load(lakebase), halting_operator(lakebase, "granted") as wait_halted:
+        lakebase.command("kill", "primary")
+        operator = wait_halted()
+        failover = lakebase.status().failover
+        assert failover is not None
+        assert failover.phase is FailoverPhase.PROMOTE
+        target = lakebase.kill(failover.target)
+        wait_for("the end of the target", lambda: not procfs.is_alive(target))
+        procfs.send(operator, signal.SIGCONT)
+        # The dead target had a term of its own, so the next one is higher.
+        record = lakebase.wait_failover(failover.term)
 
-    A promotion may take only some hundredths of a second. If the target has finished it before the kill, the test has lost an
-    ordinary primary, and tries again.
-    """
-    causes: list[FailoverCause] = []
-    with load(lakebase):
-        while FailoverCause.TARGET_UNREACHABLE not in causes:
-            assert len(causes) < PHASE_TRIES_MAX, f"no target died in its promotion, but primaries did: {causes}"
-            before = wait_well(lakebase)
-            lakebase.command("kill", "primary")
-            during = lakebase.wait_status(
-                "the promotion",
-                lambda s, term=before.term: (
-                    s.term > term and (s.failover is None or s.failover.phase is not FailoverPhase.FENCE)
-                ),
-            )
-            target = during.failover.target if during.failover is not None else during.primary
-            lakebase.kill(target)
-            # The dead target had a term of its own, so the next one is higher.
-            record = lakebase.wait_failover(during.term)
-            causes.append(record.cause)
-            assert record.to.primary != target
-            assert record.acknowledged_commits_lost == 0
+    assert record.cause is FailoverCause.TARGET_UNREACHABLE
+    assert record.to.primary != failover.target
+    assert record.acknowledged_commits_lost == 0
 
 
 @pytest.mark.parametrize("phase", [FailoverPhase.FENCE, FailoverPhase.PROMOTE, FailoverPhase.SWITCH])
 def test_an_operator_killed_in_a_phase_of_the_failover_goes_on_there(
     lakebase: LocalLakebase, phase: FailoverPhase
 ) -> None:
-    """The status has what the operator granted: the next operator does the remaining steps, and each only once.
-
-    A phase may take only some hundredths of a second. If the operator dies in a later phase, the test tries again with the next
-    primary.
-    """
-    died_in: list[FailoverPhase | None] = []
-    with load(lakebase):
-        while phase not in died_in:
-            assert len(died_in) < PHASE_TRIES_MAX, f"the operator never died in the phase {phase}, but in {died_in}"
-            before = wait_well(lakebase)
-            lakebase.command("kill", "primary")
-            died_in.append(_kill_operator_in(lakebase, phase, before.term))
-            record = lakebase.wait_failover(before.term)
-            assert record.to.term == before.term + 1, "one change of the writer needs one term"
-            assert record.acknowledged_commits_lost == 0
-
-
-def _kill_operator_in(lakebase: LocalLakebase, phase: FailoverPhase, term: int) -> FailoverPhase | None:
-    """Kills the operator once the failover after `term` has reached a phase; returns the phase in which it died, None if the
-    failover was over.
-    """
-    phases = list(FailoverPhase)
-
-    def reached() -> bool:
-        status = lakebase.status()
-        if status.failover is None:
-            return status.term > term
-        return phases.index(status.failover.phase) >= phases.index(phase)
-
-    wait_for(f"the phase {phase}", reached, interval_seconds_max=_LOOK_SECONDS)
-    # The supervisor must not start another operator, which would write the status before the test has read it.
-    lakebase.directory.supervisor.hold("operator")
-    try:
-        operator = lakebase.kill("operator")
-        wait_for("the end of the operator", lambda: not procfs.is_alive(operator))
+    """The status has what the operator granted: the next operator does the remaining steps, and each only once."""
+    before = lakebase.status()
+    with load(lakebase), halting_operator(lakebase, phase) as wait_halted:
+        lakebase.command("kill", "primary")
+        operator = wait_halted()
         failover = lakebase.status().failover
-    finally:
-        lakebase.directory.supervisor.release("operator")
-    return failover.phase if failover is not None else None
+        procfs.send(operator, signal.SIGKILL)
+        record = lakebase.wait_failover(before.term)
+
+    assert failover is not None
+    assert failover.phase is phase
+    assert record.to.term == before.term + 1, "one change of the writer needs one term"
+    assert record.acknowledged_commits_lost == 0
 
 
 def test_an_emptied_status_is_found_again(lakebase: LocalLakebase) -> None:
