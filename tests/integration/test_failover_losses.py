@@ -96,7 +96,8 @@ def test_a_log_that_ends_below_a_commit_stops_the_failover() -> None:
         for shard in before.shards:
             lakebase.wait_page_server(shard.shard, shard.generation - 1)
 
-        end(lakebase, [before.primary, "demo-sk-0", "demo-sk-1", "demo-sk-2"])
+        # The primary comes last, or the operator could fence the safekeepers while their log is still whole.
+        end(lakebase, ["demo-sk-0", "demo-sk-1", "demo-sk-2", before.primary])
         for name, copy in copies.items():
             shutil.rmtree(lakebase.directory.volume(name))
             copy.rename(lakebase.directory.volume(name))

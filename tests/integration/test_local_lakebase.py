@@ -16,6 +16,7 @@ import urllib.error
 import urllib.request
 import uuid
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import psycopg
@@ -43,8 +44,8 @@ from lakebase_testing.waiting import hold, wait_for
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalLakebase]:
     """One lakebase for tests that leave it unchanged."""
-    # pytest may run in a terminal that cannot redraw.
-    with LocalLakebase(environment={"TERM": "xterm"}) as lakebase:
+    # A freeze that ends late on a busy machine must not cause a failover. pytest may run in a terminal that cannot redraw.
+    with LocalLakebase(detection="30s", environment={"TERM": "xterm"}) as lakebase:
         yield lakebase
 
 
@@ -160,7 +161,6 @@ def test_a_frozen_member_goes_on_by_itself(shared: LocalLakebase) -> None:
     """`freeze --seconds`: clients of the member wait that long."""
     primary = shared.wait_ready().primary
     waited = 0.0
-    # Far less than the member's lease: a longer freeze would cause a failover.
     with shared.connect() as connection, shared.spawn("freeze", "primary", "--seconds", "0.5") as freezing:
         while freezing.poll() is None:
             began = time.monotonic()
@@ -331,14 +331,21 @@ def test_an_operator_without_a_supervisor_starts_one() -> None:
         wait_for("another process", lambda: lakebase.state("demo-sk-0").instance != before)
 
 
+def begin_first_up(lakebase: LocalLakebase) -> subprocess.Popen[str]:
+    """Starts a first `up` that cannot finish, however quick the machine is, until the page server `demo-ps-0` is released."""
+    process = lakebase.spawn("up", "-f", str(lakebase.manifest_file))
+    wait_for("the directory", lambda: lakebase.directory.exists)
+    lakebase.directory.supervisor.hold("demo-ps-0")
+    return process
+
+
 @pytest.mark.parametrize(
     "member", [None, "demo-sk-0", "demo-0"], ids=["at once", "with a safekeeper", "with a compute"]
 )
 def test_an_interrupted_first_up_leaves_nothing(member: str | None) -> None:
     """Ctrl-C during the first `up` leaves no process and no directory."""
     with LocalLakebase(up=False) as lakebase:
-        process = lakebase.spawn("up", "-f", str(lakebase.manifest_file))
-        wait_for("the directory", lambda: lakebase.directory.exists)
+        process = begin_first_up(lakebase)
         if member is not None:
             wait_for(member, lambda: member in running(lakebase))
         process.send_signal(signal.SIGINT)
@@ -353,8 +360,8 @@ def test_an_interrupted_first_up_leaves_nothing(member: str | None) -> None:
 def test_down_ends_a_running_first_up_and_keeps_the_data() -> None:
     """The first `up` once waited until its timeout, and then deleted the data although `down` had promised to keep it."""
     with LocalLakebase(up=False) as lakebase:
-        process = lakebase.spawn("up", "-f", str(lakebase.manifest_file))
-        wait_for("a safekeeper", lambda: lakebase.directory.exists and "demo-sk-0" in running(lakebase), 120)
+        process = begin_first_up(lakebase)
+        wait_for("a safekeeper", lambda: "demo-sk-0" in running(lakebase), 120)
         lakebase.command("down")
         output, errors = process.communicate(timeout=60)
 
@@ -366,12 +373,13 @@ def test_down_ends_a_running_first_up_and_keeps_the_data() -> None:
 def test_a_killed_first_up_is_carried_on_by_the_next_one() -> None:
     """kill -9 of the first `up`: its members keep running, and the second `up` waits for them."""
     with LocalLakebase(up=False) as lakebase:
-        with lakebase.spawn("up", "-f", str(lakebase.manifest_file)) as process:
-            wait_for("a safekeeper", lambda: lakebase.directory.exists and "demo-sk-0" in running(lakebase), 120)
+        with begin_first_up(lakebase) as process:
+            wait_for("a safekeeper", lambda: "demo-sk-0" in running(lakebase), 120)
             process.kill()
         before = running(lakebase)
         assert not lakebase.status().bootstrap.declared, "it was available before it was killed"
 
+        lakebase.directory.supervisor.release("demo-ps-0")
         lakebase.up()
 
         assert before.items() <= running(lakebase).items()
@@ -412,8 +420,13 @@ def test_an_ordinary_user_has_a_lakebase_as_well() -> None:
 
         pids = [lakebase.process(name).pid for name in running(lakebase)]
         pids += [process.pid for process in lakebase.postgres(lakebase.status().primary)]
-        assert len(pids) > 10
-        assert {Path(f"/proc/{pid}").owner() for pid in pids} == {postgres_owner().pw_name}
+        owners: list[str] = []
+        for pid in pids:
+            # A backend may have ended since it was listed.
+            with suppress(FileNotFoundError, ProcessLookupError):
+                owners.append(Path(f"/proc/{pid}").owner())
+        assert len(owners) > 10
+        assert set(owners) == {postgres_owner().pw_name}
 
 
 def test_an_existing_database_is_brought_along() -> None:
