@@ -12,9 +12,10 @@ _APPLY_SECONDS = 300.0
 class Fleet:
     """Lakebases with one replica and one shard each. Their names differ, so their members' names differ too."""
 
-    def __init__(self, namespace: Namespace, count: int, object_storage: str) -> None:
+    def __init__(self, namespace: Namespace, count: int, object_storage: str, *, first: int = 0) -> None:
+        """first: the number in the first name. Simulated members need names that differ across namespaces, too."""
         self._namespace = namespace
-        self.names = [f"lb-{number:03}" for number in range(count)]
+        self.names = [f"lb-{number:03}" for number in range(first, first + count)]
         spec = {
             "compute": {"replicas": 1},
             "pageServers": {"shards": 1},

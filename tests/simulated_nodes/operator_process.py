@@ -56,6 +56,11 @@ class OperatorProcess:
             wrapper=wrapper,
         )
 
+    def restrict_to(self, namespace: str) -> Self:
+        """From its next start on, the operator looks after this namespace only."""
+        self.process.environment = {**self.process.environment, "LAKEBASE_NAMESPACES": namespace}
+        return self
+
     def __enter__(self) -> Self:
         self.process.start()
         return self
