@@ -230,16 +230,12 @@ def test_of_several_that_say_that_the_original_is_gone_one_has_the_shards_for_go
         away.rename(original.directory.root)
         # The first copy has the same ports as the original, so it stops before the original starts.
         down(first)
-
-        def is_locked_out() -> bool:
-            result = original.up("--timeout", "15", check=False)
-            assert result.returncode == 1
-            return "the shard has another owner" in result.stdout
-
-        wait_for("`up` to name the reason", is_locked_out)
+        locked_out = original.up("--timeout", "15", check=False)
         down(original)
 
         assert f"{second.directory.root} is older than its pages in file://{storage}" in refused
+        assert "the shard has another owner" in locked_out.stdout
+        assert locked_out.returncode == 1
         first.up()
         assert whose_rows(first) == {"both": ROWS, "first": ROWS}
         # The second copy and the original no longer own the objects, so the test removes only their directories.

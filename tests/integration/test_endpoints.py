@@ -25,9 +25,8 @@ from lakebase_testing.pgbouncer import PgBouncer
 from lakebase_testing.postgres import Connection, number, value
 from lakebase_testing.waiting import hold, wait_for
 
-# For clients behind a PgBouncer with default settings, which does not try again for 15 s after one refused login. The usual
-# time is a figure of the benchmarks (`dsn-pgbouncer`).
-WITHOUT_WRITES_SECONDS_MAX = 14.0
+# For clients behind a PgBouncer with default settings, which does not try again for 15 s after one refused login.
+WITHOUT_WRITES_SECONDS_MAX = 5.0
 # Longer than the operator takes to replace a frozen primary.
 FROZEN_SECONDS = 6
 CLIENTS = 20
@@ -75,8 +74,7 @@ def test_who_connects_while_the_primary_is_killed_gets_the_next_one(lakebase: Lo
 
     def connect(number: int) -> str:
         time.sleep(number * 0.02)
-        # No timeout of the client's own: the endpoint limits how long it holds a connection.
-        with psycopg.connect(lakebase.dsn(), autocommit=True) as connection:
+        with lakebase.connect() as connection:
             return compute_of(lakebase, connection)
 
     lakebase.command("kill", "primary")

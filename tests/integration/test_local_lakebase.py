@@ -44,8 +44,8 @@ from lakebase_testing.waiting import hold, wait_for
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalLakebase]:
     """One lakebase for tests that leave it unchanged."""
-    # A freeze that ends late on a busy machine must not cause a failover. pytest may run in a terminal that cannot redraw.
-    with LocalLakebase(detection="30s", environment={"TERM": "xterm"}) as lakebase:
+    # pytest may run in a terminal that cannot redraw.
+    with LocalLakebase(environment={"TERM": "xterm"}) as lakebase:
         yield lakebase
 
 
@@ -161,6 +161,7 @@ def test_a_frozen_member_goes_on_by_itself(shared: LocalLakebase) -> None:
     """`freeze --seconds`: clients of the member wait that long."""
     primary = shared.wait_ready().primary
     waited = 0.0
+    # Far less than the member's lease: a longer freeze would cause a failover.
     with shared.connect() as connection, shared.spawn("freeze", "primary", "--seconds", "0.5") as freezing:
         while freezing.poll() is None:
             began = time.monotonic()

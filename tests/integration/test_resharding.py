@@ -247,8 +247,7 @@ def test_splits_and_merges_under_load_and_kills_lose_nothing() -> None:
 
 def test_a_change_restarts_nothing_and_a_setting_survives_it_and_a_cold_start() -> None:
     """`ALTER SYSTEM` is not in the WAL: the shard with hash 0 keeps its file, and has to hand it on to its heir."""
-    # Six page servers start under load; a primary that stalls meanwhile must not be replaced.
-    with LocalLakebase(replicas=1, shards=1, detection="30s") as lakebase:
+    with LocalLakebase(replicas=1, shards=1) as lakebase:
         fill(lakebase)
         sql(lakebase, "alter system set work_mem = '7MB'")
         sql(lakebase, "select pg_reload_conf()")
