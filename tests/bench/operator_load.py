@@ -24,7 +24,7 @@ _USUAL_LAKEBASES = _GOAL_LAKEBASES if os.environ.get("LAKEBASE_BENCH_LARGE") els
 LAKEBASES = int(os.environ.get("LAKEBASE_BENCH_LAKEBASES", _USUAL_LAKEBASES))
 _READY_SECONDS = 6 * LAKEBASES
 # How many lakebases are declared at once. If 300 begin together on two cores, calls time out and their first primaries are
-# replaced again and again. The same happens to a batch while its operator also looks after 200 others.
+# replaced again and again. An operator that adds batches to more than 200 lakebases loses its lease.
 _BATCH = 50
 _QUIET_SECONDS = 300
 _SETTLED_SECONDS = 10
