@@ -92,7 +92,8 @@ fn tablespaces_are_refused() {
     let mut server = Cluster::new("tablespace", ROLE_WRITER).start();
     let mut client = server.connect();
     let location = server.cluster.directory.0.join("elsewhere");
-    client.query(&format!("COPY (SELECT 1) TO PROGRAM 'mkdir -m 700 {}'", location.display()));
+    // The server's user must own the directory. No row is copied: `mkdir` reads nothing, and a write may find its pipe closed.
+    client.query(&format!("COPY (SELECT 1 WHERE false) TO PROGRAM 'mkdir -m 700 {}'", location.display()));
 
     for (count, location) in [location.to_str().unwrap(), ""].into_iter().enumerate() {
         let error = client.try_query(&format!("CREATE TABLESPACE other LOCATION '{location}'")).unwrap_err();
