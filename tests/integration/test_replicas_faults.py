@@ -201,3 +201,37 @@ def test_a_replica_that_has_much_to_replay_becomes_the_writer_by_a_cold_start() 
         assert replica.status()["recovery"] == "cold_start"
         with replica.connect() as connection:
             assert value(connection, "select count(*) from t") == 4
+
+
+def test_a_promotion_ends_the_pause_of_ingest() -> None:
+    """Regression: during a bulk load a failover took 8 s. The replica was far behind, and a cold start had to wait for page
+    servers that paused for compaction.
+    """
+    with LocalCluster(page_service=PageServiceSettings(shards=1, stall_compaction=True)) as cluster:
+        cluster.expect_log("WARN")
+        (page_server,) = cluster.page_servers
+        primary = cluster.start_writer({"autovacuum": "off"})
+        with primary.connect() as connection:
+            connection.execute("create table t (i int)")
+            _write_segments(connection, 1)
+            replica = cluster.start_replica()
+            followed(primary, replica)
+            with replica.connect() as reader:
+                reader.execute("select pg_wal_replay_pause()")
+
+            def is_paused_after_a_layer() -> bool:
+                connection.execute("insert into t values (null)")
+                page_server.flush_layers()
+                return page_server.figure("compaction_waits_total") > 0
+
+            wait_for("ingest to pause", is_paused_after_a_layer)
+            _write_segments(connection, 3)
+        primary.process.kill()
+
+        cluster.promote(replica)
+        replica.wait_role("primary")
+
+        # The replica is also given up when its replay has stood still for 5 s, but then for another reason.
+        assert "are not replayed yet, and a cold start is quicker" in replica.process.log_text()
+        with replica.connect() as connection:
+            assert value(connection, "select count(i) from t") == 4

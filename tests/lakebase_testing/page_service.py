@@ -49,6 +49,8 @@ class PageServiceSettings:
     block_cache_bytes: str = "64MiB"
     # The maximum of the random delay for each batch of WAL.
     ingest_delay_ms: int = 0
+    # Whether compaction stands still, so that ingest stops after 33 layers.
+    stall_compaction: bool = False
     # The WAL whose positions stay readable, and the time for which a reader's lease keeps an older position.
     history_bytes: str = "1GiB"
     lease_period: str = "10min"
@@ -133,6 +135,7 @@ freeze_bytes = "{self.settings.freeze_bytes}"
 freeze_interval = "{self.settings.freeze_interval}"
 layer_bytes_target = "{self.settings.layer_bytes_target}"
 test_ingest_delay_ms = {self.settings.ingest_delay_ms}
+{"test_stall_compaction = true" if self.settings.stall_compaction else ""}
 
 [retention]
 history_bytes = "{self.settings.history_bytes}"

@@ -112,6 +112,11 @@ pub enum PagesCommand {
         /// `None` before all page servers have answered.
         reply: SyncSender<Option<Lsn>>,
     },
+    /// Makes page servers ingest the log up to its end without pausing for compaction, as they do for a base backup.
+    HurryIngest {
+        /// X, the end of the log.
+        at: Lsn,
+    },
     /// Fetches the present files outside WAL from the page service.
     FilesOutsideWal {
         /// The files, or the reason why they cannot be had.
@@ -308,6 +313,15 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
             PagesCommand::Ingested { reply } => {
                 let progress = client.as_ref().and_then(|client| client.progress());
                 let _receiver_gone = reply.try_send(progress.map(|progress| progress.ingested_lsn));
+            }
+            PagesCommand::HurryIngest { at } => {
+                let Some(client) = client.clone() else { continue };
+                driver::spawn(async move {
+                    // Only the waiting request matters, not its answer. Without it the promotion just takes longer.
+                    if let Err(error) = client.sizes(at, now().after(BASE_BACKUP_LIMIT)).await {
+                        tracing::debug!(%error, "page servers have not reached the end of the log");
+                    }
+                });
             }
             PagesCommand::FilesOutsideWal { reply } => {
                 let client = client.clone();

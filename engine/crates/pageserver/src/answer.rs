@@ -204,11 +204,13 @@ async fn until_caught_up(owner: &Owner) -> Result<(), Failure> {
     })
 }
 
-/// Waits until the shard has ingested the position `at`, and returns it; for [`NEWEST`] the newest ingested position.
-async fn position(owner: &Owner, at: Lsn) -> Result<Lsn, Failure> {
+/// Waits until the shard has ingested the position `at` of a base backup, and returns it; for [`NEWEST`] the newest ingested
+/// position. Meanwhile ingest does not wait for compaction.
+async fn base_backup_position(owner: &Owner, at: Lsn) -> Result<Lsn, Failure> {
     if at == NEWEST {
         return Ok(owner.ingested());
     }
+    let _waiting = owner.begin_base_backup_wait();
     until_ingested(owner, at).await?;
     let horizon = owner.horizon();
     match at < horizon {
@@ -281,7 +283,7 @@ fn describe(fault: &ReadFault, relation: RelFileLocator, fork: Fork, block: u32,
 }
 
 async fn sizes(owner: &Owner, session: &Session, request: GetSizes) -> Result<(), Failure> {
-    let lsn = position(owner, request.at).await?;
+    let lsn = base_backup_position(owner, request.at).await?;
     let mut entries: Vec<StripeLength> = Vec::new();
     let entry =
         |of: StripeOf, length: u32| StripeLength { relation: of.relation, fork: of.fork, stripe: of.stripe, length };
@@ -327,7 +329,7 @@ async fn metadata(owner: &Owner, session: &Session, request: GetMetadata) -> Res
     if owner.standing() == Standing::Leaving && session.role != ReaderRole::Tool {
         return Err((PageErrorCode::WrongShardOwner, MOVED.to_owned()));
     }
-    let lsn = position(owner, request.at).await?;
+    let lsn = base_backup_position(owner, request.at).await?;
     // Files that wait for a position are newer than those in layers.
     let newer = if lsn >= owner.ingested() { owner.advisories.borrow().clone() } else { BTreeMap::new() };
     let mut keys = owner.keys_at(lsn, KeyClass::Metadata, false).await.map_err(|fault| failure_of(&fault))?;

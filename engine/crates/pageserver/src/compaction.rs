@@ -80,6 +80,9 @@ pub enum CompactionOutcome {
 pub async fn compact_in_background(owner: Rc<Owner>) {
     const TROUBLE: &str = "compaction was given up for now";
     const NO_ROOM: &str = "compaction waits for space on the local disk";
+    if owner.process.config.ingest.test_stall_compaction {
+        return owner.until_stopping().await;
+    }
     while !owner.is_stopping() {
         let seen = owner.manifest().sequence;
         match owner.compact_once(&Limits::DEFAULT).await {

@@ -127,6 +127,8 @@ pub struct IngestConfig {
     pub layer_bytes_target: u64,
     /// Only for tests of lag: each batch of WAL is delayed by a random time up to this.
     pub test_ingest_delay_ms: u64,
+    /// Only for tests of lag: nothing is compacted in the background, and ingest waits for compaction without a time limit.
+    pub test_stall_compaction: bool,
 }
 
 impl Default for IngestConfig {
@@ -137,6 +139,7 @@ impl Default for IngestConfig {
             backlog_bytes_max: 4 << 30,
             layer_bytes_target: 128 << 20,
             test_ingest_delay_ms: 0,
+            test_stall_compaction: false,
         }
     }
 }

@@ -22,7 +22,7 @@ const ITEMS_PER_TURN: usize = 512;
 const INTERVALS_WITHOUT_VALUES: u32 = 10;
 
 /// Durable layers that may wait for their first merge. A read of a page that changes all the time visits all of them. Beyond this
-/// number, ingest waits before each further layer.
+/// number, ingest waits before each further layer ([`Owner::until_merged`]).
 const UNMERGED_MAX: usize = 32;
 
 /// Longest such wait. If compaction cannot go on, slow ingest is better than none, and readers that wait for WAL wait longer than
@@ -164,14 +164,21 @@ impl Owner {
     }
 
     /// Slows ingest down to the speed of compaction, once for each layer. The resulting lag slows down writers.
+    ///
+    /// Does not wait while a request for a base backup waits for WAL. In a failover there is no writer to slow down, and the new
+    /// primary cannot start until the shard has the end of the log.
     async fn until_merged(&self) {
         // A page server that only reads object storage does not compact.
         let compacts = !self.process.config.safekeepers.is_empty();
-        if !self.has_frozen.replace(false) || !compacts || !self.is_compaction_behind() {
+        let has_to_wait = || self.is_compaction_behind() && !self.is_base_backup_waiting();
+        if !self.has_frozen.replace(false) || !compacts || !has_to_wait() {
             return;
         }
         self.process.metrics.compaction_waits.inc();
-        let merged = self.changed.until(|| (!self.is_compaction_behind() || self.is_stopping()).then_some(()));
+        let merged = self.changed.until(|| (!has_to_wait() || self.is_stopping()).then_some(()));
+        if self.process.config.ingest.test_stall_compaction {
+            return merged.await;
+        }
         let _ = driver::timeout(UNMERGED_PAUSE, merged).await;
     }
 

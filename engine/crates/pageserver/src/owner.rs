@@ -112,6 +112,8 @@ pub struct Owner {
     pub open_since: Cell<Option<Instant>>,
     /// The highest position that a reader waits for, and since when.
     pub wanted: Cell<Option<(Lsn, Instant)>>,
+    /// Requests for the lengths or the metadata of a base backup that wait for WAL.
+    base_backups_waiting: Cell<usize>,
     /// Records that ingest could not follow, and poisoned pages that were read: their number, and the first ones.
     faults: RefCell<(u64, Vec<String>)>,
     pub source: RefCell<Source>,
@@ -173,6 +175,7 @@ impl Owner {
             term: Cell::default(),
             open_since: Cell::default(),
             wanted: Cell::default(),
+            base_backups_waiting: Cell::default(),
             faults: RefCell::default(),
             source: RefCell::default(),
             troubles: RefCell::default(),
@@ -309,6 +312,18 @@ impl Owner {
         Turn(self.clone())
     }
 
+    /// Counts a request for a base backup as waiting for WAL, until the returned value is dropped.
+    pub fn begin_base_backup_wait(&self) -> BaseBackupWait<'_> {
+        self.base_backups_waiting.update(|count| count + 1);
+        self.changed.set();
+        BaseBackupWait(self)
+    }
+
+    /// Whether a request for a base backup waits for WAL.
+    pub fn is_base_backup_waiting(&self) -> bool {
+        self.base_backups_waiting.get() > 0
+    }
+
     /// Bytes of layers that are not uploaded yet: frozen ones in memory, and files that wait.
     pub fn backlog_bytes(&self) -> u64 {
         let files: u64 = self.waiting.borrow().iter().map(|waiting| waiting.layer.file_bytes).sum();
@@ -441,5 +456,14 @@ impl Drop for Turn {
     fn drop(&mut self) {
         self.0.compacting.set(false);
         self.0.changed.set();
+    }
+}
+
+/// A request for a base backup that waits for WAL, until it is dropped.
+pub struct BaseBackupWait<'a>(&'a Owner);
+
+impl Drop for BaseBackupWait<'_> {
+    fn drop(&mut self) {
+        self.0.base_backups_waiting.update(|count| count - 1);
     }
 }

@@ -52,6 +52,9 @@ pub fn run(config: Config) -> Result<(), StartError> {
     if config.ingest.test_ingest_delay_ms > 0 {
         tracing::warn!(milliseconds = config.ingest.test_ingest_delay_ms, "WAL is delayed at random, for a test");
     }
+    if config.ingest.test_stall_compaction {
+        tracing::warn!("compaction is stalled, for a test");
+    }
     let data_dir = DataDir::open(&config.data_dir, config.log(), config.shard()).map_err(StartError::DataDir)?;
     let storage =
         RemoteStorage::open(&config.object_storage).map_err(|error| StartError::Storage(error.to_string()))?;

@@ -174,6 +174,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "ingest.freeze_interval": "restart",
         "ingest.layer_bytes_target": "restart",
         "ingest.test_ingest_delay_ms": "restart",
+        "ingest.test_stall_compaction": "restart",
         "listen": "restart",
         "listen.admin": "restart",
         "listen.metrics": "restart",

@@ -143,6 +143,7 @@ impl Agent {
         let mut replayed_before = Lsn::INVALID;
         let mut last_replay_step = (Lsn::INVALID, Instant::now());
         let mut page_service = None;
+        let mut is_ingest_hurried = false;
         loop {
             if signalled.elapsed() > SIGNAL_INTERVAL {
                 signalled = Instant::now();
@@ -163,6 +164,11 @@ impl Agent {
             if let Some((event, replay)) = &elected {
                 let x = event.end_of_log.record_end;
                 let ingested = self.ask_ingested(&mut page_service)?;
+                // A cold start needs page servers that have the whole log, and replay may need their pages.
+                if !is_ingest_hurried && ingested.is_some_and(|ingested| ingested < x) {
+                    is_ingest_hurried = true;
+                    self.send_to_pages(PagesCommand::HurryIngest { at: x })?;
+                }
                 if replay.is_slower_than_cold_start(Instant::now(), replayed, x, ingested) {
                     let left_mib = x.bytes_since(replayed) >> 20;
                     let reason = format!("{left_mib} MiB of the log are not replayed yet, and a cold start is quicker");

@@ -9,6 +9,7 @@ mod copies;
 mod crashes;
 mod files_outside_wal;
 mod owners;
+mod pauses;
 mod replay;
 mod resharding;
 mod shard_of_pages;
