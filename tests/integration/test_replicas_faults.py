@@ -207,7 +207,9 @@ def test_a_promotion_ends_the_pause_of_ingest() -> None:
     """Regression: during a bulk load a failover took 8 s. The replica was far behind, and a cold start had to wait for page
     servers that paused for compaction.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1, stall_compaction=True)) as cluster:
+    # Only the test freezes layers: a further one after the promotion would pause ingest for good.
+    settings = PageServiceSettings(shards=1, stall_compaction=True, freeze_interval="3600s", freeze_bytes="1GiB")
+    with LocalCluster(page_service=settings) as cluster:
         cluster.expect_log("WARN")
         (page_server,) = cluster.page_servers
         primary = cluster.start_writer({"autovacuum": "off"})
