@@ -650,6 +650,11 @@ spec:
                 description: 'On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator,
                   while a later spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.'
                 x-kubernetes-preserve-unknown-fields: true
+              previousSpec:
+                type: object
+                description: 'On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the
+                  API server refuses the new pod of a lost member, the member starts as this spec says.'
+                x-kubernetes-preserve-unknown-fields: true
               refusedGeneration:
                 description: 'The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy:
                   Retain` apply all the same.'

@@ -78,13 +78,18 @@ class Scene:
 
 
 @asynccontextmanager
-async def scene(store: ApiInMemory, *, owner: Owner = OWNER, **spec: object) -> AsyncGenerator[Scene]:
-    """Its operator has listed everything that there is. owner: the lakebase; spec: replaces parts of what is declared."""
+async def scene(
+    store: ApiInMemory, *, owner: Owner = OWNER, status: Object | None = None, **spec: object
+) -> AsyncGenerator[Scene]:
+    """Its operator has listed everything that there is. owner: the lakebase; spec: replaces parts of what is declared.
+
+    status: what an earlier operator has stored.
+    """
     document: dict[str, dict[str, object]] = yaml.safe_load(_EXAMPLE.read_text())
     document["spec"] |= spec
     named = {"name": owner.name, "namespace": owner.namespace, "uid": owner.uid}
     meta = {**named, "resourceVersion": "1", "generation": 1}
-    found: Object = {**document, "metadata": meta}
+    found: Object = {**document, "metadata": meta, **({"status": status} if status else {})}
     async with served(store.answer) as access:
         api = Api(access)
         gone, nodes = asyncio.Event(), Nodes(api)

@@ -39,7 +39,7 @@ LAKEBASE: Object = {
     "kind": "LakebaseCluster",
     "metadata": {"name": "demo", "annotations": {"kubectl.kubernetes.io/last-applied-configuration": "of-a-statement"}},
     "spec": SPEC,
-    "status": {"acceptedSpec": SPEC},
+    "status": {"acceptedSpec": SPEC, "previousSpec": SPEC},
 }
 POD: Object = {
     "kind": "Pod",

@@ -7,7 +7,9 @@ from typing import cast
 
 import pytest
 
+from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import EnsureMember, Result
+from lakebase_operator.platform.kubernetes.documents import with_status
 from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.quota import has_room_without
@@ -114,6 +116,51 @@ def test_pod_lost_under_an_invalid_overlay_is_recreated_as_it_was(store: ApiInMe
             said = await found.outcome(EnsureMember(SAFEKEEPER, restarts=True))
             assert (said.result, said.word) == (Result.REFUSED, "BadRequest")
             assert "deletionTimestamp" not in metadata_of(store.objects[POD])
+
+    asyncio.run(whole())
+
+
+@pytest.mark.parametrize("is_edit_seen", [True, False], ids=["restart after the edit", "edit during the restart"])
+def test_the_next_operator_recreates_a_lost_pod_as_it_was(store: ApiInMemory, is_edit_seen: bool) -> None:
+    """Regression: only the operator's memory had the accepted pod, so a change of the leader and a drain ended a member."""
+    overlay = {"safekeepers": {"spec": {"nodeSelector": {"ssd": True}}}}
+
+    async def status_of_a_round(status: Object | None, **spec: object) -> Object:
+        async with scene(store, status=status, **spec) as found:
+            cluster = found.declared.read(found.found)
+            return cast("Object", with_status(found.found, plan(cluster, await found.observed()).status)["status"])
+
+    async def whole() -> None:
+        status = await status_of_a_round(None)
+        assert "previousSpec" not in status
+        if is_edit_seen:
+            status = await status_of_a_round(status, overlay=overlay)
+            assert "ssd" in str(status["acceptedSpec"])
+        store.remove(POD)
+        async with scene(store, status=status, overlay=overlay) as found:
+            await found.observed()
+            assert await found.carry_out(EnsureMember(SAFEKEEPER)) is Result.DONE
+        assert "ssd" not in str(store.objects[POD])
+        assert "previousSpec" not in await status_of_a_round(status)
+
+    asyncio.run(whole())
+
+
+def test_a_lost_pod_is_recreated_with_its_former_service_account(store: ApiInMemory) -> None:
+    """Regression: the pod of the fallback had the new, misspelt service account too, and was refused as well."""
+
+    async def whole() -> None:
+        async with scene(store) as found:
+            await found.observed()
+            spec = cast("dict[str, Object]", found.found["spec"])
+            storage = {**spec["objectStorage"], "serviceAccountName": "typo"}
+            overlay = {"safekeepers": {"spec": {"nodeSelector": {"ssd": True}}}}
+            found.found = {**found.found, "spec": {**spec, "objectStorage": storage, "overlay": overlay}}
+            store.remove(POD)
+            await asyncio.wait_for(found.gone.wait(), 10)
+
+            assert await found.carry_out(EnsureMember(SAFEKEEPER)) is Result.DONE
+            assert "typo" not in str(store.objects[POD])
 
     asyncio.run(whole())
 

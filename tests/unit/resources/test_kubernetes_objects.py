@@ -93,7 +93,7 @@ def objects_of(role: Role) -> list[Object]:
         configuration(manifest, OWNER),
         secret(manifest, OWNER, files, renew_after=1_800_000_000, issuer="0123456789abcdef."),
         *([] if role is Role.COMPUTE else [claim]),
-        pod(manifest, OWNER, of, CLUSTER.spec.object_storage),
+        pod(manifest, OWNER, of),
     ]
 
 
@@ -125,7 +125,7 @@ def jobs_of(cluster: LakebaseCluster, defaults: Defaults = DEFAULTS) -> dict[str
 def members_of(cluster: LakebaseCluster, defaults: Defaults = DEFAULTS) -> dict[str, Object]:
     """A pod for each role."""
     return {
-        role.value: pod(manifest, OWNER, template(cluster.spec, role, defaults), cluster.spec.object_storage)
+        role.value: pod(manifest, OWNER, template(cluster.spec, role, defaults))
         for role, manifest in manifests().items()
     }
 
@@ -352,12 +352,7 @@ def test_a_temporary_replacement_of_a_safekeeper_needs_its_own_node() -> None:
 
     def is_bound(*, disk: str, is_stand_in: bool) -> bool:
         grant = SafekeeperGrant(name="demo-sk-3", member=4, disk=disk, is_stand_in=is_stand_in)
-        made = pod(
-            safekeeper("demo", IDENTITY, grant, SITE),
-            OWNER,
-            template(CLUSTER.spec, Role.SAFEKEEPER, DEFAULTS),
-            CLUSTER.spec.object_storage,
-        )
+        made = pod(safekeeper("demo", IDENTITY, grant, SITE), OWNER, template(CLUSTER.spec, Role.SAFEKEEPER, DEFAULTS))
         spec = cast("dict[str, dict[str, dict[str, object]]]", made["spec"])
         assert list(spec["affinity"]["podAntiAffinity"]) == ["preferredDuringSchedulingIgnoredDuringExecution"]
         [spread] = cast("list[Object]", spec["topologySpreadConstraints"])
@@ -435,12 +430,10 @@ def test_an_overlay_adds_to_a_pod_and_takes_nothing_away() -> None:
         },
     }
     spec = demo(overlay={"compute": patch}).spec
-    manifest, storage = manifests()[role], CLUSTER.spec.object_storage
-    plain = cast(
-        "dict[str, dict[str, list[object]]]", pod(manifest, OWNER, template(demo().spec, role, DEFAULTS), storage)
-    )
+    manifest = manifests()[role]
+    plain = cast("dict[str, dict[str, list[object]]]", pod(manifest, OWNER, template(demo().spec, role, DEFAULTS)))
 
-    found = cast("dict[str, dict[str, list[object]]]", pod(manifest, OWNER, template(spec, role, DEFAULTS), storage))
+    found = cast("dict[str, dict[str, list[object]]]", pod(manifest, OWNER, template(spec, role, DEFAULTS)))
 
     assert found["metadata"]["labels"] == {**cast("Object", plain["metadata"]["labels"]), "team": "shop"}
     assert cast("Object", found["metadata"]["annotations"])["note"] == "x"
@@ -462,7 +455,7 @@ def test_a_seccomp_profile_of_the_nodes_replaces_the_default_one() -> None:
     """The policy `restricted` permits only these two kinds of profiles."""
     of = template(CLUSTER.spec, Role.SAFEKEEPER, Defaults(IMAGE, "lakebase/io-uring.json"))
 
-    document = pod(manifests()[Role.SAFEKEEPER], OWNER, of, CLUSTER.spec.object_storage)
+    document = pod(manifests()[Role.SAFEKEEPER], OWNER, of)
 
     security = cast("dict[str, dict[str, object]]", document["spec"])["securityContext"]
     assert security["seccompProfile"] == {"type": "Localhost", "localhostProfile": "lakebase/io-uring.json"}

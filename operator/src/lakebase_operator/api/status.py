@@ -309,6 +309,10 @@ class ClusterStatus(OperatorModel):
     """On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator, while a later
     spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.
     """
+    previous_spec: dict[str, object] | None = None
+    """On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the API server refuses
+    the new pod of a lost member, the member starts as this spec says.
+    """
     refused_generation: int = 0
     """The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy: Retain`
     apply all the same.

@@ -90,6 +90,7 @@ def describe(draft: Draft) -> None:
     changes: dict[str, object] = {
         "observed_generation": draft.observed.generation,
         "accepted_spec": draft.observed.accepted_spec,
+        "previous_spec": draft.observed.previous_spec,
         "refused_generation": draft.observed.refused_generation,
         "conditions": tuple(conditions),
         "members": counts,

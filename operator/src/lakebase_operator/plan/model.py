@@ -483,6 +483,8 @@ class Observed:
     """Generation of the refused manifest; 0 if there is none."""
     accepted_spec: dict[str, object] | None = None
     """The spec in force, as the user wrote it, to be kept in the status; None if it is not needed there, or is too large."""
+    previous_spec: dict[str, object] | None = None
+    """The last spec that members were started with, while the platform has not accepted those of the spec in force."""
     outcomes: tuple["Applied", ...] = ()
     """The outcomes of this operator's steps since its last observation."""
     fresh_ids: tuple[str, ...] = ()

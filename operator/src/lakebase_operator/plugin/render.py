@@ -97,5 +97,5 @@ def _member(cluster: LakebaseCluster, owner: Owner, manifest: Manifest, defaults
         service(manifest, owner),
         resource(manifest, owner),
         configuration(manifest, owner),
-        pod(manifest, owner, of, spec.object_storage),
+        pod(manifest, owner, of),
     ]

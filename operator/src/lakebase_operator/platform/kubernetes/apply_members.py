@@ -70,7 +70,7 @@ class MemberApplier:
             self._exits.forget(name)
         live = None if present is None or _has_ended(present, role, now) else present
         if live is not None and not _matches(live, manifest, declared):
-            await self._stop_outdated(cluster, step, declared, live)
+            await self._stop_outdated(step, declared, live)
             return
         kept = cluster.spec.deletion_policy is DeletionPolicy.RETAIN
         if role is not Role.COMPUTE:
@@ -78,7 +78,7 @@ class MemberApplier:
             if not await self._writer.ensure_claim(claim, declared.volume):
                 if present is not None:
                     # Kubernetes does not finish deleting a claim while a pod uses it.
-                    await self._dry_run(cluster, manifest, declared, present)
+                    await self._dry_run(manifest, declared, present)
                     await self._delete_pod(present)
                 return
         services = [name]
@@ -88,7 +88,7 @@ class MemberApplier:
         for document in _companions(manifest, owner):
             await self._writer.put(document)
         if live is None:
-            await self._start(cluster, manifest, declared, present, now)
+            await self._start(manifest, declared, present, now)
 
     async def remove(self, step: RemoveMember) -> None:
         """Deletes the pod; a repeated step deletes the other objects, which keep the member visible until the pod is gone."""
@@ -107,45 +107,39 @@ class MemberApplier:
             await self._writer.delete("Secret", certificate(name))
         self._unborn.discard(name)
 
-    async def _stop_outdated(
-        self, cluster: LakebaseCluster, step: EnsureMember, declared: Template, live: Object
-    ) -> None:
+    async def _stop_outdated(self, step: EnsureMember, declared: Template, live: Object) -> None:
         """Stops a pod of another revision in the way that the step says, or leaves it running."""
         if not step.restarts:
             return
-        await self._dry_run(cluster, step.manifest, declared, live)
+        await self._dry_run(step.manifest, declared, live)
         # Comparing the generation makes a late step harmless: another operator may have started a newer owner meanwhile.
         if step.abandons_generation is not None and step.abandons_generation == self._generation(step.manifest.name):
             await self._abandon(live)
         else:
             await self._delete_pod(live)
 
-    async def _start(
-        self, cluster: LakebaseCluster, manifest: Manifest, declared: Template, ended: Object | None, now: datetime
-    ) -> None:
+    async def _start(self, manifest: Manifest, declared: Template, ended: Object | None, now: datetime) -> None:
         """Creates the member's pod, in place of the pod `ended` if there is one."""
         name, used = manifest.name, declared
         last = self._exits.get(name, now)
         try:
-            await self._dry_run(cluster, manifest, used, ended)
+            await self._dry_run(manifest, used, ended)
         except CallRefused:
             # A mistake in the manifest must not keep a lost member away: fall back to the last accepted template. The member then
             # counts as outdated, and its restart reports the refusal.
             used = self._accepted.get(manifest.role, declared)
-            await self._dry_run(cluster, manifest, used, ended)
+            await self._dry_run(manifest, used, ended)
         if ended is not None:
             last = process_of(ended, now)
             # By force if the process has provably ended: the node's cleanup takes seconds, and the new pod needs the name.
             await self._delete_pod(ended, force=not last.running)
         quick_ends, avoided = last.quick_ends if last is not None else 0, self._abandoned_nodes.get(name, "")
-        document = pod(manifest, self._owner, used, cluster.spec.object_storage, quick_ends, avoided)
+        document = pod(manifest, self._owner, used, quick_ends, avoided)
         # If the old pod still exists, nothing is created, and the next plan repeats the step.
         if await create(self._api, self._objects, self._owner, document):
             self._abandoned_nodes.pop(name, None)
 
-    async def _dry_run(
-        self, cluster: LakebaseCluster, manifest: Manifest, used: Template, present: Object | None
-    ) -> None:
+    async def _dry_run(self, manifest: Manifest, used: Template, present: Object | None) -> None:
         """Has the API server validate the member's next pod and its companions before the present pod is deleted.
 
         Without this, a mistake such as an unquoted `true` in a node selector would stop the only primary for good.
@@ -157,7 +151,7 @@ class MemberApplier:
         try:
             for document in _companions(manifest, self._owner):
                 await self._writer.put(document, dry_run=True)
-            await self._api.create(pod(manifest, self._owner, used, cluster.spec.object_storage), dry_run=True)
+            await self._api.create(pod(manifest, self._owner, used), dry_run=True)
         except ApiFailed as error:
             # The API server checks the name last, so `AlreadyExists` means that the pod is valid. A quota counts both pods.
             if error.reason == "AlreadyExists" or (present is not None and has_room_without(str(error), present)):

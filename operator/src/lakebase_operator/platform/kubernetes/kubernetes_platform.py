@@ -20,10 +20,10 @@ from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, labels, version
 from lakebase_operator.platform.kubernetes.observe import Observer
 from lakebase_operator.platform.kubernetes.pods import target_of
+from lakebase_operator.platform.kubernetes.previous_spec import PreviousSpec
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import Template
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port, Role
 from lakebase_operator.storage_api import Credentials
@@ -54,7 +54,8 @@ class KubernetesPlatform:
         self._clients = Clients(_PodAddresses(objects, owner, authority.credentials))
         self._newest = Clients(_PodAddresses(objects, owner, authority.newest))
         jobs = Jobs(api, objects, owner, settings.pods)
-        unborn, taken = set[str](), dict[Role, Template]()
+        self._previous = PreviousSpec(found, settings.pods)
+        unborn, taken = set[str](), self._previous.templates
         self._ends, self._clocks = ProcessExits(), NodeClocks()
         seen = unborn, taken, self._ends, self._clocks
         self._observer = Observer(api, objects, nodes, owner, authority, self._clients, jobs, *seen, settings)
@@ -88,11 +89,13 @@ class KubernetesPlatform:
                 async with asyncio.timeout(_LET_IN_SECONDS):
                     await self._applier.let_in()
         observed, declared = await self._observer.observe(self._found, cluster), self._declared
+        roles = (member.role for member in observed.members.values())
         return replace(
             observed,
             mistake=declared.mistake,
             refused_generation=declared.refused_generation,
             accepted_spec=declared.accepted_spec,
+            previous_spec=self._previous.update(cluster.spec, declared.accepted_spec, roles),
         )
 
     async def glance(self, compute: str) -> LastReport[ComputeReport]:

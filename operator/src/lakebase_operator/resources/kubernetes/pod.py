@@ -75,6 +75,8 @@ class Template:
     overlay: Mapping[str, object]
     started_with: Mapping[str, str]
     """Further settings that a pod reads only at its start, such as the name of the Secret for object storage."""
+    storage: ObjectStorage | None = None
+    """None for computes: they need no object storage, and so get no credentials for it."""
 
     @property
     def digest(self) -> str:
@@ -99,14 +101,15 @@ class Template:
 
 def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
     """Returns the template for the pods of a role."""
-    image, stored = defaults.engine_image, started_with(spec.object_storage)
+    image, storage = defaults.engine_image, spec.object_storage
+    read_once = started_with(storage)
     match role:
         case Role.SAFEKEEPER:
-            declared = spec.safekeepers
-            return Template(image, declared.resources, declared.storage, defaults, spec.overlay.safekeepers, stored)
+            declared, overlay = spec.safekeepers, spec.overlay.safekeepers
+            return Template(image, declared.resources, declared.storage, defaults, overlay, read_once, storage)
         case Role.PAGE_SERVER:
-            servers = spec.page_servers
-            return Template(image, servers.resources, servers.cache, defaults, spec.overlay.page_servers, stored)
+            servers, overlay = spec.page_servers, spec.overlay.page_servers
+            return Template(image, servers.resources, servers.cache, defaults, overlay, read_once, storage)
         case Role.COMPUTE:
             compute = spec.compute
             of_postgres = spec.postgres.image or image
@@ -114,9 +117,7 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
             return Template(of_postgres, compute.resources, compute.cache, defaults, spec.overlay.compute, disk)
 
 
-def pod(
-    manifest: Manifest, owner: Owner, of: Template, storage: ObjectStorage, quick_ends: int = 0, avoided: str = ""
-) -> Object:
+def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avoided: str = "") -> Object:
     """Returns the pod of a member. avoided: a node that may be gone.
 
     The kubelet never restarts a compute: the plan decides whether it starts again, and in which role. The kubelet does restart
@@ -171,9 +172,8 @@ def pod(
             ],
         },
     }
-    if role is not Role.COMPUTE:
-        # Computes need no object storage, and so get no credentials for it.
-        document = with_object_storage(document, storage)
+    if of.storage is not None:
+        document = with_object_storage(document, of.storage)
     return overlaid(document, of.overlay)
 
 

@@ -1,0 +1,49 @@
+"""Remembers, across restarts of the operator, the last spec whose pods the API server accepted.
+
+If the API server refuses the declared pod of a lost member, the member starts with its last accepted pod (`apply_members.py`).
+"""
+
+from collections.abc import Iterable
+from contextlib import suppress
+
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.manifest import ManifestError
+from lakebase_operator.platform import StatusUnreadable
+from lakebase_operator.platform.kubernetes.documents import read_manifest, read_status
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.pod import Defaults, Template, template
+from lakebase_operator.resources.site import Role
+
+
+class PreviousSpec:
+    """The source of `status.previousSpec`, and the accepted pod templates that follow from it."""
+
+    def __init__(self, found: Object, defaults: Defaults) -> None:
+        """found: the LakebaseCluster, whose status has what the previous operator knew."""
+        self._defaults = defaults
+        self._spec: Object | None = None
+        self.templates: dict[Role, Template] = {}
+        """For each role, the last template that the API server accepted. The observer enters what it sees in pods."""
+        # Without a usable status there is nothing to go back to. The rounds report an unreadable one.
+        with suppress(StatusUnreadable, ManifestError):
+            stored = read_status(found)
+            spec = stored and (stored.status.previous_spec or stored.status.accepted_spec)
+            if spec:
+                parsed = read_manifest({**found, "spec": spec}, is_accepted=True).spec
+                self._spec = spec
+                self.templates = {role: template(parsed, role, defaults) for role in Role}
+
+    def update(self, declared: ClusterSpec, as_written: Object | None, roles: Iterable[Role]) -> Object | None:
+        """Returns the spec to keep in the status; None once each role has had a pod of the declared spec.
+
+        as_written: the declared spec, or None if it is too large for the status. roles: those that have members.
+        """
+        if all(self._is_accepted(declared, role) for role in set(roles)):
+            self._spec = as_written
+            return None
+        return self._spec
+
+    def _is_accepted(self, declared: ClusterSpec, role: Role) -> bool:
+        # A role that never had a pod has nothing to go back to.
+        known = self.templates.get(role)
+        return known is None or known.digest == template(declared, role, self._defaults).digest
