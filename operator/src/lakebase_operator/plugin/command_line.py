@@ -3,6 +3,7 @@
 import argparse
 import asyncio
 import os
+import re
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -31,7 +32,10 @@ Verb = Callable[[Lakebase, argparse.Namespace], Awaitable[int]]
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line; returns the exit status."""
-    parsed = _parser().parse_args(arguments)
+    words = list(sys.argv[1:] if arguments is None else arguments)
+    parsed = _parser().parse_args(words)
+    if "arguments" in parsed:
+        _take_namespace_from_psql(parsed, words)
     try:
         run: Callable[[argparse.Namespace], int] = parsed.run
         return run(parsed)
@@ -131,6 +135,27 @@ def _size(text: str) -> int:
 def _take_namespace(verb: argparse.ArgumentParser) -> None:
     """Accepts `-n` after the verb too, as kubectl does. If it is absent there, the value before the verb applies."""
     verb.add_argument("-n", "--namespace", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
+
+
+def _take_namespace_from_psql(parsed: argparse.Namespace, words: list[str]) -> None:
+    """Moves a namespace option that stands before `--` from psql's arguments to `parsed.namespace`, and drops that `--`.
+
+    argparse gives psql every word after the lakebase's name, and may drop the `--`, so it is looked up in all `words`.
+    """
+    start = len(words) - len(parsed.arguments)
+    end = words.index("--") if "--" in words else len(words)
+    before = words[start:end]
+    passed_on: list[str] = []
+    while before:
+        word = before.pop(0)
+        # Without a value, `-n` is psql's --no-readline.
+        if word in ("-n", "--namespace") and before and not before[0].startswith("-"):
+            parsed.namespace = before.pop(0)
+        elif joined := re.fullmatch(r"(?:--namespace=|-n=?)(.+)", word):
+            parsed.namespace = joined[1]
+        else:
+            passed_on.append(word)
+    parsed.arguments = [*passed_on, *words[max(start, end + 1) :]]
 
 
 def _with_lakebase(verb: Verb, arguments: argparse.Namespace) -> int:

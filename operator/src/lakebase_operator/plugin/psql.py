@@ -17,8 +17,7 @@ async def psql(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     # Read the spec without validation: an unrelated mistake in the manifest must not lock the user out.
     bootstrap = cast("dict[str, dict[str, dict[str, str]]]", (await lakebase.find())["spec"])["bootstrap"]
     declared = bootstrap.get("initdb") or bootstrap.get("import") or {}
-    given = [argument for argument in arguments.arguments if argument != "--"]
     terminal = ["--stdin", *(["--tty"] if sys.stdin.isatty() else [])]
     command = ["psql", "--host", f"{DATA}/run", "--username", "postgres"]
     command += ["--dbname", declared.get("database", "postgres")]
-    become(["exec", "--namespace", lakebase.namespace, *terminal, primary, "--", *command, *given])
+    become(["exec", "--namespace", lakebase.namespace, *terminal, primary, "--", *command, *arguments.arguments])
