@@ -25,6 +25,8 @@ from lakebase_testing.operator_scene import (
     scene,
 )
 
+MINE = {"username": "app", "password": "mine"}
+
 
 def test_a_login_is_published_when_postgresql_knows_it(store: ApiInMemory) -> None:
     """The operator takes an existing Secret as proof that the password is set. Published early, the password would never work."""
@@ -102,7 +104,17 @@ def test_a_changed_password_reaches_postgresql_and_then_the_other_keys(
     asyncio.run(whole())
 
 
-@pytest.mark.parametrize("brought", [{"password": "mine"}, {"username": "app", "password": "mine"}])
+@pytest.mark.parametrize(
+    "brought",
+    [
+        {"password": "mine"},
+        MINE,
+        {**MINE, "host": "demo-rw", "uri": "postgresql+asyncpg://app:p@demo-rw.shop.svc:5432/app"},
+        {**MINE, "host": "Demo-RW.shop.svc.cluster.local.\n", "uri": "host=demo-rw.shop user=app"},
+        {**MINE, "host": "", "jdbc-uri": "jdbc:postgresql://demo-rw.shop.svc.corp.example/app?password=a@b"},
+        {**MINE, "host": "demo-rw:5432", "pgpass": "*:5432:app:app:mine"},
+    ],
+)
 def test_the_operator_completes_a_login_secret_of_a_user(
     store: ApiInMemory, monkeypatch: pytest.MonkeyPatch, brought: dict[str, str]
 ) -> None:
@@ -157,3 +169,36 @@ def test_a_secret_with_other_contents_is_refused_by_name(store: ApiInMemory, oth
     asyncio.run(whole())
 
     assert login_in(store) == other
+
+
+@pytest.mark.parametrize(
+    ("key", "address"),
+    [
+        ("host", "db.example.org"),
+        ("host", "demo-rw.staging"),
+        ("host", "demo-rw.shop.example.org"),
+        ("uri", "postgresql://app:mine@db.example.org/app"),
+        ("uri", "postgresql://app:mine@demo-rw:5432,db.example.org:5432/app"),
+        ("uri", "mysql://app:mine@[broken/app"),
+        ("jdbc-uri", "jdbc:postgresql://db.example.org/app?password=mine"),
+        ("pgpass", "db.example.org:5432:app:app:mine"),
+    ],
+)
+def test_a_secret_for_another_server_is_refused(
+    store: ApiInMemory, monkeypatch: pytest.MonkeyPatch, key: str, address: str
+) -> None:
+    """Regression: the address was overwritten, which sent an application to an empty database."""
+    told = Told(monkeypatch)
+    bring(store, **MINE, **{key: address})
+
+    async def whole() -> None:
+        async with scene(store) as found:
+            await found.observed()
+            outcome = await found.outcome(DeclareDatabase("demo-0", "app", "app", ()))
+            assert outcome.result is Result.REFUSED
+            assert f"Secret demo-app names another server than demo-rw.shop in `{key}`" in outcome.message
+            assert "mine" not in outcome.message
+
+    asyncio.run(whole())
+
+    assert (login_in(store), told.passwords) == ({**MINE, key: address}, [])

@@ -7,6 +7,7 @@ one yet. No other record is needed, and the next operator can continue.
 
 import asyncio
 import base64
+import re
 from dataclasses import asdict, dataclass
 from typing import cast
 
@@ -29,6 +30,7 @@ from lakebase_operator.resources.site import Port
 _ANSWER_SECONDS = 0.5
 SUPERUSER = "postgres"
 _NO_TEXT = "\N{REPLACEMENT CHARACTER}"
+_ADDRESS_KEYS = ("host", "uri", "jdbc-uri", "pgpass")
 
 
 @dataclass(frozen=True)
@@ -142,7 +144,33 @@ class Logins:
             if "password" not in found or (whose != {user} if whose else not is_nothing_else):
                 text = f"there is a Secret {name} that is no login of user {user}: remove it, or have it hold `password` only"
                 raise CallRefused(409, NAME_TAKEN, text)
+            for key in _ADDRESS_KEYS:
+                if not all(self._is_read_write(named) for named in _hosts(key, found.get(key, "").strip())):
+                    text = (
+                        f"Secret {name} names another server than {host} in `{key}`: give the Secret or the lakebase "
+                        f"another name, or remove `{key}` to make the Secret a login for this lakebase"
+                    )
+                    raise CallRefused(409, NAME_TAKEN, text)
         return StoredLogin(name, login, secret)
+
+    def _is_read_write(self, host: str) -> bool:
+        """Whether a host, with or without a port, is the read-write Service, under any DNS domain of a cluster."""
+        parts = host.partition(":")[0].lower().rstrip(".").split(".")[:3]
+        return parts == [naming.read_write(self._owner.name), self._owner.namespace, "svc"][: len(parts)]
+
+
+def _hosts(key: str, text: str) -> list[str]:
+    """Returns the hosts that the value of an address key names. An unreadable value counts as one unknown host."""
+    if key == "pgpass":
+        return [line.partition(":")[0] for line in text.splitlines() if line and not line.startswith(("*:", "#"))]
+    if key != "host":
+        try:
+            text = str(conninfo_to_dict(text).get("host", ""))
+        except psycopg.ProgrammingError:
+            # libpq does not read the URIs of other drivers: `jdbc:postgresql://`, `postgresql+asyncpg://`.
+            authority = re.search(r"://([^/?]*)", text)
+            text = authority[1].rpartition("@")[2] if authority else "?"
+    return text.split(",") if text else []
 
 
 def _content(login: Login) -> dict[str, str]:
