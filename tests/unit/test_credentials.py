@@ -389,3 +389,23 @@ def test_a_file_that_names_no_cluster_says_what_to_do(
         find_access()
 
     assert str(caught.value) == f"{tmp_path}/{expected}"
+
+
+def test_unreadable_kubeconfig_is_not_skipped(authority: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: the next file's context was used, so a command went to another cluster where kubectl fails."""
+    kubeconfig(authority, {"token": "secret"}, monkeypatch)
+    # Unlike a file without permissions, a link to itself is unreadable for root too.
+    (authority / "first").symlink_to("first")
+    monkeypatch.setenv("KUBECONFIG", f"{authority}/first:{authority}/config")
+
+    with pytest.raises(NoApiServer, match=f"cannot be used: OSError: .*{authority}/first"):
+        find_access()
+
+
+def test_a_pod_needs_no_usable_home(authority: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A cluster may choose a user for the operator who cannot enter the image's HOME."""
+    in_a_pod(authority, 443, monkeypatch)
+    (authority / "home").symlink_to("home")
+    monkeypatch.setenv("HOME", str(authority / "home"))
+
+    assert find_access().namespace == "shop"

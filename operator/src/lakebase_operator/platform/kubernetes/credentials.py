@@ -93,9 +93,13 @@ def find_access() -> Access:
 
     Raises: NoApiServer.
     """
-    named = os.environ.get("KUBECONFIG") or str(Path(os.environ.get("HOME", "/")) / ".kube" / "config")
+    listed = os.environ.get("KUBECONFIG")
+    named = listed or str(Path(os.environ.get("HOME", "/")) / ".kube" / "config")
     # Merged as kubectl does: missing files are skipped, and the first definition wins.
-    files = [Path(name) for name in named.split(os.pathsep) if name and os.access(name, os.R_OK)]
+    files = [Path(name) for name in named.split(os.pathsep) if name and not _is_missing(Path(name))]
+    if not listed and not os.access(named, os.F_OK):
+        # A pod's user may be unable to enter HOME.
+        files = []
     try:
         if files:
             return _from_kubeconfig(files)
@@ -108,6 +112,15 @@ def find_access() -> Access:
         text = " ".join(str(error).split())
         raise NoApiServer(f"{_names(files or [_ACCOUNT])} cannot be used: {type(error).__name__}: {text}") from error
     raise NoApiServer(f"{named} does not exist: name a kubeconfig file in KUBECONFIG, or run in a pod")
+
+
+def _is_missing(file: Path) -> bool:
+    """Whether a file is known not to exist, as opposed to being out of reach."""
+    try:
+        file.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
 
 
 def _names(files: list[Path]) -> str:
