@@ -22,6 +22,7 @@ from lakebase_testing.api_in_memory import served
 
 MODULE = "lakebase_operator.platform.kubernetes.credentials"
 NAME = "api.example.org"
+PROXY = "http://127.0.0.1:3128"
 TRUSTED: Mapping[str, object] = {"certificate-authority": "ca.crt"}
 # A fake exec credential plugin. It logs its input, one line per call.
 LOGIN = """#!/bin/sh
@@ -36,6 +37,8 @@ def nowhere(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
     monkeypatch.delenv("KUBECONFIG", raising=False)
     monkeypatch.setenv("HOME", "/nonexistent")
+    for name in ("HTTPS_PROXY", "https_proxy", "NO_PROXY", "no_proxy"):
+        monkeypatch.delenv(name, raising=False)
 
 
 def in_a_pod(directory: Path, port: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -246,6 +249,51 @@ def test_requests_go_through_the_proxy_that_the_file_names(authority: Path, monk
             assert asked == 2 * [f"CONNECT 127.0.0.1:{server.port} HTTP/1.1"]
 
     asyncio.run(whole())
+
+
+@pytest.mark.parametrize(
+    ("server", "variables", "expected"),
+    [
+        (f"https://{NAME}", {}, PROXY),
+        (f"https://{NAME}", {"HTTPS_PROXY": "", "https_proxy": "127.0.0.1:3128"}, PROXY),
+        (f"https://{NAME}", {"HTTPS_PROXY": "socks5://127.0.0.1:1080"}, None),
+        (f"http://{NAME}", {"HTTP_PROXY": PROXY}, None),
+        ("https://localhost:6443", {}, None),
+        ("https://127.0.0.2:6443", {}, None),
+        ("https://[::1]:6443", {}, None),
+        (f"https://{NAME}", {"NO_PROXY": "*"}, None),
+        (f"https://{NAME}", {"no_proxy": "other, Example.org"}, None),
+        (f"https://{NAME}", {"NO_PROXY": "*.example.org"}, None),
+        (f"https://{NAME}", {"NO_PROXY": f"{NAME}:443"}, None),
+        (f"https://{NAME}", {"NO_PROXY": f"ample.org,.{NAME},{NAME}:6443,192.0.2.0/24,"}, PROXY),
+        ("https://192.0.2.7:6443", {"NO_PROXY": "192.0.2.0/24"}, None),
+        ("https://192.0.2.7:6443", {"NO_PROXY": "192.0.2.7:6443"}, None),
+        ("https://192.0.2.7:6443", {"NO_PROXY": "192.0.2.8,2.7,2001:db8::/32"}, PROXY),
+        ("https://[2001:db8::1]", {"NO_PROXY": "2001:db8::1"}, None),
+    ],
+)
+def test_proxy_variables_are_honoured_as_by_kubectl(
+    server: str, variables: dict[str, str], expected: str | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: behind a company's proxy, kubectl reached the cluster and the plugin did not. No request is sent here."""
+    kubeconfig(tmp_path, {"token": "secret"}, monkeypatch, server, {})
+    for name, value in {"HTTPS_PROXY": PROXY, **variables}.items():
+        monkeypatch.setenv(name, value)
+
+    assert find_access().configuration.proxy == expected
+
+
+def test_proxy_variables_apply_neither_in_a_pod_nor_beside_proxy_url(
+    authority: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An operator has HTTPS_PROXY for object storage, and must still reach its API server directly."""
+    monkeypatch.setenv("HTTPS_PROXY", PROXY)
+    in_a_pod(authority, 443, monkeypatch)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", NAME)
+    assert find_access().configuration.proxy is None
+
+    kubeconfig(authority, {"token": "secret"}, monkeypatch, cluster={"proxy-url": "http://127.0.0.1:8080"})
+    assert find_access().configuration.proxy == "http://127.0.0.1:8080"
 
 
 def test_redirects_are_not_followed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -26,6 +26,8 @@ from kubernetes.aio.client.rest import RESTClientObject
 from kubernetes.aio.config import ConfigException
 from kubernetes.aio.config.incluster_config import InClusterConfigLoader
 
+from lakebase_operator.platform.kubernetes.proxy import proxy_for
+
 _ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 # Tokens are refreshed this long before they expire, so that they are still valid on arrival.
 _EARLY_SECONDS = 10.0
@@ -154,7 +156,7 @@ def _from_kubeconfig(files: list[Path]) -> Access:
         ca_cert_data=authority.decode() or None,
         verify_ssl=not cluster.get("insecure-skip-tls-verify"),
         tls_server_name=cast("str | None", cluster.get("tls-server-name") or None),
-        proxy=proxy,
+        proxy=proxy or proxy_for(str(cluster["server"])),
     )
     access = Access(configuration, str(current.get("namespace", "default")), _impersonation(user, user_file))
     certificate, key = _data(user, "client-certificate", user_file), _data(user, "client-key", user_file)
