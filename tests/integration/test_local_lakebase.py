@@ -25,6 +25,7 @@ from psycopg import sql
 
 from lakebase_operator.platform.lifetime import lifetime
 from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.down import left_behind
 from lakebase_operator.platform.local.members import Phase
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -681,3 +682,24 @@ def test_a_manifest_is_refused_with_the_path_of_the_field(shared: LocalLakebase)
     assert result.returncode == 1
     assert "spec.safekeepers.count" in result.stderr
     assert "write 3 or 5" in result.stderr
+
+
+@pytest.mark.parametrize("umask", [0o027, 0o077], ids=oct)
+def test_up_works_with_a_strict_umask_and_shows_other_users_nothing(umask: int) -> None:
+    """Regression: as root, the new directories were closed to PostgreSQL's user, and the lakebase stayed half made."""
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        top = lakebase.root / "a"
+        lakebase.directory = Directory(top / "b")
+        before = os.umask(umask)
+        try:
+            lakebase.up("--timeout=40")
+        finally:
+            os.umask(before)
+
+        with lakebase.connect() as connection:
+            connection.execute("create table visits as select 1")
+        root = lakebase.directory.root
+        own = [top, root, *root.glob("[!.]*"), *root.glob("members/*/*"), *root.glob("volumes/*/data/*.log")]
+        assert root / "manifest.json" in own
+        assert [path for path in own if path.stat().st_mode & 0o006] == []
+        assert lakebase.directory.secrets.stat().st_mode & 0o077 == 0

@@ -6,6 +6,7 @@ branches.
 
 import asyncio
 import os
+import pwd
 import shutil
 import uuid
 from pathlib import Path
@@ -31,7 +32,7 @@ from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, MemberNote, Settings
 from lakebase_operator.platform.local.documents import write_status
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.files import write_durably
+from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.forwarder import Target
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember, boot_id
@@ -102,7 +103,7 @@ class Applier:
         if not step.restarts and _runs_another_revision(manifest, supervisor.state(name)):
             return
         directory = self._directory.member(name)
-        directory.mkdir(exist_ok=True)
+        make_way(directory, for_others=self._postgres_group(role) is not None)
         await self._authority.ensure(manifest.cluster, role.value, name)
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
@@ -121,23 +122,30 @@ class Applier:
         )
         await asyncio.to_thread(supervisor.want, member)
         # The volume comes last, because it lets the member start: a new, empty one must not be used with the old configuration.
-        await asyncio.to_thread(self._make_volume, name)
+        await asyncio.to_thread(self._make_volume, name, role)
 
     def _put_files(self, directory: Path, manifest: Manifest) -> None:
         note = MemberNote(manifest.role, manifest.digest, dict(manifest.labels))
         if MemberNote.read(directory) == note:
             return
         for file, content in manifest.files.items():
-            write_durably(directory / file, content)
+            # PostgreSQL reads its own configuration files; the main file is the agent's.
+            group = None if file == _main_file(manifest) else self._postgres_group(manifest.role)
+            write_durably(directory / file, content, group=group)
         note.write(directory)
 
-    def _make_volume(self, name: str) -> None:
+    def _postgres_group(self, role: Role) -> int | None:
+        """Returns the group ID of PostgreSQL's user, if a member of this role runs PostgreSQL as another user."""
+        user = self._settings.engine.postgres_user
+        return pwd.getpwnam(user).pw_gid if user and role is Role.COMPUTE else None
+
+    def _make_volume(self, name: str, role: Role) -> None:
         """Creates an empty volume if the member has none. The identity file is written last, and marks the volume complete."""
         volume = self._directory.volume(name)
         identity = volume / "identity"
         if identity.exists():
             return
-        (volume / "data").mkdir(parents=True, exist_ok=True)
+        make_way(volume / "data", for_others=self._postgres_group(role) is not None)
         write_durably(identity, f"{uuid.uuid4()}\n")
         wake(self._directory.supervisor.wake)
 

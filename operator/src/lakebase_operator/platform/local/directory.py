@@ -30,7 +30,7 @@ from pydantic import TypeAdapter, ValidationError
 from lakebase_operator.naming import compute
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.engine import Engine, NotReady
-from lakebase_operator.platform.local.files import read_as, read_json, write_durably
+from lakebase_operator.platform.local.files import make_way, read_as, read_json, write_durably
 from lakebase_operator.platform.local.forwarder import TargetFiles
 from lakebase_operator.platform.local.marks import is_same, make_mark, mark_of
 from lakebase_operator.platform.local.members import MemberFiles
@@ -157,11 +157,12 @@ class Directory:
                 f"{self.root} is {excess} bytes too long for the Unix sockets below it: choose a shorter --dir"
             )
         try:
-            for path in (self.root, self.root / "store", self.certificates, self.jobs, self.logs, self.endpoints):
-                path.mkdir(mode=0o755, parents=True, exist_ok=True)
+            # As root, initdb and PostgreSQL run as another user, and have files below these.
+            for path in (self.jobs, self.root / "members", self.root / "volumes"):
+                make_way(path, for_others=bool(settings.engine.postgres_user))
+            for path in (self.root / "store", self.certificates, self.logs, self.endpoints):
+                path.mkdir(mode=0o755, exist_ok=True)
             self.secrets.mkdir(mode=0o700, exist_ok=True)
-            for name in ("members", "volumes"):
-                (self.root / name).mkdir(exist_ok=True)
             self.supervisor.create()
             settings = replace(settings, root=os.fspath(self.root), mark=make_mark(self.root))
             write_durably(self.settings_file, TypeAdapter(Settings).dump_json(settings, indent=1).decode())

@@ -3,6 +3,7 @@
 import json
 import os
 import shutil
+import stat
 from functools import cache
 from pathlib import Path
 from typing import TypeVar, cast
@@ -21,18 +22,24 @@ _LOG_BYTES = 4096
 _LOG_LINE_CHARACTERS = 300
 
 
-def write_durably(path: Path, content: str, mode: int = 0o644) -> None:
-    """Replaces `path` atomically; durable on return.
+def write_durably(path: Path, content: str, mode: int = 0o644, *, group: int | None = None) -> None:
+    """Replaces `path` atomically; durable on return. The umask applies to `mode`.
+
+    group: the ID of a group that may read the file, whatever the umask.
 
     Raises: OSError; `path` is then unchanged.
     """
     fresh = path.with_name(f".{path.name}.{os.getpid()}.new")
+    # A file left by a crash would keep its mode.
+    fresh.unlink(missing_ok=True)
     descriptor = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
     try:
         with os.fdopen(descriptor, "w") as file:
             file.write(content)
             file.flush()
-            os.fchmod(file.fileno(), mode)
+            if group is not None:
+                os.fchown(descriptor, -1, group)
+                os.fchmod(descriptor, os.fstat(descriptor).st_mode | stat.S_IRGRP)
             os.fsync(file.fileno())
         fresh.rename(path)
     except OSError:
@@ -84,6 +91,17 @@ def read_as(path: Path, kind: type[T]) -> T | None:
         return adapter_of(kind).validate_python(content)
     except ValidationError as error:
         raise FileDamaged(f"{path}: {error.errors()[0]['loc']}: {error.errors()[0]['msg']}") from error
+
+
+def make_way(directory: Path, *, for_others: bool) -> None:
+    """Creates a directory and its missing parents; existing ones stay as they are.
+
+    for_others: every user may pass through the new directories, whatever the umask. Listing them is still up to the umask.
+    """
+    for path in reversed([path for path in (directory, *directory.parents) if not path.is_dir()]):
+        path.mkdir(mode=0o755, exist_ok=True)
+        if for_others:
+            path.chmod(path.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
 
 
 def clear(directory: Path) -> None:
