@@ -108,14 +108,13 @@ def test_reapplied_lakebase_adopts_its_orphaned_objects(lakebase: Lakebase) -> N
     apply_again(lakebase, found)
 
     def is_taken_back() -> bool:
-        """Whether all objects have an owner, except retained objects and the login Secret, which a user may have supplied."""
-        staying = without_owner(lakebase) - {"secret/demo-ca", "secret/demo-app"}
+        """Whether all objects have an owner, except retained objects."""
+        staying = without_owner(lakebase) - {"secret/demo-ca"}
         return all(name.startswith("persistentvolumeclaim/") for name in staying)
 
     wait_for("everything has its owner again", is_taken_back, 60, tell=lambda: str(without_owner(lakebase)))
     assert lakebase.status()["identity"] == identity
     assert lakebase.pods() == present
-    lakebase.namespace.kubectl("delete", "secret", "demo-app")
     lakebase.delete()
     wait_gone(lakebase)
     apply_again(lakebase, found)

@@ -132,6 +132,38 @@ def test_reapplied_lakebase_adopts_its_orphaned_objects(store: ApiInMemory) -> N
     asyncio.run(whole())
 
 
+@pytest.mark.parametrize("is_brought", [False, True])
+def test_only_login_secrets_that_the_operator_created_are_adopted(
+    store: ApiInMemory, monkeypatch: pytest.MonkeyPatch, is_brought: bool
+) -> None:
+    """Regression: after `kubectl delete --cascade=orphan` and a new apply, the passwords outlived their lakebase."""
+
+    def declare(*_: object) -> None:
+        """Stands in for PostgreSQL."""
+
+    monkeypatch.setattr("lakebase_operator.platform.kubernetes.apply.declare", declare)
+    first, postgres = Owner("demo", "shop", "first"), {"superuserAccess": True}
+    paths = {name: f"{SHOP}/secrets/{name}" for name in ("demo-app", "demo-superuser")}
+    certified(store, "demo-sk-0", OWNER)
+    for name, path in paths.items() if is_brought else ():
+        meta = {"name": name, "namespace": "shop"}
+        store.write(path, {"kind": "Secret", "metadata": meta, "stringData": {"password": "mine"}})
+
+    async def whole() -> None:
+        async with scene(store, owner=first, postgres=postgres) as found:
+            await found.observed()
+            assert await found.carry_out(DeclareDatabase("demo-0", "app", "app", ())) is Result.DONE
+        for path in paths.values():
+            store.write(path, {"metadata": {"ownerReferences": []}})
+        async with scene(store, postgres=postgres) as found:
+            await found.observed()
+            assert await found.carry_out(ENSURE) is Result.DONE
+
+    asyncio.run(whole())
+
+    assert [_owner(store.objects[path]) for path in paths.values()] == 2 * [[] if is_brought else [OWNER.uid]]
+
+
 def _owner(found: Object) -> list[str]:
     references = cast("list[dict[str, str]]", metadata_of(found).get("ownerReferences") or [])
     return [reference["uid"] for reference in references]

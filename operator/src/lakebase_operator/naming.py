@@ -36,6 +36,8 @@ is dropped.
 """
 ANNOTATION_UID = f"{API_GROUP}/uid"
 """On the authority's Secret: the Secret's own UID. A mismatch shows that the Secret was restored from a backup."""
+ANNOTATION_GENERATED = f"{API_GROUP}/generated"
+"""On a login's Secret: the operator created the Secret, so it is deleted with the lakebase. A user's Secret never gets this."""
 ANNOTATION_ISSUER = f"{API_GROUP}/issuer"
 """On a member's certificate: a digest of its authorities and the cluster's domain. A change reissues the certificate."""
 ANNOTATION_ASKED_SIZE = f"{API_GROUP}/asked-size"

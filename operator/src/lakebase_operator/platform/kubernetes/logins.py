@@ -83,7 +83,7 @@ class Logins:
         if stored.secret is not None and stored.is_complete:
             self._objects.put(stored.secret)
             return
-        meta = new_metadata(self._owner, stored.name)
+        meta = new_metadata(self._owner, stored.name, annotations={naming.ANNOTATION_GENERATED: "true"})
         data = {name: base64.b64encode(text.encode()).decode() for name, text in _content(stored.login).items()}
         if stored.secret is None:
             made: Object = {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "data": data}

@@ -11,7 +11,7 @@ from lakebase_operator import naming
 from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
+from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import OWNER_KIND, Object, Owner, owned_by
 from lakebase_operator.resources.kubernetes.removal import REMOVAL
 
@@ -66,15 +66,13 @@ def misplaced(objects: Objects, owner: Owner, *, kept: bool) -> list[Object]:
     kept: the policy retains the volumes and the authority.
     """
     known = (found for kind in _NOT_APPLIED_AGAIN for found in objects.of(kind, owner.namespace, owner.name))
-    # The user may have created these Secrets, so their ownership is left alone.
-    logins = naming.application(owner.name), naming.superuser(owner.name)
     return [
         found
         for found in known
         if is_kept(found) != (kept and _may_stay(found, owner))
         and "deletionTimestamp" not in metadata(found)
         and not is_left_over(found, owner)
-        and metadata(found)["name"] not in logins
+        and not _is_login_of_others(found, owner)
         # The removal note must outlive the lakebase.
         and labels(found).get(naming.LABEL_ROLE) != REMOVAL
     ]
@@ -86,6 +84,13 @@ async def change_owner(api: Api, found: Object, owner: Owner, *, kept: bool) -> 
     others = [reference for reference in _references(found) if reference not in ours]
     changes: Object = {"metadata": {"ownerReferences": [*others, *([] if kept else owned_by(owner))]}}
     return await api.merge(str(found["kind"]), str(meta["namespace"]), str(meta["name"]), changes)
+
+
+def _is_login_of_others(found: Object, owner: Owner) -> bool:
+    """Whether the object is a login's Secret that a user brought, or that another controller has taken over."""
+    if metadata(found)["name"] not in (naming.application(owner.name), naming.superuser(owner.name)):
+        return False
+    return naming.ANNOTATION_GENERATED not in annotations(found) or (is_kept(found) and is_controlled(found))
 
 
 def _may_stay(found: Object, owner: Owner) -> bool:
