@@ -5,10 +5,11 @@ openssl checks the certificates as libpq does.
 
 import asyncio
 import base64
+import os
 import subprocess
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import cast
 
@@ -17,6 +18,7 @@ import pytest
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.api.status import Identity, SafekeeperGrant
+from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.certificates import Authority, next_change
 from lakebase_operator.platform.kubernetes.objects import Objects
@@ -25,6 +27,7 @@ from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.safekeeper import safekeeper
+from lakebase_testing import operator_scene
 from lakebase_testing.api_in_memory import ApiInMemory, served
 from lakebase_testing.environment import environment
 from lakebase_testing.examples import example_field
@@ -234,3 +237,33 @@ def test_a_lakebase_works_when_its_company_authority_cannot_sign(tmp_path: Path,
             assert "Secret company" in signer.problem
 
     asyncio.run(whole())
+
+
+def test_a_computes_certificate_has_every_name_of_the_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients with `sslmode=verify-full` accept only the name that they connect to, and any compute may become the primary."""
+    lakebase, path = environment().lakebase, os.environ["PATH"]
+    store = operator_scene.first_objects(tmp_path, monkeypatch)
+    # The scene's engine and authority are stand-ins that issue nothing.
+    monkeypatch.setenv("PATH", f"{Path(lakebase).parent}:{path}")
+    store.remove(f"{SECRETS}/demo-ca")
+
+    async def whole() -> None:
+        async with operator_scene.scene(store) as found:
+            await found.observed()
+            step = EnsureMember(replace(found.making("demo-1").manifest, cluster=CLUSTER))
+            outcome = await found.outcome(step)
+            assert outcome.result is Result.DONE, outcome.message
+
+    asyncio.run(whole())
+
+    data = cast("dict[str, str]", store.objects[f"{SECRETS}/{certificate('demo-1')}"]["data"])
+    for name in ("tls.crt", "ca.crt"):
+        (tmp_path / name).write_bytes(base64.b64decode(data[name]))
+
+    def is_accepted(host: str) -> bool:
+        return openssl("verify", "-verify_hostname", host, "-CAfile", tmp_path / "ca.crt", tmp_path / "tls.crt")
+
+    endings = ("", ".shop", ".shop.svc", ".shop.svc.cluster.local")
+    names = [service + ending for service in ("demo-rw", "demo-ro", "demo-r") for ending in endings]
+    assert [name for name in names if not is_accepted(name)] == []
+    assert not is_accepted("demo-rw.staging.svc.cluster.local")
