@@ -14,7 +14,7 @@ from lakebase_operator.platform.kubernetes.objects import metadata as metadata_o
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.quota import has_room_without
 from lakebase_testing.api_in_memory import ApiInMemory
-from lakebase_testing.operator_scene import SAFEKEEPER, SHOP, certified, first_objects, scene
+from lakebase_testing.operator_scene import OWNER, SAFEKEEPER, SHOP, certified, first_objects, scene
 
 POD = f"{SHOP}/pods/demo-sk-0"
 MISTAKE = "json: cannot unmarshal bool into Go struct field PodSpec.spec.nodeSelector of type string"
@@ -126,7 +126,7 @@ def test_the_next_operator_recreates_a_lost_pod_as_it_was(store: ApiInMemory, is
     overlay = {"safekeepers": {"spec": {"nodeSelector": {"ssd": True}}}}
 
     async def status_of_a_round(status: Object | None, **spec: object) -> Object:
-        async with scene(store, status=status, **spec) as found:
+        async with scene(store, owner=OWNER, status=status, **spec) as found:
             cluster = found.declared.read(found.found)
             return cast("Object", with_status(found.found, plan(cluster, await found.observed()).status)["status"])
 
