@@ -98,6 +98,11 @@ class ApiProxy:
         self._under_way.add(transport)
         try:
             return await self._pass_on(request, body)
+        except ConnectionResetError:
+            if not transport.is_closing():
+                raise
+            # The operator has disconnected and needs no answer.
+            return web.Response()
         finally:
             self._under_way.discard(transport)
 
