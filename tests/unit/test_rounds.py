@@ -223,7 +223,10 @@ def test_a_status_that_is_refused_is_not_written_again_at_once() -> None:
 
 
 def test_concurrent_rounds_are_bounded_and_every_lakebase_gets_one(well: Observed) -> None:
-    """If all lakebases were observed at once, every member's answer would be processed too late."""
+    """If all lakebases were observed at once, every member's answer would be processed too late.
+
+    Regression: a new leader connected to the members of 32 lakebases at once, and took most of them for silent.
+    """
     under_way, most = 0, 0
 
     class Slow(Watched):
@@ -241,9 +244,16 @@ def test_concurrent_rounds_are_bounded_and_every_lakebase_gets_one(well: Observe
         every = [Rounds(platform, plan, metrics, lambda event: None, 0.001, share) for platform in platforms]
         await asyncio.gather(*(rounds.make(demo) for rounds in every))
         assert [platform.asked for platform in platforms] == [["round"]] * 100
+        assert most == 4
+
+        for rounds in every:
+            rounds.wake()
+        # A glance takes the wake-up, and makes the next round due.
+        for _ in range(2):
+            await asyncio.gather(*(rounds.make(demo) for rounds in every))
+        assert most == 32
 
     asyncio.run(whole())
-    assert most == 32
 
 
 def test_events_are_recorded_after_a_slow_status_write(monkeypatch: pytest.MonkeyPatch) -> None:

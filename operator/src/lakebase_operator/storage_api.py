@@ -43,6 +43,9 @@ CALL_SECONDS = 2.0
 LONG_CALL_SECONDS = 30.0
 # Connections to one member.
 _CONNECTIONS_MAX = 4
+# Members close a connection after 30 idle seconds. With aiohttp's 15 s, an operator of 300 lakebases would reconnect to every
+# member in half of its rounds.
+_IDLE_SECONDS = 25.0
 # asyncio allocates a 256 KiB buffer per TLS connection, and an operator with a thousand lakebases holds thousands of connections.
 # A TLS record is at most 16 KiB.
 SSLProtocol.max_size = 16 << 10
@@ -131,7 +134,9 @@ class AdminClient:
         """Returns the HTTP session, created on first use because it binds to the running event loop."""
         if self._session is None:
             self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(ssl=self._context, limit=_CONNECTIONS_MAX),
+                connector=aiohttp.TCPConnector(
+                    ssl=self._context, limit=_CONNECTIONS_MAX, keepalive_timeout=_IDLE_SECONDS
+                ),
                 cookie_jar=aiohttp.DummyCookieJar(),
                 # No session timeout: each call sets its own.
                 timeout=aiohttp.ClientTimeout(),

@@ -41,6 +41,9 @@ ROUND_SECONDS = 0.15
 # The most lakebases observed at once. With more, the operator would be busy for longer than an observation waits, and members
 # would count as silent while their answers lie unread.
 _OBSERVED_MAX = 32
+# The same for first observations, which cost ten times as much: each makes a certificate and a TLS handshake with every member.
+# With 32 at once, a new leader took healthy replicas for silent and removed them from their Service.
+_FIRST_OBSERVED_MAX = 4
 # How long a round waits for its steps; slower steps continue in the background.
 _APPLY_SECONDS = 1.0
 # The most steps running in the background; at the limit no new steps start.
@@ -55,8 +58,13 @@ class TimeShare:
     def __init__(self, lakebases: Callable[[], int] = lambda: 1) -> None:
         """lakebases: returns the current number of lakebases."""
         self.lakebases = lakebases
-        # The semaphore is first come, first served, so no lakebase starves.
-        self.observing = asyncio.Semaphore(_OBSERVED_MAX)
+        # Semaphores are first come, first served, so no lakebase starves.
+        self._observing = asyncio.Semaphore(_OBSERVED_MAX)
+        self._observing_first = asyncio.Semaphore(_FIRST_OBSERVED_MAX)
+
+    def turn(self, *, is_first: bool) -> asyncio.Semaphore:
+        """Returns what a lakebase holds while it is observed. First observations queue apart, and so delay no failover."""
+        return self._observing_first if is_first else self._observing
 
 
 class Rounds:
@@ -92,6 +100,7 @@ class Rounds:
         self._logged: dict[str, str] = {}
         self._last_steps: tuple[Step, ...] = ()
         self._waiting: tuple[str, ...] = ()
+        self._is_first = True
         self._observed: Observed | None = None
         # The primary's name, and its report in the last round.
         self._primary = ""
@@ -127,7 +136,8 @@ class Rounds:
     async def _run_round(self, read: Callable[[], LakebaseCluster]) -> float:
         """Observes, plans and applies; returns the seconds until the next round."""
         try:
-            async with self._share.observing:
+            async with self._share.turn(is_first=self._is_first):
+                self._is_first = False
                 began_at = time.monotonic()
                 outcomes = tuple(self._outcomes)
                 cluster = read()
