@@ -36,6 +36,7 @@ async def answer(request: web.BaseRequest) -> web.StreamResponse:
         ("psql -- demo -n app", "shop", "-n app"),
         # Without a value, `-n` is psql's --no-readline.
         ("psql demo -n -c 'select 1'", "shop", "-n -c 'select 1'"),
+        ("psql demo -nAt", "shop", "-nAt"),
     ],
 )
 def test_namespace_is_taken_from_anywhere_before_the_double_dash(

@@ -63,7 +63,7 @@ class TimeShare:
         self._observing_first = asyncio.Semaphore(_FIRST_OBSERVED_MAX)
 
     def turn(self, *, is_first: bool) -> asyncio.Semaphore:
-        """Returns what a lakebase holds while it is observed. First observations queue apart, and so delay no failover."""
+        """Returns what a lakebase holds while it is observed. Later observations do not queue behind first ones."""
         return self._observing_first if is_first else self._observing
 
 

@@ -148,10 +148,10 @@ def _take_namespace_from_psql(parsed: argparse.Namespace, words: list[str]) -> N
     passed_on: list[str] = []
     while before:
         word = before.pop(0)
-        # Without a value, `-n` is psql's --no-readline.
+        # Without a value, or among flags that no namespace could spell (`-nAt`), `-n` is psql's --no-readline.
         if word in ("-n", "--namespace") and before and not before[0].startswith("-"):
             parsed.namespace = before.pop(0)
-        elif joined := re.fullmatch(r"(?:--namespace=|-n=?)(.+)", word):
+        elif joined := re.fullmatch(r"(?:--namespace=|-n=|-n(?=[a-z0-9-]+$))(.+)", word):
             parsed.namespace = joined[1]
         else:
             passed_on.append(word)
