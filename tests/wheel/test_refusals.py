@@ -116,6 +116,19 @@ def test_up_as_root_refuses_a_home_that_postgres_cannot_enter(user: Installation
     assert not (place / "new").exists()
 
 
+@pytest.mark.skipif(not is_root(), reason="needs root")
+def test_an_installation_under_a_strict_umask_is_refused_as_a_whole(user: Installation, place: Path) -> None:
+    """Regression: `up` advised `chmod` for eight directories in turn, and then initdb could not read its libraries."""
+    library = Path(shutil.copy(environment().vfs, place))
+    library.chmod(0o700)
+    variables = {"LAKEBASE_PG_USER": environment().postgres_user, "PYTHONDONTWRITEBYTECODE": "1"}
+
+    line = refusal(user, "lakebase up", {**variables, "LAKEBASE_VFS": str(library)}, wrapper=[])
+
+    assert f"cannot read {library}" in line
+    assert "umask 022" in line
+
+
 @pytest.mark.parametrize(
     ("wrapper", "expected"),
     [

@@ -139,15 +139,23 @@ def _check_reachable(root: Path, engine: Engine) -> None:
     if not engine.postgres_user:
         return
     user = pwd.getpwnam(engine.postgres_user)
+
+    def rights(path: Path) -> int:
+        found = path.stat()
+        return found.st_mode >> (6 if found.st_uid == user.pw_uid else 3 if found.st_gid == user.pw_gid else 0)
+
+    for file in (Path(engine.vfs_library), Path(engine.postgres_bin_dir) / "postgres"):
+        # A strict umask has closed every file of the installation, so advice about a single one would not help.
+        if not rights(file) & os.R_OK:
+            raise NotReady(
+                f"PostgreSQL's user {user.pw_name} cannot read {file}: install as an ordinary user, or again "
+                "in a new directory after `umask 022`"
+            )
     move = "install as an ordinary user or in a place that it can reach"
     places = {Path(engine.vfs_library).parent: move, Path(engine.postgres_bin_dir): move}
     for path, advice in {**places, root: "choose a --dir that it can reach"}.items():
         for parent in (path, *path.parents):
-            if not parent.exists():
-                continue
-            mode = parent.stat()
-            bits = mode.st_mode >> (6 if mode.st_uid == user.pw_uid else 3 if mode.st_gid == user.pw_gid else 0)
-            if not bits & 1:
+            if parent.exists() and not rights(parent) & os.X_OK:
                 raise NotReady(
                     f"PostgreSQL's user {user.pw_name} cannot enter {parent}: {advice}, or "
                     f"`chmod o+x {quote(str(parent))}`"
