@@ -7,10 +7,12 @@ import yaml
 
 from lakebase_testing.helm import NAMESPACE, RELEASE, USUAL, install, template, uninstall
 from lakebase_testing.kubernetes import Lakebase, Namespace, Writer, kubectl, run, wait_for
+from lakebase_testing.kubernetes_operator import leader, operator_kubectl
 
 pytestmark = pytest.mark.usefixtures("usual_release")
 
 POLICIES = {"demo-clients", "demo-members"}
+SELECTOR = f"app.kubernetes.io/instance={RELEASE}"
 
 
 def pods(lakebase: Lakebase) -> dict[str, str]:
@@ -19,10 +21,23 @@ def pods(lakebase: Lakebase) -> dict[str, str]:
     return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in found["items"]}
 
 
+def wait_for_new_leader() -> None:
+    """Waits until the replaced operators are gone and a new one leads.
+
+    A rollout counts as finished while they still terminate, and they log refusals, since the upgrade has taken their rights.
+    """
+
+    def is_replaced() -> bool:
+        found = json.loads(operator_kubectl("get", "pods", "--selector", SELECTOR, "--output=json"))
+        known = [pod["metadata"] for pod in found["items"]]
+        return all("deletionTimestamp" not in meta for meta in known) and leader() in [meta["name"] for meta in known]
+
+    wait_for("only new operators, one of which leads", is_replaced, 90)
+
+
 def refusals() -> list[str]:
     """Returns the log lines in which the API server forbade a request of the running operators."""
-    selector = f"app.kubernetes.io/instance={RELEASE}"
-    logs = kubectl("--namespace", NAMESPACE, "logs", "--selector", selector, "--tail=-1", "--prefix")
+    logs = kubectl("--namespace", NAMESPACE, "logs", "--selector", SELECTOR, "--tail=-1", "--prefix")
     assert "leads, as" in logs
     # A terminating namespace forbids all creation, whatever the operator's permissions are.
     forbidden = [line for line in logs.splitlines() if "forbidden" in line.lower()]
@@ -77,6 +92,7 @@ def test_an_operator_of_one_namespace_needs_no_rights_in_others(lakebase: Lakeba
     """A namespaced operator manages its own namespace and ignores the rest. A cluster-wide operator then picks up the rest."""
     elsewhere = Namespace("e2e-helm-elsewhere")
     install(USUAL, f"namespaces={{{lakebase.namespace.name}}}")
+    wait_for_new_leader()
     other = Lakebase(elsewhere)
 
     lakebase.namespace.kubectl("delete", "pod", lakebase.replicas()[0])
@@ -87,6 +103,7 @@ def test_an_operator_of_one_namespace_needs_no_rights_in_others(lakebase: Lakeba
     assert other.status() == {}
 
     install(USUAL)
+    wait_for_new_leader()
     other.wait_ready()
     assert refusals() == []
     elsewhere.delete()
