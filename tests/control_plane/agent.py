@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 
 from control_plane.acceptor import LEASE_MS, START_LSN, Acceptor, Entry, Refused
 from lakebase_operator.api.status import Configuration
-from lakebase_operator.plan.model import ComputeRole
 from lakebase_operator.plan.quorum import is_majority
+from lakebase_operator.plan.reports import ComputeRole
 
 
 @dataclass

@@ -17,18 +17,15 @@ from lakebase_operator.api.status import (
     MemberCounts,
     Signal,
 )
-from lakebase_operator.plan.model import (
+from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, Stored
+from lakebase_operator.plan.reports import (
     CallProblem,
     ComputeReport,
     ComputeRole,
-    Endpoints,
     LastReport,
     LogReport,
-    Observed,
-    ObservedMember,
     PageServerReport,
     SafekeeperReport,
-    Stored,
 )
 from lakebase_operator.resources.site import Role
 

@@ -8,7 +8,8 @@ from control_plane.world import World
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Condition
-from lakebase_operator.plan.model import ComputeReport, LastReport, LogReport, Observed, Plan, Step, WriteStatus
+from lakebase_operator.plan.model import Observed, Plan, Step, WriteStatus
+from lakebase_operator.plan.reports import ComputeReport, LastReport, LogReport
 
 
 def ready(**spec: object) -> World:

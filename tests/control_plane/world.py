@@ -21,8 +21,6 @@ from lakebase_operator.plan.model import (
     Applied,
     ChangeShardMap,
     ClusterDescription,
-    ComputeReport,
-    ComputeRole,
     CreateLog,
     DeclareDatabase,
     Demote,
@@ -35,13 +33,10 @@ from lakebase_operator.plan.model import (
     Grant,
     ImportJob,
     JobState,
-    LastReport,
-    LogReport,
     Observed,
     ObservedJob,
     ObservedMember,
     Outcome,
-    PageServerReport,
     Plan,
     PointEndpoints,
     PushShardMap,
@@ -50,15 +45,22 @@ from lakebase_operator.plan.model import (
     RenewAuthority,
     Request,
     Result,
-    SafekeeperReport,
     SetMembership,
-    ShardOwner,
     Step,
     StoreAnswer,
     Stored,
     WriteStatus,
 )
 from lakebase_operator.plan.quorum import NOBODY, all_members, is_majority
+from lakebase_operator.plan.reports import (
+    ComputeReport,
+    ComputeRole,
+    LastReport,
+    LogReport,
+    PageServerReport,
+    SafekeeperReport,
+    ShardOwner,
+)
 from lakebase_operator.plan.shards import QUICK_ENDS_MAX
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role

@@ -14,7 +14,8 @@ from control_plane.agent import Agent
 from control_plane.page_service import PageServer, ShardMaps
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Configuration
-from lakebase_operator.plan.model import ChangeShardMap, ComputeRole, MapStep, ShardRange
+from lakebase_operator.plan.model import ChangeShardMap, MapStep
+from lakebase_operator.plan.reports import ComputeRole, ShardRange
 
 Json = dict[str, object]
 

@@ -22,7 +22,7 @@ from control_plane.acceptor import START_LSN
 from control_plane.agent import Agent
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import format_lsn
-from lakebase_operator.plan.model import ComputeRole
+from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.platform.kubernetes.api import KINDS, Api, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import SELECTOR, labels, metadata
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT

@@ -10,7 +10,8 @@ import pytest
 from control_plane.clusters import demo
 from control_plane.site import SimulatedSite
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.plan.model import CallProblem, Observed, StoreAnswer
+from lakebase_operator.plan.model import Observed, StoreAnswer
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.member_poller import Describe, Description, MemberPoller

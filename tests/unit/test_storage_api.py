@@ -16,7 +16,8 @@ import pytest
 from pydantic import ValidationError
 
 from lakebase_operator.api.quantities import NO_LSN
-from lakebase_operator.plan.model import CallProblem, DemoteReply, ShardRange, Standing, StorageTrouble, StoredShardMap
+from lakebase_operator.plan.model import DemoteReply
+from lakebase_operator.plan.reports import CallProblem, ShardRange, Standing, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, PageServer, Safekeeper
 

@@ -5,7 +5,8 @@ from collections.abc import Mapping
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
 from lakebase_operator.api.status import FailoverCause
-from lakebase_operator.plan.model import ComputeRole, Observed, Outcome, Plan, Result, Step
+from lakebase_operator.plan.model import Observed, Outcome, Plan, Result, Step
+from lakebase_operator.plan.reports import ComputeRole
 
 _PREFIX = "lakebase_operator"
 # A round takes milliseconds; more than a second means that a member or the API server does not answer.

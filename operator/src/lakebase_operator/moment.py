@@ -12,12 +12,11 @@ from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, FailoverPhase, FailoverRecord, FailoverState
 from lakebase_operator.api.status import Condition as StoredCondition
 from lakebase_operator.plan.detection import cannot_start
-from lakebase_operator.plan.model import (
+from lakebase_operator.plan.model import Observed, ObservedMember
+from lakebase_operator.plan.reports import (
     ComputeReport,
     ComputeRole,
     LastReport,
-    Observed,
-    ObservedMember,
     PageServerReport,
     SafekeeperReport,
     Standing,

@@ -18,18 +18,14 @@ from pydantic_core import from_json
 
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import Configuration, ConfigurationMember, Identity
-from lakebase_operator.plan.model import (
+from lakebase_operator.plan.model import ChangeShardMap, CreateLog, DemoteReply, FenceReply, ShardAddress
+from lakebase_operator.plan.reports import (
     CallProblem,
-    ChangeShardMap,
     ComputeReport,
     ComputeRole,
-    CreateLog,
-    DemoteReply,
-    FenceReply,
     LogReport,
     PageServerReport,
     SafekeeperReport,
-    ShardAddress,
     ShardOwner,
     Standing,
     StorageTrouble,

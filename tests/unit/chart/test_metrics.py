@@ -11,7 +11,8 @@ from control_plane.scenes import cluster, look, ready, with_compute
 from lakebase_operator.api.status import FailoverCause, FailoverEnd, FailoverRecord
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import ComputeRole, Demote, Outcome, Result
+from lakebase_operator.plan.model import Demote, Outcome, Result
+from lakebase_operator.plan.reports import ComputeRole
 from lakebase_testing.documented_metrics import Metric, documented
 
 CRATES = Path(__file__).parents[3] / "engine" / "crates"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lakebase_operator.plan.model import CallProblem
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.local import forwarder
 from lakebase_operator.platform.local.forwarder import Forwarder, Port, Target, TargetFiles

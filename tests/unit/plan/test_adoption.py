@@ -13,15 +13,14 @@ from lakebase_operator.plan.model import (
     CreateLog,
     EnsureMember,
     ImportJob,
-    LastReport,
     Observed,
     RemoveMember,
     Request,
     RequestKind,
-    SafekeeperReport,
     StoreAnswer,
     Stored,
 )
+from lakebase_operator.plan.reports import LastReport, SafekeeperReport
 
 
 def restore(world: World, status: ClusterStatus) -> None:

@@ -13,7 +13,8 @@ from lakebase_operator.api.status import ReshardCause
 from lakebase_operator.plan.autoscaling import CALM, IDLE_MS, LARGE_BYTES, PAUSE_MS
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.load import MINUTES, track
-from lakebase_operator.plan.model import HASHES, LastReport, LoadMinute, Observed, PageServerReport, Plan, ShardLoad
+from lakebase_operator.plan.model import HASHES, LoadMinute, Observed, Plan, ShardLoad
+from lakebase_operator.plan.reports import LastReport, PageServerReport
 
 MINUTE_MS = 60_000
 IDLE = ShardLoad((LoadMinute(10, 0),) * MINUTES, idle_ms=IDLE_MS)

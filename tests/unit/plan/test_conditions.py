@@ -22,19 +22,15 @@ from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import (
     NAME_TAKEN,
     Applied,
-    CallProblem,
-    ComputeReport,
-    ComputeRole,
     Endpoints,
     EnsureMember,
-    LastReport,
     Observed,
     Outcome,
     PointEndpoints,
     Result,
-    StorageTrouble,
     StoreAnswer,
 )
+from lakebase_operator.plan.reports import CallProblem, ComputeReport, ComputeRole, LastReport, StorageTrouble
 from lakebase_operator.resources.safekeeper import safekeeper
 
 OBSERVED = look(ready())

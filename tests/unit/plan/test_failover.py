@@ -24,14 +24,12 @@ from lakebase_operator.api.status import FailoverCause, FailoverPhase, FailoverS
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import (
     Applied,
-    ComputeRole,
     Demote,
     DemoteReply,
     Endpoints,
     Fence,
     FenceReply,
     Grant,
-    LastReport,
     Observed,
     Outcome,
     Plan,
@@ -40,6 +38,7 @@ from lakebase_operator.plan.model import (
     RequestKind,
     Result,
 )
+from lakebase_operator.plan.reports import ComputeRole, LastReport
 
 
 def failover_of(world: World) -> FailoverState:

@@ -9,7 +9,8 @@ from control_plane.scenes import acts, cluster, look, ready, status_of, with_com
 from control_plane.world import World
 from lakebase_operator.api.status import SafekeeperGrant
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import EnsureMember, LastReport, Plan, RemoveMember, SafekeeperReport, SetMembership
+from lakebase_operator.plan.model import EnsureMember, Plan, RemoveMember, SetMembership
+from lakebase_operator.plan.reports import LastReport, SafekeeperReport
 
 
 def lose_disk(world: World, name: str) -> None:

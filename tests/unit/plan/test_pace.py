@@ -8,8 +8,9 @@ from control_plane.observations import changing
 from control_plane.scenes import cluster, look, ready, silent, with_compute
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import LastReport, Observed, Plan, Request, RequestKind, SafekeeperReport
+from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
 from lakebase_operator.plan.pace import PATIENCE_SECONDS, STEP_SECONDS, glance_seconds, is_same, round_seconds
+from lakebase_operator.plan.reports import LastReport, SafekeeperReport
 
 USUAL = 0.3
 

@@ -27,10 +27,10 @@ from lakebase_operator.plan.model import (
     Plan,
     Result,
     Stored,
-    StoredShardMap,
     WriteStatus,
 )
 from lakebase_operator.plan.quorum import Log, all_members
+from lakebase_operator.plan.reports import StoredShardMap
 from lakebase_operator.plan.shard_maps import newest_map
 
 WALKS_MAX = 150

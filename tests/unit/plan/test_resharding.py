@@ -16,7 +16,6 @@ from lakebase_operator.plan.model import (
     HASHES,
     Applied,
     ChangeShardMap,
-    LastReport,
     MapStep,
     Observed,
     Outcome,
@@ -25,6 +24,7 @@ from lakebase_operator.plan.model import (
     Result,
     Stored,
 )
+from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.plan.shards import TAKEOVER_STEP
 
 FORWARD = [phase for phase in ReshardPhase if phase is not ReshardPhase.GIVE_UP]

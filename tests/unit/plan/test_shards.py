@@ -8,16 +8,8 @@ import pytest
 
 from control_plane.scenes import acts, cluster, look, ready, silent, status_of, with_compute, with_status
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import (
-    CallProblem,
-    EnsureMember,
-    LastReport,
-    Observed,
-    ObservedMember,
-    PageServerReport,
-    PushShardMap,
-    SafekeeperReport,
-)
+from lakebase_operator.plan.model import EnsureMember, Observed, ObservedMember, PushShardMap
+from lakebase_operator.plan.reports import CallProblem, LastReport, PageServerReport, SafekeeperReport
 
 OBSERVED = look(ready())
 

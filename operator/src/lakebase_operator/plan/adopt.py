@@ -18,8 +18,9 @@ from lakebase_operator.api.status import (
 from lakebase_operator.naming import authority, compute, page_server, safekeeper
 from lakebase_operator.plan.computes import UNKNOWN_PREDECESSOR
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ComputeReport, ObservedMember, StoreAnswer
+from lakebase_operator.plan.model import ObservedMember, StoreAnswer
 from lakebase_operator.plan.quorum import NOBODY, Log, all_members
+from lakebase_operator.plan.reports import ComputeReport
 from lakebase_operator.plan.shards import next_map_version
 from lakebase_operator.resources.safekeeper import safekeeper as safekeeper_manifest
 from lakebase_operator.resources.site import Role

@@ -18,9 +18,9 @@ from lakebase_operator.plan.model import (
     RemoveJob,
     Result,
     StoreAnswer,
-    StoredShardMap,
 )
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import StoredShardMap
 from lakebase_operator.plan.shard_maps import grant_map, newest_map
 from lakebase_operator.plan.shards import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 

@@ -6,8 +6,9 @@ from lakebase_operator.api.quantities import NO_LSN, Lsn, parse_lsn
 from lakebase_operator.api.status import ComputeGrant
 from lakebase_operator.naming import compute
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ComputeReport, ComputeRole, Demote, DemoteReply, LastReport, RequestKind
+from lakebase_operator.plan.model import Demote, DemoteReply, RequestKind
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
 
 REPLICA_SILENT_MS_MAX = 120_000
 """A replica whose agent is silent for this long is replaced. Clients are sent elsewhere much sooner, and a machine that stalls

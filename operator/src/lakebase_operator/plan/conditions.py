@@ -32,20 +32,17 @@ from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.endpoints import serves_reads
 from lakebase_operator.plan.model import (
     NAME_TAKEN,
-    CallProblem,
     DeclareDatabase,
     EnsureMember,
     ImportJob,
     JobState,
-    LastReport,
-    PageServerReport,
     PointEndpoints,
     RemoveMember,
     Result,
-    StorageTrouble,
     StoreAnswer,
 )
 from lakebase_operator.plan.quorum import NOBODY, Log, all_members, observe_log
+from lakebase_operator.plan.reports import CallProblem, LastReport, PageServerReport, StorageTrouble
 from lakebase_operator.plan.resharding import failure, wanted_count
 
 QUICK_ENDS_MAX = 3

@@ -6,8 +6,8 @@ one source count once. An operator that is cut off from everything has no second
 
 from lakebase_operator.api.status import Signal
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ComputeReport, ComputeRole, LastReport
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
 
 SOURCES_NEEDED = 2
 

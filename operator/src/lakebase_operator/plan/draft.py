@@ -5,16 +5,8 @@ A recipe derives steps from the *stored* status only. What this plan grants is a
 
 from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.model import (
-    Applied,
-    EnsureMember,
-    Event,
-    Observed,
-    Plan,
-    SafekeeperReport,
-    Step,
-    WriteStatus,
-)
+from lakebase_operator.plan.model import Applied, EnsureMember, Event, Observed, Plan, Step, WriteStatus
+from lakebase_operator.plan.reports import SafekeeperReport
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Site
 

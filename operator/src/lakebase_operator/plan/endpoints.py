@@ -3,7 +3,8 @@
 from lakebase_operator.api.quantities import NO_LSN, parse_lsn
 from lakebase_operator.plan.computes import current_report, has_ended, is_replica
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ComputeReport, ComputeRole, Endpoints, LastReport, PointEndpoints
+from lakebase_operator.plan.model import Endpoints, PointEndpoints
+from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
 
 
 def keep_endpoints(draft: Draft) -> None:

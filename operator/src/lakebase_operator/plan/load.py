@@ -7,7 +7,8 @@ a decision and never causes one.
 from collections.abc import Mapping
 from dataclasses import replace
 
-from lakebase_operator.plan.model import LastReport, LoadMinute, PageServerReport, ShardLoad
+from lakebase_operator.plan.model import LoadMinute, ShardLoad
+from lakebase_operator.plan.reports import LastReport, PageServerReport
 
 MINUTES = 5
 """How many minutes of a page server's load are kept. All of them must be busy for a split."""

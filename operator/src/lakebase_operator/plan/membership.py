@@ -14,8 +14,9 @@ from lakebase_operator.naming import safekeeper
 from lakebase_operator.plan.adopt import ordinal_of, registered_generations
 from lakebase_operator.plan.disks import is_given_up
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import CreateLog, LogReport, RemoveMember, SafekeeperReport, SetMembership
+from lakebase_operator.plan.model import CreateLog, RemoveMember, SetMembership
 from lakebase_operator.plan.quorum import Log, all_members, is_majority
+from lakebase_operator.plan.reports import LogReport, SafekeeperReport
 from lakebase_operator.resources.site import Port, Role
 
 CATCH_UP_LAG_MAX_BYTES = 16 << 20

@@ -10,7 +10,8 @@ from dataclasses import replace
 from lakebase_operator.api.quantities import NO_LSN
 from lakebase_operator.api.status import MemberCounts
 from lakebase_operator.plan.computes import is_primary
-from lakebase_operator.plan.model import ComputeReport, LastReport, Observed, Plan
+from lakebase_operator.plan.model import Observed, Plan
+from lakebase_operator.plan.reports import ComputeReport, LastReport
 
 STEP_SECONDS = 0.01
 """The pause after a round with new steps: members need a moment to act on them."""

@@ -8,7 +8,8 @@ from dataclasses import dataclass
 
 from lakebase_operator.api.quantities import NO_LSN, Lsn
 from lakebase_operator.api.status import Configuration, ConfigurationMember, Identity
-from lakebase_operator.plan.model import LogReport, Observed
+from lakebase_operator.plan.model import Observed
+from lakebase_operator.plan.reports import LogReport
 from lakebase_operator.resources.site import Role
 
 NOBODY = "00000000-0000-0000-0000-000000000000"

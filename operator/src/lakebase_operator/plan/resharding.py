@@ -25,19 +25,9 @@ from lakebase_operator.plan.adopt import registered_generations
 from lakebase_operator.plan.autoscaling import Proposal, propose
 from lakebase_operator.plan.computes import current_report
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import (
-    HASHES,
-    CallProblem,
-    ChangeShardMap,
-    ForgetShard,
-    LastReport,
-    MapStep,
-    PageServerReport,
-    RemoveMember,
-    ShardRange,
-    Standing,
-)
+from lakebase_operator.plan.model import HASHES, ChangeShardMap, ForgetShard, MapStep, RemoveMember
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import CallProblem, LastReport, PageServerReport, ShardRange, Standing
 from lakebase_operator.plan.shard_maps import is_retired, newest_map, record_end
 from lakebase_operator.plan.shards import (
     ATTACH_MS_MAX,

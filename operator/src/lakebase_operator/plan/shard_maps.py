@@ -16,8 +16,8 @@ from lakebase_operator.api.status import (
 )
 from lakebase_operator.plan.adopt import owner_of, registered_generations
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ShardRange, StoredShardMap
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import ShardRange, StoredShardMap
 from lakebase_operator.plan.shards import first_generation, next_map_version
 
 _BEFORE_THE_SWITCH = (ReshardPhase.BEGIN, ReshardPhase.FILL, ReshardPhase.GIVE_UP)

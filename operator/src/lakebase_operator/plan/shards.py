@@ -5,16 +5,9 @@ from collections.abc import Iterable
 from lakebase_operator.api.status import ShardGrant
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import (
-    CallProblem,
-    ComputeReport,
-    LastReport,
-    ObservedMember,
-    PageServerReport,
-    PushShardMap,
-    SafekeeperReport,
-)
+from lakebase_operator.plan.model import ObservedMember, PushShardMap
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport, PageServerReport, SafekeeperReport
 from lakebase_operator.resources.shard_map import shard_map
 
 ATTACH_MS_MAX = 900_000

@@ -24,8 +24,9 @@ from lakebase_operator.plan.computes import (
 )
 from lakebase_operator.plan.detection import STARTING, agree, cannot_start, fails_to_start, noticed_ms, signals_of
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import ComputeRole, Request, RequestKind
+from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import ComputeRole
 
 SWITCHOVER_LAG_MAX_BYTES = 16 << 20
 """The most WAL that a switchover's target may have left to replay, if it keeps up with the log or the switchover is urgent."""

@@ -7,7 +7,8 @@ exist. The guarantees that the planner relies on are in `plan/model.py`.
 from typing import Protocol
 
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.plan.model import CallProblem, ComputeReport, LastReport, Observed, Outcome, Step
+from lakebase_operator.plan.model import Observed, Outcome, Step
+from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport
 
 
 class Platform(Protocol):

@@ -6,7 +6,6 @@ import psycopg
 
 from lakebase_operator.plan.bootstrap import STATEMENT_FAILED
 from lakebase_operator.plan.model import (
-    CallProblem,
     ChangeShardMap,
     CreateLog,
     Demote,
@@ -20,6 +19,7 @@ from lakebase_operator.plan.model import (
     Result,
     SetMembership,
 )
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import DeclarationFailed

@@ -6,7 +6,7 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from lakebase_operator.plan.model import CallProblem
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.resources.site import Role
 from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, PageServer, Safekeeper

@@ -11,7 +11,8 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, TypeAdapter, Valida
 
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import Identity
-from lakebase_operator.plan.model import ClusterDescription, ShardRange, StorageTrouble, StoreAnswer, StoredShardMap
+from lakebase_operator.plan.model import ClusterDescription, StoreAnswer
+from lakebase_operator.plan.reports import ShardRange, StorageTrouble, StoredShardMap
 from lakebase_operator.platform.programs import DENIED, NO_LAKEBASE, ProgramFailed, run
 from lakebase_operator.platform.shard_map_json import ShardMapJson
 

@@ -11,16 +11,8 @@ from typing import Generic, TypeVar
 
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.load import track
-from lakebase_operator.plan.model import (
-    ClusterDescription,
-    ComputeReport,
-    LastReport,
-    Observed,
-    ShardLoad,
-    StorageTrouble,
-    StoreAnswer,
-    Stored,
-)
+from lakebase_operator.plan.model import ClusterDescription, Observed, ShardLoad, StoreAnswer, Stored
+from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTrouble
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.poll import Poll
 from lakebase_operator.resources.site import Role, Site

@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Generic, TypeVar
 
-from lakebase_operator.plan.model import CallProblem, LastReport
+from lakebase_operator.plan.reports import CallProblem, LastReport
 from lakebase_operator.platform import CallFailed
 
 Report = TypeVar("Report")

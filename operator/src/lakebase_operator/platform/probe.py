@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import struct
 
-from lakebase_operator.plan.model import CallProblem
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 
 PROBE_SECONDS = 1.0

@@ -18,18 +18,17 @@ from lakebase_operator.plan import pace
 from lakebase_operator.plan.model import (
     Applied,
     ChangeShardMap,
-    ComputeReport,
     DeclareDatabase,
     Demote,
     EnsureMember,
     Event,
-    LastReport,
     Observed,
     Plan,
     Result,
     Step,
     WriteStatus,
 )
+from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import Platform, StatusUnreadable
 
 _log = logging.getLogger("lakebase.operator")

@@ -4,7 +4,7 @@ from typing import Literal
 
 from pydantic import BaseModel, Field
 
-from lakebase_operator.plan.model import ShardRange, StoredShardMap
+from lakebase_operator.plan.reports import ShardRange, StoredShardMap
 
 
 class _Range(BaseModel):

@@ -9,7 +9,8 @@ import json
 import time
 from collections.abc import Callable
 
-from lakebase_operator.plan.model import ComputeReport, Observed
+from lakebase_operator.plan.model import Observed
+from lakebase_operator.plan.reports import ComputeReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.database import DATABASES, Ask, DeclarationFailed, ask
 

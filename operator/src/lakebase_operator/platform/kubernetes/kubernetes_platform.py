@@ -7,7 +7,8 @@ from dataclasses import replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.plan.model import ComputeReport, LastReport, Observed, Outcome, Step
+from lakebase_operator.plan.model import Observed, Outcome, Step
+from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallRefused, StatusUnreadable
 from lakebase_operator.platform.clients import AdminAddress, Clients
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed

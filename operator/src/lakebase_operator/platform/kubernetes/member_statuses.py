@@ -10,7 +10,8 @@ from collections.abc import Callable
 from lakebase_operator import naming
 from lakebase_operator.api.member_status import MemberStatus
 from lakebase_operator.moment import Member, from_observed
-from lakebase_operator.plan.model import CallProblem, Event, Observed
+from lakebase_operator.plan.model import Event, Observed
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
 from lakebase_operator.resources.kubernetes.member import KIND_OF

@@ -11,14 +11,8 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy, LakebaseCluster
-from lakebase_operator.plan.model import (
-    CallProblem,
-    Endpoints,
-    Observed,
-    ObservedMember,
-    StorageTrouble,
-    StoreAnswer,
-)
+from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, StoreAnswer
+from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import read_description

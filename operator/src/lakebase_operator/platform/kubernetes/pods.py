@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.plan.model import CallProblem
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.endpoints import Target

@@ -2,7 +2,7 @@
 
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.plan.model import CallProblem
+from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.kubernetes.certificates import Authority
 from lakebase_operator.platform.kubernetes.objects import Objects

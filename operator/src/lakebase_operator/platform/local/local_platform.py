@@ -1,7 +1,8 @@
 """The `Platform` for one machine: wires together the observer and the applier of one lakebase."""
 
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.plan.model import ComputeReport, LastReport, Observed, Outcome, Step
+from lakebase_operator.plan.model import Observed, Outcome, Step
+from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.local.apply import Applier
 from lakebase_operator.platform.local.certificates import Authority
