@@ -84,22 +84,17 @@ Identifier = Annotated[
 ]
 
 
-class Postgres(Model):
-    """The PostgreSQL that computes run."""
+def _check_parameters(value: dict[str, str], info: ValidationInfo) -> dict[str, str]:
+    problems = [problem for name, setting in value.items() if (problem := check_parameter(name, setting))]
+    problems += [problem] if (problem := check_together(value)) else []
+    if problems and info.context != ACCEPTED:
+        raise ValueError("; ".join(problems))
+    return value
 
-    major_version: int = Field(default=POSTGRES_MAJOR, json_schema_extra={"const": POSTGRES_MAJOR})
-    image: str = ""
-    """Container image of the computes, on Kubernetes. Empty: the operator's default engine image."""
-    allow_untested_minor: bool = False
-    """Allow a minor release of PostgreSQL 17 (17.11 or later) that this release of Lakebase was not tested with. Its WAL
-    format may differ, so use this only for data that you can afford to lose.
-    """
-    hba: tuple[str, ...] = Field(default=(), max_length=TEXTS_MAX)
-    """Lines of `pg_hba.conf`. They come before the default rule, which requires a password. A change needs no restart."""
-    superuser_access: bool = False
-    """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
-    parameters: dict[str, Annotated[str, BeforeValidator(_text)]] = Field(
-        default_factory=dict,
+
+Parameters = Annotated[
+    dict[str, Annotated[str, BeforeValidator(_text)]],
+    Field(
         max_length=PARAMETERS_MAX,
         json_schema_extra=rules(
             (
@@ -115,7 +110,27 @@ class Postgres(Model):
                 "synchronous_standby_names: leave it out, the safekeepers are the synchronous copies",
             ),
         ),
-    )
+    ),
+    AfterValidator(_check_parameters),
+]
+"""PostgreSQL's settings, by name."""
+
+
+class Postgres(Model):
+    """The PostgreSQL that computes run."""
+
+    major_version: int = Field(default=POSTGRES_MAJOR, json_schema_extra={"const": POSTGRES_MAJOR})
+    image: str = ""
+    """Container image of the computes, on Kubernetes. Empty: the operator's default engine image."""
+    allow_untested_minor: bool = False
+    """Allow a minor release of PostgreSQL 17 (17.11 or later) that this release of Lakebase was not tested with. Its WAL
+    format may differ, so use this only for data that you can afford to lose.
+    """
+    hba: tuple[str, ...] = Field(default=(), max_length=TEXTS_MAX)
+    """Lines of `pg_hba.conf`. They come before the default rule, which requires a password. A change needs no restart."""
+    superuser_access: bool = False
+    """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
+    parameters: Parameters = Field(default_factory=dict)
     """PostgreSQL settings; write each value as a string. Changing a setting that PostgreSQL reads only at its start restarts
     the computes one by one.
     """
@@ -125,15 +140,6 @@ class Postgres(Model):
     def _supported(cls, value: object) -> object:
         if value != POSTGRES_MAJOR or isinstance(value, bool):
             raise ValueError(f"{value!r} is not supported: write {POSTGRES_MAJOR}")
-        return value
-
-    @field_validator("parameters")
-    @classmethod
-    def _check_parameters(cls, value: dict[str, str], info: ValidationInfo) -> dict[str, str]:
-        problems = [problem for name, setting in value.items() if (problem := check_parameter(name, setting))]
-        problems += [problem] if (problem := check_together(value)) else []
-        if problems and info.context != ACCEPTED:
-            raise ValueError("; ".join(problems))
         return value
 
     @field_validator("hba")
@@ -436,21 +442,30 @@ class ObjectStorage(Model):
         return value
 
 
+_RETENTION_MS_MAX = 3650 * 86_400_000
+_RETENTION_RULE = rules((f"{SELF_MS} >= 1000 && {SELF_MS} <= {_RETENTION_MS_MAX}", "write 1s to 3650d"))
+
+
 class Retention(Model):
-    """How far back pages can be read."""
+    """How far back branches, restores and exports reach, and how long a restore can be undone."""
 
-    history: None = None
-    """Retention by time is not supported. The field exists so that the refusal can point to `historySize`."""
+    history: DurationMs | None = Field(default=None, json_schema_extra=_RETENTION_RULE)
+    """Every moment of this period, such as `7d`, stays readable. `status.history` has its cost. Unset: only `historySize`
+    counts.
+    """
     history_size: SizeBytes = 1 << 30
-    """Bytes of recent WAL within which pages can be read as of any position. Object storage keeps that WAL, too."""
+    """Every position within this many bytes of recent WAL stays readable, however old it is. Object storage keeps that WAL,
+    too.
+    """
+    undo_for: DurationMs = Field(default=86_400_000, json_schema_extra=_RETENTION_RULE)
+    """How long the state before a restore is kept. A change applies to later restores."""
 
-    @field_validator("history", mode="before")
+    @field_validator("history", "undo_for")
     @classmethod
-    def _counted_in_bytes(cls, value: object) -> None:
-        if value is not None:
-            raise ValueError(
-                f"{value!r}: history is counted in bytes of WAL so far: write historySize, as in historySize: 10Gi"
-            )
+    def _within_limits(cls, value: int | None) -> int | None:
+        if value is not None and not 1000 <= value <= _RETENTION_MS_MAX:
+            raise ValueError("write 1s to 3650d")
+        return value
 
 
 class Failover(Model):

@@ -10,6 +10,15 @@ from enum import StrEnum
 
 from pydantic import Field
 
+from lakebase_operator.api.branch_status import (
+    BranchEntry,
+    History,
+    KeptState,
+    Origin,
+    RestoreAnswer,
+    RestoreKind,
+    RestoreRecord,
+)
 from lakebase_operator.api.model import OperatorModel
 
 
@@ -299,25 +308,13 @@ class Bootstrap(OperatorModel):
     """The log was seen on a majority of safekeepers. From then on, an empty safekeeper has lost its data."""
     declared: bool = False
     """The declared user and database exist, and so do the operator's objects in the schema `lakebase`."""
+    is_prepared: bool = False
+    """In a branch or a restored state: the primary runs with the declared settings, and clients may connect."""
 
 
-class ClusterStatus(OperatorModel):
-    """What the operator has granted, what it is doing, and what it reports to people."""
+class Grants(OperatorModel):
+    """The log, the shards and the members of one branch. A restore replaces them all at once."""
 
-    observed_generation: int = 0
-    accepted_spec: dict[str, object] | None = None
-    """On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator, while a later
-    spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.
-    """
-    previous_spec: dict[str, object] | None = None
-    """On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the API server refuses
-    the new pod of a lost member, the member starts as this spec says.
-    """
-    refused_generation: int = 0
-    """The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy: Retain`
-    apply all the same.
-    """
-    phase: str = ""
     identity: Identity | None = None
     bootstrap: Bootstrap = Bootstrap()
     term: int = 0
@@ -343,6 +340,66 @@ class ClusterStatus(OperatorModel):
     """The first shard number that the stored map has not used; 0 until the shards first change."""
     resharding: ReshardState | None = None
     last_resharding: ReshardRecord | None = None
+    stripe_blocks: int = 0
+    """Blocks per stripe, as in `cluster.json`. It never changes in a lakebase."""
+    failover: FailoverState | None = None
+    commit_lsn: str = "0/0"
+    """The committed WAL position when this status was last written. A new position alone causes no write."""
+    failovers: tuple[FailoverRecord, ...] = ()
+    """The last five changes of the writer, newest first."""
+
+
+class RestorePhase(StrEnum):
+    """The current phase of a restore or an undo. Clients go on with the old state until `fence`."""
+
+    BRANCH = "branch"
+    """The restored state is made in object storage."""
+    START = "start"
+    """The state gets its members, until its primary runs."""
+    COMMIT = "commit"
+    """The state is being stored as the main branch. From here on the restore only goes forward."""
+    FENCE = "fence"
+    """The status has the new state. The endpoints are closed until a majority of the safekeepers has fenced the old log."""
+
+
+class RestoreState(OperatorModel):
+    """A restore or an undo in progress."""
+
+    kind: RestoreKind
+    phase: RestorePhase
+    request: str
+    from_branch: str
+    branch: str
+    """UUID of the state that is to serve."""
+    lsn: str = ""
+    at_ms: int = 0
+    has_subscriptions: bool = False
+    first_shard: int = 0
+    """The number of the restored state's first shard."""
+    successor: Grants | None = None
+    """The grants of the state that is to serve, in the phases `start` and `commit`."""
+    started_ms: int
+    phase_started_ms: int
+    """Unix time in milliseconds."""
+
+
+class ClusterStatus(Grants):
+    """What the operator has granted, what it is doing, and what it reports to people."""
+
+    observed_generation: int = 0
+    accepted_spec: dict[str, object] | None = None
+    """On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator, while a later
+    spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.
+    """
+    previous_spec: dict[str, object] | None = None
+    """On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the API server refuses
+    the new pod of a lost member, the member starts as this spec says.
+    """
+    refused_generation: int = 0
+    """The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy: Retain`
+    apply all the same.
+    """
+    phase: str = ""
     declared_shards: int = 0
     """`spec.pageServers.shards` as the operator last saw it."""
     ignores_declared_shards: bool = False
@@ -350,13 +407,8 @@ class ClusterStatus(OperatorModel):
     splits: tuple[Split, ...] = ()
     shards_note: str = ""
     """Why `autoscale` does or does not change the shards, or why the declared number is ignored."""
-    stripe_blocks: int = 0
-    """Blocks per stripe, as in `cluster.json`. It never changes in a lakebase."""
-    failover: FailoverState | None = None
     last_request: str = ""
     """Identifier of the last request that was accepted or refused."""
-    commit_lsn: str = "0/0"
-    """The committed WAL position when this status was last written. A new position alone causes no write."""
     end_of_log: str = ""
     """The end of the log, set while page servers are ahead of it (`PagesAheadOfLog`). An export as of this position has every
     commit.
@@ -374,8 +426,24 @@ class ClusterStatus(OperatorModel):
     """
     volumes: Volumes | None = None
     """On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can be corrected."""
-    failovers: tuple[FailoverRecord, ...] = ()
-    """The last five changes of the writer, newest first."""
+    history: History | None = None
+    """Only with `spec.retention.history`."""
+    origin: Origin | None = None
+    """Only in a Branch."""
+    branches: tuple[BranchEntry, ...] = ()
+    """In a LakebaseCluster all its branches; in a Branch those that are being made of it."""
+    branch_list_version: int = 0
+    """Version of the branch list in object storage that this status follows; 0 until the first branch or restore."""
+    removing: tuple[str, ...] = ()
+    """UUIDs of the branches and states whose data is being removed."""
+    first_free_shard: int = 0
+    """No state of this lakebase has a shard with this or a higher number; 0 until the first restore."""
+    restore: RestoreState | None = None
+    restore_answer: RestoreAnswer | None = None
+    restores: tuple[RestoreRecord, ...] = ()
+    """The last restores and undos, newest first."""
+    kept: tuple[KeptState, ...] = ()
+    """The states that an undo can return to, the most recently left first."""
 
     def holds(self, condition: str) -> bool:
         """Whether a condition is True."""

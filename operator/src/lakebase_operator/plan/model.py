@@ -10,7 +10,7 @@ The planner relies on these rules, which each platform has to keep (`docs/design
 - Only WriteStatus changes the status, by compare-and-swap.
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
-  time limits and pauses of changes of the shards.
+  time limits and pauses of changes of the shards, the time limits of a restore, and when branches and kept states expire.
 """
 
 from collections.abc import Mapping
@@ -20,6 +20,7 @@ from types import MappingProxyType
 
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
+from lakebase_operator.plan.branch_model import BranchList, BranchStep, DeclaredBranch, FirstStart, FoundMoment, Host
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
@@ -222,6 +223,10 @@ class RequestKind(StrEnum):
 
     SWITCHOVER = "switchover"
     FAILOVER = "failover"
+    PREVIEW = "preview"
+    """Says in `status.restoreAnswer` what a restore would lose, and changes nothing."""
+    RESTORE = "restore"
+    UNDO = "undo"
 
 
 @dataclass(frozen=True)
@@ -231,13 +236,17 @@ class Request:
     id: str
     kind: RequestKind
     to: str = ""
-    """Name of the target compute; empty lets the planner choose."""
+    """Name of the target compute; empty lets the planner choose. For a preview or a restore: the moment (`api/moments.py`). For
+    an undo: the UUID of a kept state; empty for the most recently left one.
+    """
     accept_lost_commits: bool = False
     """For a failover: continue even if the log ends below a reported commit."""
     asked_ms: int = 0
     """Unix milliseconds by the requester's clock; 0 if unknown. Limits how long a switchover waits for its target to catch up."""
     mistake: str = ""
     """Why the request could not be parsed, for people; then the other fields mean nothing. Empty if it is valid."""
+    from_branch: str = ""
+    """For a restore or an undo: it is refused unless the state with this UUID serves. Empty: whichever does."""
 
 
 @dataclass(frozen=True)
@@ -287,6 +296,16 @@ class Observed:
     """The spec in force, as the user wrote it, to be kept in the status; None if it is not needed there, or is too large."""
     previous_spec: dict[str, object] | None = None
     """The last spec that members were started with, while the platform has not accepted those of the spec in force."""
+    host: Host | None = None
+    """Set if this is a branch. Its `members` then have no safekeepers, while `safekeepers` has the reports of the host's."""
+    declared_branches: tuple[DeclaredBranch, ...] | None = None
+    """All branches of the lakebase, also in the observation of a branch; None if they are unknown."""
+    branch_list: BranchList | None = None
+    """The last list that a page server answered with; None in a branch, and in a lakebase that has no list."""
+    successor_description: ClusterDescription | None = None
+    """The description of the state that a restore or an undo is starting."""
+    other_members: frozenset[str] = frozenset()
+    """Set by the planner: the names of members that belong to other states of this lakebase (`states.py`)."""
     outcomes: tuple["Applied", ...] = ()
     """The outcomes of this operator's steps since its last observation."""
     fresh_ids: tuple[str, ...] = ()
@@ -469,6 +488,8 @@ class DeclareDatabase:
     post_init_sql: tuple[str, ...]
     lacks_operator: bool = False
     """The database was imported, and may not have the operator's role yet."""
+    first_start: FirstStart | None = None
+    """Set in a branch, whose `post_init_sql` is its `onCreateSQL`, and in the successor of a restore."""
 
 
 @dataclass(frozen=True)
@@ -507,6 +528,7 @@ Step = (
     | DeclareDatabase
     | PointEndpoints
     | RenewAuthority
+    | BranchStep
 )
 
 
@@ -555,7 +577,7 @@ class Outcome:
     word: str = ""
     """The stable error code of a refusal (`fenced`, `stale_term`, ...)."""
     message: str = ""
-    answer: FenceReply | DemoteReply | None = None
+    answer: FenceReply | DemoteReply | FoundMoment | BranchList | None = None
 
 
 @dataclass(frozen=True)

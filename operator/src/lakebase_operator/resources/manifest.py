@@ -48,6 +48,8 @@ class Manifest:
     """Digest of all files. If only this digest changes, the files are written again without a restart."""
     is_apart: bool = False
     """The member must start on a node without another member of its role, and waits for one. The local platform ignores this."""
+    branch: str = ""
+    """For a member of a Branch: the UUID that its certificate is confined to. Empty: the whole lakebase."""
 
 
 def digest(*texts: str) -> str:

@@ -1,0 +1,139 @@
+"""Branch: a database of its own that begins as a lakebase was at some moment, and shares its storage."""
+
+from typing import Annotated, Literal
+
+from pydantic import AfterValidator, BeforeValidator, Field, field_validator
+
+from lakebase_operator.api.cluster import (
+    REPLICAS_MAX,
+    SHARDS_MAX,
+    TEXTS_MAX,
+    Compute,
+    LakebaseCluster,
+    PageServers,
+    Parameters,
+    Resources,
+    Retention,
+    Services,
+)
+from lakebase_operator.api.meta import ClusterMetadata
+from lakebase_operator.api.model import Model, rules
+from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
+from lakebase_operator.api.quantities import SELF_MS, DurationMs
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name
+
+BRANCHES_MAX = 200
+"""Most branches of one lakebase. A safekeeper's status lists all logs, and the operator reads at most 1 MiB of it."""
+_UUID = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+_EXPIRES_MS_MAX = 3650 * 86_400_000
+
+FIXED = ("cluster", "parent", "at", "id")
+"""The fields of `spec` that say which data the branch has. They cannot change."""
+
+
+def _optional_name(name: str) -> str:
+    return name and check_cluster_name(name)
+
+
+class BranchCompute(Model):
+    """The computes of a branch: one primary and its read replicas."""
+
+    replicas: Annotated[int, Field(ge=0, le=REPLICAS_MAX)] = 0
+    resources: Resources | None = None
+    """Unset: those of the lakebase's computes."""
+
+
+class BranchPageServers(Model):
+    """The page servers of a branch."""
+
+    shards: Annotated[int, Field(ge=1, le=SHARDS_MAX)] = 1
+    """Need not be the parent's number, and can change."""
+    resources: Resources | None = None
+    """Unset: those of the lakebase's page servers."""
+
+
+class BranchPostgres(Model):
+    """How the PostgreSQL of a branch differs from that of the lakebase."""
+
+    superuser_access: bool = False
+    """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
+    parameters: Parameters = Field(default_factory=dict)
+    """Settings that take the place of the lakebase's settings of the same name."""
+
+
+class BranchSpec(Model):
+    """What the user declares. What is not here is as in the lakebase."""
+
+    cluster: Annotated[str, AfterValidator(check_cluster_name)] = Field(
+        json_schema_extra={"pattern": f"^{CLUSTER_PATTERN}$", "maxLength": 40}
+    )
+    """Name of the LakebaseCluster, in the same namespace, whose safekeepers and object storage the branch uses."""
+    parent: Annotated[str, AfterValidator(_optional_name)] = Field(
+        default="", json_schema_extra={"pattern": f"^({CLUSTER_PATTERN})?$", "maxLength": 40}
+    )
+    """Name of the Branch to begin with. Empty: the lakebase itself."""
+    at: Annotated[str, BeforeValidator(check_moment)] = Field(
+        default="", json_schema_extra={"pattern": f"^({MOMENT_PATTERN})?$", "maxLength": 40}
+    )
+    """A time with its zone, as in `2026-12-22T08:00:00Z`, or a position in WAL, as in `0/3A2F118`. Empty: now."""
+    expires_after: DurationMs | None = Field(
+        default=None,
+        json_schema_extra=rules(
+            (f"{SELF_MS} >= 1000 && {SELF_MS} <= {_EXPIRES_MS_MAX}", "write 1s to 3650d, or leave it out for never")
+        ),
+    )
+    """The branch's data and members are removed this long after it was declared. It can change until then. Unset: never."""
+    on_create_sql: tuple[str, ...] = Field(
+        default=(), max_length=TEXTS_MAX, validation_alias="onCreateSQL", serialization_alias="onCreateSQL"
+    )
+    """SQL statements that the superuser runs once in the lakebase's declared database, before any client can connect."""
+    id: str = Field(default="", pattern=f"^({_UUID})?$", max_length=36)
+    """UUID of an unclaimed branch in object storage, to take it up again. Empty: a new branch."""
+    postgres: BranchPostgres = BranchPostgres()
+    compute: BranchCompute = BranchCompute()
+    page_servers: BranchPageServers = BranchPageServers()
+    services: Services = Services()
+
+    @field_validator("expires_after")
+    @classmethod
+    def _within_limits(cls, value: int | None) -> int | None:
+        if value is not None and not 1000 <= value <= _EXPIRES_MS_MAX:
+            raise ValueError("write 1s to 3650d, or leave it out for never")
+        return value
+
+
+class Branch(Model):
+    """A database of its own that begins as a lakebase was at some moment. No data is copied."""
+
+    api_version: Literal["lakebase.dev/v1alpha1"]
+    kind: Literal["Branch"]
+    metadata: ClusterMetadata
+    spec: BranchSpec
+    status: ClusterStatus | None = None
+
+
+def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
+    """Returns the manifest that the planner and the platforms take for a branch: that of its lakebase, with the differences."""
+    own, base = branch.spec, host.spec
+    replaced = {name.lower() for name in own.postgres.parameters}
+    inherited = {name: value for name, value in base.postgres.parameters.items() if name.lower() not in replaced}
+    postgres = {"parameters": inherited | own.postgres.parameters, "superuser_access": own.postgres.superuser_access}
+    changes = {
+        "postgres": base.postgres.model_copy(update=postgres),
+        "compute": Compute(
+            replicas=own.compute.replicas,
+            resources=own.compute.resources or base.compute.resources,
+            cache=base.compute.cache,
+        ),
+        "page_servers": PageServers(
+            shards=own.page_servers.shards,
+            resources=own.page_servers.resources or base.page_servers.resources,
+            cache=base.page_servers.cache,
+        ),
+        "retention": Retention(),
+        "services": own.services,
+        "fenced": False,
+    }
+    spec = base.model_copy(update=changes)
+    return host.model_copy(update={"metadata": branch.metadata, "spec": spec, "status": branch.status})

@@ -1,0 +1,133 @@
+"""The parts of a status that tell of history, branches and restores. Times are Unix milliseconds; `branch` is a UUID."""
+
+from enum import StrEnum
+
+from lakebase_operator.api.model import OperatorModel
+
+
+class History(OperatorModel):
+    """How far back branches and restores reach. Updated when it has changed by an hour, or by a quarter of its size."""
+
+    begins_ms: int = 0
+    """0 if the page servers do not know the time."""
+    size_bytes: int = 0
+    """Layers in object storage that only the history needs."""
+
+
+class BranchState(StrEnum):
+    """How far a branch is in storage."""
+
+    WAITING = "Waiting"
+    """The branch is declared, and its position is not chosen yet."""
+    MAKING = "Making"
+    MADE = "Made"
+    REFUSED = "Refused"
+    """The branch cannot be made. Nothing is left of it."""
+    EXPIRED = "Expired"
+    """The branch's data is removed."""
+    UNCLAIMED = "Unclaimed"
+    """Object storage has the branch, but this operator has seen no manifest of it. It stays until it expires."""
+
+
+class BranchEntry(OperatorModel):
+    """A named branch, as the lakebase and the branch's parent know it."""
+
+    name: str
+    branch: str
+    state: BranchState
+    parent: str = ""
+    """Name of the branch that it was made of; empty for the lakebase itself."""
+    parent_branch: str = ""
+    """The branch whose log has `lsn`."""
+    lsn: str = ""
+    """The branch began with all that its parent had committed up to this position."""
+    at_ms: int = 0
+    """The time that belongs to `lsn`; 0 if it is unknown."""
+    expires_ms: int = 0
+    """0: never."""
+    has_subscriptions: bool = False
+    """The parent may have had subscriptions at `lsn`."""
+    alone_bytes: int | None = None
+    """Layers that no other branch needs: what removing this branch frees. Absent until they are counted."""
+    problem: str = ""
+    """Why the branch is refused, or what it waits for."""
+
+
+class Origin(OperatorModel):
+    """Where a branch comes from, and what it costs; for people."""
+
+    parent: str
+    """Name of the lakebase or the branch that it was made of."""
+    lsn: str = ""
+    at: str = ""
+    """The time that belongs to `lsn`, in UTC."""
+    expires: str = ""
+    """When the branch is removed, in UTC; empty: never."""
+    holds_alone: str = ""
+    """What removing this branch frees in object storage, as in `12Mi`."""
+
+
+class RestoreKind(StrEnum):
+    """Where a restore leads."""
+
+    RESTORE = "Restore"
+    """To an earlier moment of the present state."""
+    UNDO = "Undo"
+    """To a kept state."""
+
+
+class KeptState(OperatorModel):
+    """A state of the database that a restore or an undo has left. Its log is fenced, and an undo can return to it."""
+
+    branch: str
+    term: int = 0
+    """The term, granted to no writer, that fences the log."""
+    end_of_log: str = ""
+    """No commit of this state lies beyond this position; empty until a majority of the safekeepers is fenced."""
+    left_ms: int = 0
+    until_ms: int
+    """When the state is removed."""
+    alone_bytes: int | None = None
+    """Layers that only this state needs. Absent until they are counted."""
+
+
+class RestoreRecord(OperatorModel):
+    """A restore or an undo that has ended."""
+
+    kind: RestoreKind
+    request: str
+    problem: str = ""
+    """Why it failed; then the database is as it was. Empty if it is done."""
+    from_branch: str
+    """The state that was left."""
+    branch: str
+    """The state that serves since."""
+    lsn: str = ""
+    """The database has every commit of `branch` up to this position."""
+    at_ms: int = 0
+    """The database is as of this time; 0 if it is unknown."""
+    lost_after_lsn: str = ""
+    end_of_log: str = ""
+    """The commits of `fromBranch` after `lostAfterLsn`, up to this position, are not in the database. They are in the kept state."""
+    standstill_ms: int = 0
+    """From the decision to fence the old log until the endpoints were told to lead to the new primary."""
+    milliseconds: int = 0
+    finished_ms: int
+
+
+class RestoreAnswer(OperatorModel):
+    """The answer to the last request for a preview, or to the last request for a restore or an undo that was refused."""
+
+    request: str
+    problem: str = ""
+    """Why the request is refused; then the other fields mean nothing."""
+    branch: str = ""
+    """The state that serves now."""
+    lsn: str = ""
+    """The position that a restore would lead to."""
+    commit_ms: int = 0
+    """The last commit that would stay; 0 if its time is unknown."""
+    newest_lsn: str = ""
+    newest_commit_ms: int = 0
+    commits_after: int = 0
+    """About this many transactions have ended after `lsn`."""

@@ -1,0 +1,202 @@
+"""The planner's facts and steps for branches and restores; the rules of `model.py` hold for them, too.
+
+A platform keeps two more rules:
+
+- It reads the declared branches and the request *before* it polls members. So a branch of *now* has every commit that was
+  acknowledged before the branch was declared.
+- It leaves a branch out only if that is deleted for certain: the planner then removes the branch's data.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.branch_status import BranchEntry, BranchState
+from lakebase_operator.api.moments import Moment
+from lakebase_operator.api.quantities import Lsn
+from lakebase_operator.api.status import ClusterStatus, Identity
+from lakebase_operator.plan.reports import ShardRange
+
+# ---- facts ----
+
+
+@dataclass(frozen=True)
+class DeclaredBranch:
+    """What the planner needs of a Branch's manifest."""
+
+    name: str
+    branch: str
+    """The branch's UUID."""
+    parent: str = ""
+    """Name of the parent branch; empty for the lakebase itself."""
+    at: str = ""
+    expires_ms: int = 0
+    """Unix time in milliseconds; 0 for never."""
+    shards: int = 1
+    on_create_sql: tuple[str, ...] = ()
+    exists: bool = False
+    """The manifest names the UUID of a branch that object storage has already, so none is made."""
+    mistake: str = ""
+    """Why the manifest is refused, for people. Such a branch is neither made nor removed, and does not expire."""
+
+    @staticmethod
+    def of(branch: Branch, created_ms: int) -> "DeclaredBranch":
+        """created_ms: when the manifest was first stored, as Unix time in milliseconds.
+
+        The UUID is `spec.id`, or else that in the stored status, or else `metadata.uid`, which must be a UUID.
+        """
+        spec, identity = branch.spec, branch.status.identity if branch.status else None
+        return DeclaredBranch(
+            name=branch.metadata.name,
+            branch=spec.id or (identity.branch if identity else branch.metadata.uid),
+            parent=spec.parent,
+            at=spec.at,
+            expires_ms=0 if spec.expires_after is None else created_ms + spec.expires_after,
+            shards=spec.page_servers.shards,
+            on_create_sql=spec.on_create_sql,
+            exists=bool(spec.id) or identity is not None,
+        )
+
+
+@dataclass(frozen=True)
+class Host:
+    """The lakebase whose safekeepers a branch uses, as the branch's planner sees it."""
+
+    name: str
+    status: ClusterStatus
+    """The lakebase's stored status."""
+    declared: DeclaredBranch
+    """The branch that is being planned."""
+    parent: ClusterStatus | None = None
+    """The stored status of the branch's parent, if that is a branch, too."""
+
+    @property
+    def entry(self) -> BranchEntry | None:
+        """What the lakebase knows of the branch; until it knows more than the declaration, what the parent knows."""
+        known = (*self.status.branches, *(self.parent.branches if self.parent else ()))
+        found = [entry for entry in known if entry.branch == self.declared.branch]
+        return next((entry for entry in found if entry.state is not BranchState.WAITING), found[-1] if found else None)
+
+
+@dataclass(frozen=True)
+class ListedBranch:
+    """A branch in the branch list."""
+
+    branch: str
+    parent: str
+    """UUID of the parent; empty for the first branch."""
+    name: str
+    """Empty for the states of the lakebase itself."""
+    lsn: Lsn
+    at_ms: int = 0
+    expires_ms: int = 0
+    is_made: bool = True
+    has_subscriptions: bool = False
+    alone_bytes: int | None = None
+
+
+@dataclass(frozen=True)
+class BranchList:
+    """One version of the branch list in object storage."""
+
+    version: int
+    main: str
+    branches: tuple[ListedBranch, ...]
+    removed: tuple[str, ...] = ()
+
+    def get(self, branch: str) -> ListedBranch | None:
+        """The listed branch with this UUID."""
+        return next((each for each in self.branches if each.branch == branch), None)
+
+
+@dataclass(frozen=True)
+class FoundMoment:
+    """Answer to FindMoment."""
+
+    lsn: Lsn
+    commit_ms: int
+    newest_lsn: Lsn
+    newest_commit_ms: int
+    commits_after: int
+
+
+# ---- steps ----
+
+
+@dataclass(frozen=True)
+class FindMoment:
+    """`GET /v1/moment` on the page server with hash 0; success is a FoundMoment."""
+
+    member: str
+    moment: Moment
+    purpose: str
+    """The branch or the request that the answer is for."""
+
+
+@dataclass(frozen=True)
+class ShareLayers:
+    """`POST /v1/share` on one page server: brings its layers up to a position to object storage, for a branch."""
+
+    member: str
+    lsn: Lsn
+
+
+@dataclass(frozen=True)
+class MakeBranch:
+    """`PUT /v1/branches/{branch}` on the parent's page server with hash 0; success is a BranchList."""
+
+    member: str
+    branch: str
+    name: str
+    lsn: Lsn
+    at_ms: int
+    shards: tuple[ShardRange, ...]
+    keeps_history: bool
+    expires_ms: int
+
+
+@dataclass(frozen=True)
+class RemoveBranch:
+    """`DELETE /v1/branches/{branch}` on a page server with hash 0; success is a BranchList."""
+
+    member: str
+    branch: str
+
+
+@dataclass(frozen=True)
+class SetMain:
+    """`POST /v1/branches/{branch}/main` on a page server with hash 0; success is a BranchList."""
+
+    member: str
+    branch: str
+    previous: str
+    previous_expires_ms: int
+
+
+@dataclass(frozen=True)
+class DeleteLog:
+    """`DELETE /v1/logs/{cluster}/{branch}` on one safekeeper."""
+
+    member: str
+    identity: Identity
+
+
+BranchStep = FindMoment | ShareLayers | MakeBranch | RemoveBranch | SetMain | DeleteLog
+
+
+class StartKind(StrEnum):
+    """Why a database starts from the pages of another branch, or of a kept state."""
+
+    BRANCH = "branch"
+    RESTORE = "restore"
+    UNDO = "undo"
+
+
+@dataclass(frozen=True)
+class FirstStart:
+    """What DeclareDatabase has to do before clients may connect to a branch or a restored state (`platform/first_start.py`)."""
+
+    kind: StartKind
+    branch: str
+    passwords_from: str = ""
+    """The primary whose passwords the roles get; empty for a branch, or if there is no primary."""
