@@ -86,7 +86,7 @@ def first_byte(port: int, context: ssl.SSLContext) -> bytes:
 
 
 def test_each_role_may_call_what_the_document_says() -> None:
-    """The answer is 403 for every `no` of the table, and a success for every `yes`."""
+    """The answer is 403 for every `no` of the table, and for another branch; a success for every `yes`."""
     table = documented()
     with LocalCluster(page_service=ONE_SHARD) as cluster:
         cluster.expect_log("WARN", "ERROR")
@@ -94,7 +94,12 @@ def test_each_role_may_call_what_the_document_says() -> None:
         writer = cluster.start_writer()
         wrong: list[str] = []
         names = {role: cluster.authority.issue(role, f"caller-{role}") for role in ROLES}
+        elsewhere = cluster.authority.issue_with_subject(f"/O={cluster.id}/L={uuid.uuid4()}/OU=operator/CN=x", "x")
         for call, (port, method, path, body) in calls(cluster, writer).items():
+            reply = AdminClient(port, elsewhere).call(method, path, body)
+            is_refused = '"logs":[]' in reply.text if call == "safekeeper status" else reply.status == 403
+            if not is_refused:
+                wrong.append(f"{call} as the operator of another branch: {reply.status} {reply.text}")
             # The permitted role comes last: one of the calls ends the agent.
             for role in sorted(ROLES, key=lambda role: role in table[call]):
                 reply = AdminClient(port, names[role]).call(method, path, body)

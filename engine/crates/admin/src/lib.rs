@@ -2,7 +2,7 @@
 //!
 //! [`serve`] runs an axum router on its own thread, so that no request delays a commit. Handlers reach the engine's cores through
 //! bounded channels. Each request has an `Extension<`[`Caller`](identity::Caller)`>` that says who sent it. A handler must first
-//! call `caller.authorize(call, cluster)?`; a handler with a body takes it as [`Unread`], which does that. Every error response
+//! call `caller.authorize(call, log)?`; a handler with a body takes it as [`Unread`], which does that. Every error response
 //! is `{"error": code, "message": text}`, also those of axum's extractors. [`serve_metrics`] answers `GET /metrics` and `GET
 //! /healthz`.
 //!

@@ -4,8 +4,7 @@ use axum::{
     Json,
     extract::{FromRequest, Request, rejection::JsonRejection},
 };
-use identity::{Call, Caller};
-use pgtypes::ClusterId;
+use identity::{Call, Caller, Scope};
 
 use crate::ApiError;
 
@@ -17,18 +16,18 @@ use crate::ApiError;
 pub struct Unread(Request);
 
 impl Unread {
-    /// Parses the body, if the caller may make `call` for `cluster`.
+    /// Parses the body, if the caller may make `call` about `scope`.
     ///
     /// # Errors
     /// 403 if the caller has no permission, whatever the body is. Otherwise 400, 413, 415 or 422 for a body that is not JSON, too
     /// large, of another media type, or not a `T`.
-    pub async fn authorized<T>(self, call: Call, cluster: ClusterId) -> Result<T, ApiError>
+    pub async fn authorized<T>(self, call: Call, scope: impl Into<Scope>) -> Result<T, ApiError>
     where
         Json<T>: FromRequest<(), Rejection = JsonRejection>,
     {
         // Our server adds the caller to each request. If another server runs the router, there is none, and nothing is allowed.
         let caller = self.0.extensions().get::<Caller>();
-        caller.ok_or(identity::NotAllowed::NoCertificate)?.authorize(call, cluster)?;
+        caller.ok_or(identity::NotAllowed::NoCertificate)?.authorize(call, scope)?;
         let Json(body) = Json::from_request(self.0, &()).await?;
         Ok(body)
     }

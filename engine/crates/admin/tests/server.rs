@@ -15,7 +15,7 @@ use axum::{
     extract::Path,
     routing::{get, post, put},
 };
-use identity::{Call, Caller, Role, Tls, ca};
+use identity::{Call, Caller, Role, Scope, Tls, ca};
 use pgtypes::ClusterId;
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use rustls::{ClientConnection, StreamOwned};
@@ -30,7 +30,7 @@ fn router() -> Router {
         }
     }
     async fn fence(body: Unread) -> Result<Json<u64>, ApiError> {
-        Ok(Json(body.authorized(Call::Fence, CLUSTER).await?))
+        Ok(Json(body.authorized(Call::Fence, Scope::WholeLakebase(CLUSTER)).await?))
     }
     async fn square(Path(number): Path<u32>) -> String {
         (number * number).to_string()

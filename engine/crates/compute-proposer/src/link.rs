@@ -165,7 +165,7 @@ pub async fn open(address: &str, greeting: &Greeting, purpose: Purpose, call: Ca
     let destination = Destination {
         address,
         role: Role::Safekeeper,
-        cluster: greeting.log.cluster,
+        log: greeting.log,
         call,
         connect_limit: STEP_LIMIT,
         handshake_limit: STEP_LIMIT,

@@ -132,7 +132,7 @@ pub fn run(config: Config) -> Result<(), Error> {
     let tls = match config.tls_files() {
         Some(files) => {
             let tls = Tls::load(files)?;
-            tls.check_own(Role::Compute, Some(config.cluster))?;
+            tls.check_own(Role::Compute, config.log_id())?;
             Some(tls)
         }
         None => {
@@ -190,7 +190,7 @@ pub fn run(config: Config) -> Result<(), Error> {
     let proposer = ProposerThread::start(context, Arc::new(move || from_signals(Event::Signal)))
         .map_err(io_error("start the proposer's thread"))?;
     let routes =
-        routes::routes(config.cluster, status.clone(), Arc::new(move |request| from_routes(Event::Request(request))));
+        routes::routes(config.log_id(), status.clone(), Arc::new(move |request| from_routes(Event::Request(request))));
     let tls_of_agent = tls.clone();
     let admin_server = admin::serve(&config.listen.admin, tls, routes).map_err(io_error("listen.admin"))?;
     let metrics_server = admin::serve_metrics(&config.listen.metrics, registry).map_err(io_error("listen.metrics"))?;

@@ -13,7 +13,7 @@ use axum::{
 use consensus::Grant;
 use driver::oneshot;
 use identity::{Call, Caller};
-use pgtypes::{ClusterId, Lsn, Term};
+use pgtypes::{LogId, Lsn, Term};
 use serde::Deserialize;
 
 use crate::{
@@ -99,27 +99,27 @@ pub enum Request {
 
 #[derive(Clone)]
 struct Shared {
-    cluster: ClusterId,
+    log: LogId,
     status: Status,
     ask: Arc<dyn Fn(Request) + Send + Sync>,
 }
 
 /// Creates all routes. `ask` passes a request to the agent, and must not block.
-pub fn routes(cluster: ClusterId, status: Status, ask: Arc<dyn Fn(Request) + Send + Sync>) -> Router {
+pub fn routes(log: LogId, status: Status, ask: Arc<dyn Fn(Request) + Send + Sync>) -> Router {
     Router::new()
         .route("/v1/status", get(show_status))
         .route("/v1/grant", post(take_grant))
         .route("/v1/demote", post(demote))
         .route("/v1/shards", put(replace_shards))
         .route("/v1/stop", post(stop))
-        .with_state(Shared { cluster, status, ask })
+        .with_state(Shared { log, status, ask })
 }
 
 async fn show_status(
     State(shared): State<Shared>,
     Extension(caller): Extension<Caller>,
 ) -> Result<Json<serde_json::Value>, ApiError> {
-    caller.authorize(Call::ComputeStatus, shared.cluster)?;
+    caller.authorize(Call::ComputeStatus, shared.log)?;
     Ok(Json(shared.status.to_json()))
 }
 
@@ -139,7 +139,7 @@ struct DemoteBody {
 }
 
 async fn take_grant(State(shared): State<Shared>, body: Unread) -> Result<Response, ApiError> {
-    let body: GrantBody = body.authorized(Call::Grant, shared.cluster).await?;
+    let body: GrantBody = body.authorized(Call::Grant, shared.log).await?;
     let writer = body.writer.parse().map_err(|e| ApiError::bad_request(format!("writer: {e}")))?;
     if body.term == 0 {
         return Err(ApiError::bad_request("term: must be above 0"));
@@ -159,7 +159,7 @@ async fn take_grant(State(shared): State<Shared>, body: Unread) -> Result<Respon
 
 async fn demote(State(shared): State<Shared>, body: Unread) -> Result<Response, ApiError> {
     // A caller that may grant a term may also end it.
-    let body: DemoteBody = body.authorized(Call::Grant, shared.cluster).await?;
+    let body: DemoteBody = body.authorized(Call::Grant, shared.log).await?;
     let (reply, answer) = oneshot::channel();
     (shared.ask)(Request::Demote { term: Term(body.term), reply });
     match answer.await {
@@ -179,7 +179,7 @@ async fn demote(State(shared): State<Shared>, body: Unread) -> Result<Response, 
 }
 
 async fn replace_shards(State(shared): State<Shared>, body: Unread) -> Result<Response, ApiError> {
-    let map: ShardMap = body.authorized(Call::ReplaceShards, shared.cluster).await?;
+    let map: ShardMap = body.authorized(Call::ReplaceShards, shared.log).await?;
     let shown = serde_json::json!(map);
     let (reply, answer) = oneshot::channel();
     (shared.ask)(Request::ReplaceShards { map, reply });
@@ -194,7 +194,7 @@ async fn replace_shards(State(shared): State<Shared>, body: Unread) -> Result<Re
 }
 
 async fn stop(State(shared): State<Shared>, Extension(caller): Extension<Caller>) -> Result<Response, ApiError> {
-    caller.authorize(Call::StopCompute, shared.cluster)?;
+    caller.authorize(Call::StopCompute, shared.log)?;
     (shared.ask)(Request::Stop);
     Ok((StatusCode::ACCEPTED, Json(serde_json::json!({"state": "stopping"}))).into_response())
 }

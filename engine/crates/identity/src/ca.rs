@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use pgtypes::ClusterId;
+use pgtypes::{BranchId, ClusterId};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -81,6 +81,20 @@ pub fn init(dir: &Path, cluster: ClusterId) -> Result<(), CaError> {
 /// # Errors
 /// See [`CaError`].
 pub fn issue(dir: &Path, role: Role, name: &str, hosts: &[String]) -> Result<TlsFiles, CaError> {
+    issue_for(dir, None, role, name, hosts)
+}
+
+/// Like [`issue`]. With a `branch`, the holder may make calls about that branch only.
+///
+/// # Errors
+/// See [`CaError`].
+pub fn issue_for(
+    dir: &Path,
+    branch: Option<BranchId>,
+    role: Role,
+    name: &str,
+    hosts: &[String],
+) -> Result<TlsFiles, CaError> {
     if !is_name(name) || name == "ca" {
         return Err(CaError::BadName(name.to_owned()));
     }
@@ -100,6 +114,9 @@ pub fn issue(dir: &Path, role: Role, name: &str, hosts: &[String]) -> Result<Tls
     parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     parameters.use_authority_key_identifier_extension = true;
     parameters.distinguished_name.push(DnType::OrganizationName, cluster.to_string());
+    if let Some(branch) = branch {
+        parameters.distinguished_name.push(DnType::LocalityName, branch.to_string());
+    }
     parameters.distinguished_name.push(DnType::OrganizationalUnitName, role.as_str());
     parameters.distinguished_name.push(DnType::CommonName, name);
     let key = KeyPair::generate()?;

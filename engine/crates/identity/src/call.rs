@@ -1,6 +1,8 @@
 //! Which role may make which call. Implements the table in `docs/certificates.md`.
 
-use pgtypes::ClusterId;
+use std::fmt;
+
+use pgtypes::{BranchId, ClusterId, LogId};
 
 use crate::{Peer, PeerError, Role, peer_of};
 
@@ -115,6 +117,39 @@ pub const fn allowed(role: Role, call: Call) -> bool {
     }
 }
 
+/// What a call is about. A [`LogId`] converts to it; the whole lakebase has to be asked for by name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Scope {
+    /// One branch.
+    Log(LogId),
+    /// Several branches, or what they have in common. No certificate of a branch covers it.
+    WholeLakebase(ClusterId),
+}
+
+impl From<LogId> for Scope {
+    fn from(log: LogId) -> Scope {
+        Scope::Log(log)
+    }
+}
+
+impl Scope {
+    fn cluster(self) -> ClusterId {
+        match self {
+            Scope::Log(log) => log.cluster,
+            Scope::WholeLakebase(cluster) => cluster,
+        }
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Scope::Log(log) => write!(f, "branch {} of cluster {}", log.branch, log.cluster),
+            Scope::WholeLakebase(cluster) => write!(f, "all branches of cluster {cluster}"),
+        }
+    }
+}
+
 /// Why a call was refused. The text is shown to the caller.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotAllowed {
@@ -129,6 +164,9 @@ pub enum NotAllowed {
         /// The lakebase that the call is about.
         ours: ClusterId,
     },
+    /// The certificate belongs to one branch, and the call is about another one or about all.
+    #[error("the certificate belongs to branch {theirs}, this call is about {ours}")]
+    Branch { theirs: BranchId, ours: Scope },
     /// The certificate does not name a valid peer.
     #[error(transparent)]
     Certificate(#[from] PeerError),
@@ -138,19 +176,29 @@ pub enum NotAllowed {
 }
 
 impl Peer {
-    /// Checks that this peer may make `call`. `cluster` is the lakebase that the call is about: that of the log, or of the called
-    /// process.
+    /// Checks that this peer may make `call` about `scope`: the log that the call names, or that of the called process.
     ///
     /// # Errors
     /// See [`NotAllowed`].
-    pub fn authorize(&self, call: Call, cluster: ClusterId) -> Result<(), NotAllowed> {
-        if self.cluster != cluster {
-            return Err(NotAllowed::Cluster { theirs: self.cluster, ours: cluster });
-        }
+    pub fn authorize(&self, call: Call, scope: impl Into<Scope>) -> Result<(), NotAllowed> {
+        self.check_scope(scope.into())?;
         if !allowed(self.role, call) {
             return Err(NotAllowed::Role { role: self.role, call });
         }
         Ok(())
+    }
+
+    /// Checks that the certificate covers `scope`.
+    pub(crate) fn check_scope(&self, scope: Scope) -> Result<(), NotAllowed> {
+        if self.cluster != scope.cluster() {
+            return Err(NotAllowed::Cluster { theirs: self.cluster, ours: scope.cluster() });
+        }
+        match self.branch {
+            Some(theirs) if scope != Scope::Log(LogId { cluster: self.cluster, branch: theirs }) => {
+                Err(NotAllowed::Branch { theirs, ours: scope })
+            }
+            _ => Ok(()),
+        }
     }
 }
 
@@ -176,26 +224,29 @@ impl Caller {
     ///
     /// # Errors
     /// Those of [`Peer::authorize`].
-    pub fn authorize(&self, call: Call, cluster: ClusterId) -> Result<(), NotAllowed> {
+    pub fn authorize(&self, call: Call, scope: impl Into<Scope>) -> Result<(), NotAllowed> {
         match self {
-            Caller::Certified(peer) => peer.authorize(call, cluster),
+            Caller::Certified(peer) => peer.authorize(call, scope),
             Caller::Unchecked => Ok(()),
         }
     }
 
-    /// For clients: checks that the server is the kind of member that the client meant to reach.
+    /// The only branch that the caller may make calls about; `None` if it is not restricted to one.
+    pub fn branch(&self) -> Option<BranchId> {
+        match self {
+            Caller::Certified(peer) => peer.branch,
+            Caller::Unchecked => None,
+        }
+    }
+
+    /// For clients: checks that the server is the kind of member that the client meant to reach, and may serve `log`.
     ///
     /// # Errors
-    /// [`NotAllowed::Cluster`]; [`NotAllowed::Role`] with `call`, which only a server with `role` answers.
-    pub fn expect_server(&self, role: Role, cluster: ClusterId, call: Call) -> Result<(), NotAllowed> {
-        match self {
-            Caller::Unchecked => Ok(()),
-            Caller::Certified(peer) if peer.cluster != cluster => {
-                Err(NotAllowed::Cluster { theirs: peer.cluster, ours: cluster })
-            }
-            Caller::Certified(peer) if peer.role != role => Err(NotAllowed::Role { role: peer.role, call }),
-            Caller::Certified(_) => Ok(()),
-        }
+    /// [`NotAllowed::Cluster`], [`NotAllowed::Branch`]; [`NotAllowed::Role`] with `call`, which only a server with `role` answers.
+    pub fn expect_server(&self, role: Role, log: LogId, call: Call) -> Result<(), NotAllowed> {
+        let Caller::Certified(peer) = self else { return Ok(()) };
+        peer.check_scope(log.into())?;
+        if peer.role == role { Ok(()) } else { Err(NotAllowed::Role { role: peer.role, call }) }
     }
 }
 
@@ -251,23 +302,45 @@ mod tests {
     fn certificate_of_another_cluster_may_call_nothing() {
         let (ours, theirs) = (ClusterId([1; 16]), ClusterId([2; 16]));
         for role in Role::ALL {
-            let peer = Peer { cluster: theirs, role, name: "a".to_owned() };
+            let peer = Peer { cluster: theirs, branch: None, role, name: "a".to_owned() };
             for call in Call::ALL {
                 let refused = Err(NotAllowed::Cluster { theirs, ours });
-                assert_eq!(refused, Caller::Certified(peer.clone()).authorize(call, ours));
+                assert_eq!(refused, Caller::Certified(peer.clone()).authorize(call, Scope::WholeLakebase(ours)));
             }
         }
     }
 
     #[test]
-    fn client_refuses_servers_of_other_role_or_lakebase() {
+    fn certificate_of_a_branch_may_call_about_that_branch_only() {
+        let (cluster, theirs) = (ClusterId([1; 16]), BranchId([2; 16]));
+        let own = Scope::Log(LogId { cluster, branch: theirs });
+        let others = [Scope::Log(LogId { cluster, branch: BranchId([3; 16]) }), Scope::WholeLakebase(cluster)];
+        for role in Role::ALL {
+            let peer = Peer { cluster, branch: Some(theirs), role, name: "a".to_owned() };
+            let unrestricted = Peer { branch: None, ..peer.clone() };
+            for call in Call::ALL {
+                assert_eq!(allowed(role, call), peer.authorize(call, own).is_ok());
+                for ours in others {
+                    assert_eq!(Err(NotAllowed::Branch { theirs, ours }), peer.authorize(call, ours));
+                    assert_eq!(allowed(role, call), unrestricted.authorize(call, ours).is_ok());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn client_refuses_servers_of_other_role_lakebase_or_branch() {
         let cluster = ClusterId([1; 16]);
-        let caller = Caller::Certified(Peer { cluster, role: Role::Follower, name: "a".to_owned() });
+        let log = LogId { cluster, branch: BranchId([2; 16]) };
+        let caller =
+            Caller::Certified(Peer { cluster, branch: Some(log.branch), role: Role::Follower, name: "a".to_owned() });
         assert_eq!(
             Err(NotAllowed::Role { role: Role::Follower, call: Call::Propose }),
-            caller.expect_server(Role::Safekeeper, cluster, Call::Propose)
+            caller.expect_server(Role::Safekeeper, log, Call::Propose)
         );
-        assert!(caller.expect_server(Role::Follower, ClusterId([3; 16]), Call::Propose).is_err());
-        assert_eq!(Ok(()), caller.expect_server(Role::Follower, cluster, Call::Propose));
+        for other in [LogId { cluster: ClusterId([3; 16]), ..log }, LogId { branch: BranchId([3; 16]), ..log }] {
+            assert!(caller.expect_server(Role::Follower, other, Call::Propose).is_err());
+        }
+        assert_eq!(Ok(()), caller.expect_server(Role::Follower, log, Call::Propose));
     }
 }

@@ -1,8 +1,8 @@
-//! Reads lakebase, role and name from the subject of a certificate.
+//! Reads lakebase, branch, role and name from the subject of a certificate.
 
 use std::{fmt, str::FromStr};
 
-use pgtypes::ClusterId;
+use pgtypes::{BranchId, ClusterId};
 use x509_parser::{
     prelude::{FromDer, X509Certificate},
     x509::{AttributeTypeAndValue, X509Name},
@@ -63,6 +63,8 @@ impl FromStr for Role {
 pub struct Peer {
     /// From the organisation (O): the lakebase that the member belongs to.
     pub cluster: ClusterId,
+    /// From the locality (L): the only branch that the member may make calls about. `None` for every branch of the lakebase.
+    pub branch: Option<BranchId>,
     /// From the organisational unit (OU).
     pub role: Role,
     /// From the common name (CN): letters, digits, `.`, `_`, `-`; at most 63.
@@ -71,7 +73,8 @@ pub struct Peer {
 
 impl fmt::Display for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} {} of {}", self.role, self.name, self.cluster)
+        write!(f, "{} {} of {}", self.role, self.name, self.cluster)?;
+        self.branch.map_or(Ok(()), |branch| write!(f, "/{branch}"))
     }
 }
 
@@ -86,6 +89,9 @@ pub enum PeerError {
     /// The organisation is not a UUID.
     #[error("certificate: organisation is not the UUID of a cluster")]
     BadCluster,
+    /// The locality resembles a UUID but is none, or there are two UUIDs.
+    #[error("certificate: locality (L) must be the UUID of one branch, or be left out")]
+    BadBranch,
     /// The organisational unit is no role.
     #[error("certificate: organisational unit is none of operator, safekeeper, compute, pageserver, follower, client")]
     UnknownRole,
@@ -117,7 +123,25 @@ pub fn peer_of(der: &[u8]) -> Result<Peer, PeerError> {
     if !is_name(name) {
         return Err(PeerError::BadName);
     }
-    Ok(Peer { cluster, role, name: name.to_owned() })
+    Ok(Peer { cluster, branch: branch_of(subject)?, role, name: name.to_owned() })
+}
+
+/// The branch in the locality. Authorities of companies put the name of a town there, which restricts nothing. A mistyped UUID
+/// must not pass for a town, since its holder would reach every branch.
+fn branch_of(subject: &X509Name<'_>) -> Result<Option<BranchId>, PeerError> {
+    let texts = subject.iter_locality().map(|value| String::from_utf8_lossy(value.as_slice()));
+    let mut meant = texts.filter(|text| resembles_uuid(text));
+    match (meant.next(), meant.next()) {
+        (None, _) => Ok(None),
+        (Some(text), None) => text.parse().map(Some).map_err(|_| PeerError::BadBranch),
+        (Some(_), Some(_)) => Err(PeerError::BadBranch),
+    }
+}
+
+/// Whether `text` has at least half of the 32 digits of a UUID, and no other letters.
+fn resembles_uuid(text: &str) -> bool {
+    let digits = text.chars().filter(char::is_ascii_hexdigit).count();
+    digits >= 16 && digits == text.chars().filter(|c| c.is_alphanumeric()).count()
 }
 
 pub(crate) fn cluster_of(subject: &X509Name<'_>) -> Result<ClusterId, PeerError> {
@@ -159,8 +183,30 @@ mod tests {
                 (DnType::OrganizationalUnitName, role.as_str()),
                 (DnType::CommonName, "sk-0.zone_a"),
             ]);
-            let expected = Peer { cluster: CLUSTER.parse().unwrap(), role, name: "sk-0.zone_a".to_owned() };
+            let expected =
+                Peer { cluster: CLUSTER.parse().unwrap(), branch: None, role, name: "sk-0.zone_a".to_owned() };
             assert_eq!(Ok(expected), peer_of(&der));
+        }
+    }
+
+    #[test]
+    fn locality_names_a_branch_or_a_town() {
+        let branch = "10010203-0405-0607-0809-0a0b0c0dfeff";
+        for (locality, expected) in [
+            (branch, Ok(Some(branch.parse().unwrap()))),
+            ("Frankfurt am Main", Ok(None)),
+            ("Bad Fallingbostel, Gebäude 12345", Ok(None)),
+            (&branch[1..], Err(PeerError::BadBranch)),
+            (&branch.replace('-', ""), Err(PeerError::BadBranch)),
+            (&format!("{branch} "), Err(PeerError::BadBranch)),
+        ] {
+            let der = certificate(&[
+                (DnType::OrganizationName, CLUSTER),
+                (DnType::LocalityName, locality),
+                (DnType::OrganizationalUnitName, "compute"),
+                (DnType::CommonName, "a"),
+            ]);
+            assert_eq!(expected, peer_of(&der).map(|peer| peer.branch), "{locality}");
         }
     }
 

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use pgtypes::ClusterId;
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion,
     client::Resumption,
@@ -20,7 +19,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use sha2::{Digest, Sha256, Sha384, Sha512};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use crate::{Peer, PeerError, Role, peer_of};
+use crate::{Peer, PeerError, Role, Scope, peer_of};
 
 /// How often the files are checked. A new certificate may be used only after this time.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +49,7 @@ pub enum TlsError {
     /// Certificate and key do not match, or the authority's certificate cannot be used.
     #[error("{}, {}, {}: do not fit together: {reason}", files.ca.display(), files.certificate.display(), files.key.display())]
     Misfit { files: TlsFiles, reason: String },
-    /// Our own certificate has another role or lakebase than this process needs.
+    /// Our own certificate has another role, lakebase or branch than this process needs.
     #[error("{}: it names {own}; wanted is {wanted}", path.display())]
     NotOurs {
         path: PathBuf,
@@ -130,21 +129,20 @@ impl Tls {
         Ok(tls)
     }
 
-    /// Checks the role in our own certificate, and its lakebase if `cluster` is given. So a wrong certificate is reported at the
+    /// Checks the role in our own certificate, and that it covers `scope`. So a wrong certificate is reported at the
     /// start, not only by peers that refuse it.
     ///
     /// # Errors
     /// [`TlsError::NotOurs`].
-    pub fn check_own(&self, role: Role, cluster: Option<ClusterId>) -> Result<(), TlsError> {
-        let own = self.own();
-        if own.role == role && cluster.is_none_or(|cluster| own.cluster == cluster) {
+    pub fn check_own(&self, role: Role, scope: impl Into<Scope>) -> Result<(), TlsError> {
+        let (own, scope) = (self.own(), scope.into());
+        if own.role == role && own.check_scope(scope).is_ok() {
             return Ok(());
         }
-        let of = cluster.map(|cluster| format!(" of {cluster}")).unwrap_or_default();
         Err(TlsError::NotOurs {
             path: self.0.files.certificate.clone(),
             own: (*own).clone(),
-            wanted: format!("a certificate with role {role}{of}"),
+            wanted: format!("a certificate with role {role} for {scope}"),
         })
     }
 
@@ -332,6 +330,7 @@ mod tests {
         time::Instant,
     };
 
+    use pgtypes::{BranchId, ClusterId, LogId};
     use rustls::{ClientConnection, Connection, ServerConnection};
 
     use super::*;
@@ -513,13 +512,24 @@ mod tests {
     fn own_certificate_is_checked_for_role_and_lakebase() {
         let directory = Directory::with_members(&[(Role::Safekeeper, "sk-1")]);
         let tls = directory.load("sk-1");
-        assert!(tls.check_own(Role::Safekeeper, None).is_ok());
-        assert!(tls.check_own(Role::Safekeeper, Some(CLUSTER)).is_ok());
-        let error = tls.check_own(Role::Compute, None).unwrap_err().to_string();
+        assert!(tls.check_own(Role::Safekeeper, Scope::WholeLakebase(CLUSTER)).is_ok());
+        let error = tls.check_own(Role::Compute, Scope::WholeLakebase(CLUSTER)).unwrap_err().to_string();
         assert!(error.contains("sk-1.pem") && error.contains("role compute"), "{error}");
         let other = ClusterId([8; 16]);
-        let error = tls.check_own(Role::Safekeeper, Some(other)).unwrap_err().to_string();
+        let error = tls.check_own(Role::Safekeeper, Scope::WholeLakebase(other)).unwrap_err().to_string();
         assert!(error.contains(&other.to_string()), "{error}");
+    }
+
+    #[test]
+    fn own_certificate_is_checked_for_its_branch() {
+        let directory = Directory::with_members(&[(Role::Compute, "pg-1")]);
+        let [own, other] = [1, 2].map(|byte| LogId { cluster: CLUSTER, branch: BranchId([byte; 16]) });
+        assert!(directory.load("pg-1").check_own(Role::Compute, own).is_ok());
+        ca::issue_for(&directory.0, Some(own.branch), Role::Compute, "pg-1", &[]).unwrap();
+        let tls = directory.load("pg-1");
+        assert!(tls.check_own(Role::Compute, own).is_ok());
+        let error = tls.check_own(Role::Compute, other).unwrap_err().to_string();
+        assert!(error.contains(&own.branch.to_string()) && error.contains(&other.branch.to_string()), "{error}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use identity::Role;
-use pgtypes::ClusterId;
+use pgtypes::{BranchId, ClusterId};
 
 use crate::CommandResult;
 
@@ -30,6 +30,9 @@ pub(crate) enum Command {
         /// DNS name or IP address that it is reached by; may be repeated; servers (safekeeper, compute, pageserver) need one
         #[arg(long = "host", value_name = "HOST", num_args = 1..)]
         hosts: Vec<String>,
+        /// The only branch that its bearer may make calls about; without it, every branch of the lakebase
+        #[arg(long, value_name = "UUID")]
+        branch: Option<BranchId>,
     },
 }
 
@@ -39,7 +42,10 @@ pub(crate) fn run(command: &Command) -> CommandResult {
             identity::ca::init(dir, *cluster)?;
             println!("{}", dir.join("ca.pem").display());
         }
-        Command::Issue { dir, role, name, hosts } => {
+        Command::Issue { dir, role, name, hosts, branch } => {
+            if branch.is_some() && *role == Role::Safekeeper {
+                return Err("a safekeeper serves all branches of its lakebase: leave out --branch".into());
+            }
             if hosts.is_empty() && matches!(role, Role::Safekeeper | Role::Compute | Role::PageServer) {
                 return Err(format!(
                     "a {role} is a server: give each name or address that it is reached by with --host"
@@ -49,7 +55,7 @@ pub(crate) fn run(command: &Command) -> CommandResult {
             if !dir.join("ca.pem").exists() {
                 return Err(format!("{}: no authority here; `lakebase ca init` makes one", dir.display()).into());
             }
-            let files = identity::ca::issue(dir, *role, name, hosts)?;
+            let files = identity::ca::issue_for(dir, *branch, *role, name, hosts)?;
             println!("{}", files.certificate.display());
         }
     }

@@ -85,7 +85,7 @@ pub async fn converse(
     let destination = Destination {
         address: &address.address,
         role: Role::PageServer,
-        cluster: config.log.cluster,
+        log: config.log,
         call: Call::ReadPages,
         connect_limit,
         handshake_limit: STEP_LIMIT,

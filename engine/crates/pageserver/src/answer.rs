@@ -393,7 +393,7 @@ fn lease(owner: &Owner, session: &Session, request: TakeLease) -> Result<(), Fai
 async fn advisory(owner: &Owner, session: &Session, id: u64, file: &Advisory) -> Result<(), Failure> {
     session
         .caller
-        .authorize(Call::PutAdvisory, owner.log().cluster)
+        .authorize(Call::PutAdvisory, owner.log())
         .map_err(|error| (PageErrorCode::NotAllowed, error.to_string()))?;
     if owner.range().begin != 0 {
         let text = "files outside WAL are on the shard that begins with hash 0".to_owned();

@@ -269,7 +269,7 @@ pub(crate) async fn open(
     let destination = Destination {
         address,
         role: Role::Safekeeper,
-        cluster: hello.log.cluster,
+        log: hello.log,
         call: Call::ReadWal,
         connect_limit,
         handshake_limit: STEP_LIMIT,

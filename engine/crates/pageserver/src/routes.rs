@@ -44,7 +44,7 @@ impl From<Unavailable> for ApiError {
 }
 
 async fn status(State(process): Shared, Extension(caller): Extension<Caller>) -> Answer<Status> {
-    caller.authorize(Call::PageServerStatus, process.log().cluster)?;
+    caller.authorize(Call::PageServerStatus, process.log())?;
     let status = process
         .ask(|owner, answer| {
             // Sending the answer fails only if the HTTP request was cancelled, here and in the routes below.
@@ -55,7 +55,7 @@ async fn status(State(process): Shared, Extension(caller): Extension<Caller>) ->
 }
 
 async fn layers(State(process): Shared, Extension(caller): Extension<Caller>) -> Answer<LayerDump> {
-    caller.authorize(Call::PageServerStatus, process.log().cluster)?;
+    caller.authorize(Call::PageServerStatus, process.log())?;
     let dump = process
         .ask(|owner, answer| {
             let _ = answer.send(owner.dump_layers());
@@ -65,7 +65,7 @@ async fn layers(State(process): Shared, Extension(caller): Extension<Caller>) ->
 }
 
 async fn freeze(State(process): Shared, Extension(caller): Extension<Caller>) -> Answer<Frozen> {
-    caller.authorize(Call::TendLayers, process.log().cluster)?;
+    caller.authorize(Call::TendLayers, process.log())?;
     let durable_lsn = process
         .ask(|owner, answer| {
             let owner = owner.clone();
@@ -80,7 +80,7 @@ async fn freeze(State(process): Shared, Extension(caller): Extension<Caller>) ->
 }
 
 async fn compact(State(process): Shared, Extension(caller): Extension<Caller>) -> Answer<Compacted> {
-    caller.authorize(Call::TendLayers, process.log().cluster)?;
+    caller.authorize(Call::TendLayers, process.log())?;
     let result = process
         .ask(|owner, answer| {
             let owner = owner.clone();
@@ -96,7 +96,7 @@ async fn compact(State(process): Shared, Extension(caller): Extension<Caller>) -
 }
 
 async fn shard_map(State(process): Shared, request: Unread) -> Answer<ShardMapJson> {
-    let step: ShardMapStep = request.authorized(Call::TendLayers, process.log().cluster).await?;
+    let step: ShardMapStep = request.authorized(Call::TendLayers, process.log()).await?;
     let result = process
         .ask(|owner, answer| {
             let owner = owner.clone();

@@ -128,7 +128,7 @@ fn admit(owner: &Owner, hello: &PageHello, caller: &Caller) -> Result<(), (PageE
         let text = format!("this is a page server of log {}, not {}", owner.log(), hello.log);
         return Err((PageErrorCode::UnknownLog, text));
     }
-    caller.authorize(Call::ReadPages, hello.log.cluster).map_err(|e| (PageErrorCode::NotAllowed, e.to_string()))?;
+    caller.authorize(Call::ReadPages, owner.log()).map_err(|e| (PageErrorCode::NotAllowed, e.to_string()))?;
     if hello.system_id.0 != 0 && hello.system_id != owner.system_id {
         let text = format!("the log belongs to system {}, not {}", owner.system_id.0, hello.system_id.0);
         return Err((PageErrorCode::UnknownLog, text));

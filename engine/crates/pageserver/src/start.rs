@@ -45,7 +45,7 @@ pub fn run(config: Config) -> Result<(), StartError> {
     }
     let tls = config.tls_files().map_err(StartError::Config)?.map(Tls::load).transpose()?;
     if let Some(tls) = &tls {
-        tls.check_own(Role::PageServer, Some(config.cluster))?;
+        tls.check_own(Role::PageServer, config.log())?;
     } else {
         tracing::warn!("TLS is off: anyone who reaches the ports can read all pages");
     }

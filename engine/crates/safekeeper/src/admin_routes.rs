@@ -7,7 +7,7 @@ use std::sync::Arc;
 use admin::{ApiError, Unread};
 use axum::{
     Extension, Json, Router,
-    extract::{Path, State},
+    extract::{Path, RawQuery, State},
     http::StatusCode,
     routing::{delete as delete_method, get, post, put},
 };
@@ -15,9 +15,9 @@ use consensus::{
     Configuration, ConfigurationError,
     message::{Refusal, Refused},
 };
-use identity::{Call, Caller};
+use identity::{Call, Caller, Scope};
 use layers::ShardId;
-use pgtypes::{ClusterId, LogId, Term};
+use pgtypes::{BranchId, LogId, Term};
 
 use crate::{
     api::{ConfigurationJson, CreateLog, DamagedLog, Fence, Fenced, LogStatus, MembershipChanged, SetConsumer, Status},
@@ -33,6 +33,7 @@ pub fn router(process: Arc<Process>, cores: Cores) -> Router {
     Router::new()
         .route("/v1/status", get(status))
         .route("/v1/logs/{cluster}/{branch}", put(create).get(log_status).delete(delete))
+        .route("/v1/logs/{cluster}/{branch}/default", put(set_default))
         .route("/v1/logs/{cluster}/{branch}/fence", post(fence))
         .route("/v1/logs/{cluster}/{branch}/membership", put(membership))
         .route("/v1/logs/{cluster}/{branch}/consumers/{name}", put(set_consumer).delete(remove_consumer))
@@ -54,15 +55,24 @@ fn not_found(log: LogId) -> ApiError {
     ApiError::new(StatusCode::NOT_FOUND, "unknown_log", format!("there is no log {log} on this safekeeper"))
 }
 
-async fn status(State((process, cores)): Shared, Extension(caller): Extension<Caller>) -> Answer<Status> {
-    // The status covers all logs, so authorize against this safekeeper's own lakebase: with certificates it serves no other.
-    caller.authorize(Call::SafekeeperStatus, process.own_cluster().unwrap_or(ClusterId::default()))?;
+async fn status(
+    State((process, cores)): Shared,
+    Extension(caller): Extension<Caller>,
+    RawQuery(query): RawQuery,
+) -> Answer<Status> {
+    // With certificates a safekeeper serves only its own lakebase.
+    let cluster = process.own_cluster().unwrap_or_default();
+    let branch = branch_in(query.as_deref().unwrap_or_default())?.or(caller.branch());
+    let scope = branch.map_or(Scope::WholeLakebase(cluster), |branch| Scope::Log(LogId { cluster, branch }));
+    caller.authorize(Call::SafekeeperStatus, scope)?;
+    let is_shown = move |of: BranchId| branch.is_none_or(|branch| branch == of);
     let mut logs = Vec::new();
     for core in 0..cores.count() {
         let found: Vec<LogStatus> = cores
-            .ask(core, |core, answer| {
+            .ask(core, move |core, answer| {
+                let shown = core.logs().into_iter().filter(|log| is_shown(log.id().branch));
                 // Sending fails when the caller has given up the HTTP request.
-                let _ = answer.send(core.logs().iter().map(|log| log.api_status()).collect());
+                let _ = answer.send(shown.map(|log| log.api_status()).collect());
             })
             .await?;
         logs.extend(found);
@@ -77,9 +87,49 @@ async fn status(State((process, cores)): Shared, Extension(caller): Extension<Ca
         append_port: process.append_port,
         replication_port: process.replication_port,
         disk_full: process.spares.is_full(),
+        checks_branches: true,
+        default_branch: process
+            .data_dir
+            .default_log()
+            .filter(|log| caller.branch().is_none_or(|own| own == log.branch))
+            .map(|log| log.branch.to_string()),
         logs,
-        damaged: process.damaged().clone(),
+        damaged: process.damaged().iter().filter(|log| is_shown(log.branch)).cloned().collect(),
     }))
+}
+
+/// The parameter `branch` of a query. Other parameters are ignored.
+fn branch_in(query: &str) -> Result<Option<BranchId>, ApiError> {
+    let text = query.split('&').find_map(|pair| pair.strip_prefix("branch="));
+    text.map(|text| text.parse().map_err(|error| ApiError::bad_request(format!("branch={text}: {error}")))).transpose()
+}
+
+async fn set_default(
+    State((process, cores)): Shared,
+    Extension(caller): Extension<Caller>,
+    Path((cluster, branch)): Path<(String, String)>,
+) -> Answer<serde_json::Value> {
+    let log = log_id(&cluster, &branch)?;
+    // The call takes followers away from another log.
+    caller.authorize(Call::CreateLog, Scope::WholeLakebase(log.cluster))?;
+    let result = cores
+        .ask(cores.owner_of(log), move |core, answer| {
+            // Dropping the sender reports that this core has no such log.
+            if core.log(log).is_some() {
+                let process = core.process.clone();
+                driver::spawn(async move {
+                    let written = driver::unblock(move || process.data_dir.change_default_log(|_| Some(log)));
+                    // Sending fails when the caller has given up the HTTP request.
+                    let _ = answer.send(written.await);
+                });
+            }
+        })
+        .await;
+    match result {
+        Ok(Ok(())) => Ok(Json(serde_json::json!({}))),
+        Ok(Err(error)) => Err(ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "disk_failed", error.to_string())),
+        Err(unavailable) => Err(gone(&process, log, unavailable)),
+    }
 }
 
 async fn log_status(
@@ -88,7 +138,7 @@ async fn log_status(
     Path((cluster, branch)): Path<(String, String)>,
 ) -> Answer<LogStatus> {
     let log = log_id(&cluster, &branch)?;
-    caller.authorize(Call::SafekeeperStatus, log.cluster)?;
+    caller.authorize(Call::SafekeeperStatus, log)?;
     let status = cores
         .ask(cores.owner_of(log), move |core, answer| {
             // Sending fails when the caller has given up the HTTP request.
@@ -110,7 +160,7 @@ async fn create(
     body: Unread,
 ) -> Result<(StatusCode, Json<LogStatus>), ApiError> {
     let log = log_id(&cluster, &branch)?;
-    let body: CreateLog = body.authorized(Call::CreateLog, log.cluster).await?;
+    let body: CreateLog = body.authorized(Call::CreateLog, log).await?;
     let result = cores
         .ask(cores.owner_of(log), move |core, answer| {
             let core = core.clone();
@@ -140,7 +190,7 @@ async fn delete(
     Path((cluster, branch)): Path<(String, String)>,
 ) -> Answer<serde_json::Value> {
     let log = log_id(&cluster, &branch)?;
-    caller.authorize(Call::DeleteLog, log.cluster)?;
+    caller.authorize(Call::DeleteLog, log)?;
     let result = cores
         .ask(cores.owner_of(log), move |core, answer| {
             let core = core.clone();
@@ -163,7 +213,7 @@ async fn fence(
     body: Unread,
 ) -> Answer<Fenced> {
     let log = log_id(&cluster, &branch)?;
-    let body: Fence = body.authorized(Call::Fence, log.cluster).await?;
+    let body: Fence = body.authorized(Call::Fence, log).await?;
     if body.term == 0 {
         return Err(ApiError::bad_request("term 0 is nobody's; terms start at 1"));
     }
@@ -216,7 +266,7 @@ async fn membership(
     body: Unread,
 ) -> Answer<MembershipChanged> {
     let log = log_id(&cluster, &branch)?;
-    let body: ConfigurationJson = body.authorized(Call::ChangeMembership, log.cluster).await?;
+    let body: ConfigurationJson = body.authorized(Call::ChangeMembership, log).await?;
     let configuration = Configuration::from(body);
     let result = cores
         .ask(cores.owner_of(log), move |core, answer| match core.log(log) {
@@ -249,7 +299,7 @@ async fn set_consumer(
 ) -> Answer<serde_json::Value> {
     let log = log_id(&cluster, &branch)?;
     // Consumers decide which WAL is kept, so setting one needs the right to delete the log.
-    let body: SetConsumer = body.authorized(Call::DeleteLog, log.cluster).await?;
+    let body: SetConsumer = body.authorized(Call::DeleteLog, log).await?;
     let result = cores
         .ask(cores.owner_of(log), move |core, answer| {
             let result = core.log(log).map(|log| log.set_consumer(&name, body.confirmed_lsn));
@@ -270,7 +320,7 @@ async fn remove_consumer(
     Path((cluster, branch, name)): Path<(String, String, String)>,
 ) -> Answer<serde_json::Value> {
     let log = log_id(&cluster, &branch)?;
-    caller.authorize(Call::DeleteLog, log.cluster)?;
+    caller.authorize(Call::DeleteLog, log)?;
     let result = cores
         .ask(cores.owner_of(log), move |core, answer| {
             // Sending fails when the caller has given up the HTTP request.
@@ -290,7 +340,7 @@ async fn remove_shard(
     Path((cluster, branch, shard)): Path<(String, String, u32)>,
 ) -> Answer<serde_json::Value> {
     let log = log_id(&cluster, &branch)?;
-    caller.authorize(Call::DeleteLog, log.cluster)?;
+    caller.authorize(Call::DeleteLog, log)?;
     let result = cores
         .ask(cores.owner_of(log), move |core, answer| {
             // Sending fails when the caller has given up the HTTP request.

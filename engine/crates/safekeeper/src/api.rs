@@ -29,6 +29,12 @@ pub struct Status {
     pub replication_port: u16,
     /// Whether appends that need a new segment are refused.
     pub disk_full: bool,
+    /// Whether the safekeeper refuses certificates of other branches. Older engines do not.
+    #[serde(default)]
+    pub checks_branches: bool,
+    /// Branch of the log that followers get if they name none; `None` if none was set.
+    #[serde(default)]
+    pub default_branch: Option<String>,
     /// All logs that could be opened, sorted.
     pub logs: Vec<LogStatus>,
     /// Logs that could not be opened: they take part in nothing.

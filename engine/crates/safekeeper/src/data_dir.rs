@@ -6,6 +6,7 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 use member_files::{DataDirError, create_directory, sync_directory, write_durably};
@@ -14,10 +15,17 @@ use pgtypes::{DiskId, LogId};
 /// Version of the layout that this program writes and reads.
 const FORMAT: u32 = 1;
 
+/// Name of the file that names the default log.
+const DEFAULT_LOG: &str = "default-log";
+
 /// An opened and locked data directory.
 pub struct DataDir {
     root: PathBuf,
     disk: DiskId,
+    /// The log of followers that name none.
+    default_log: Mutex<Option<LogId>>,
+    /// Held while the file of the default log changes, so that readers of `default_log` never wait for the disk.
+    changing: Mutex<()>,
     /// Holds the lock until the process ends.
     _lock: File,
 }
@@ -60,7 +68,27 @@ impl DataDir {
             create_directory(path)?;
         }
         sync_directory(root).map_err(DataDirError::io(root, "sync"))?;
-        Ok(Self { root: root.to_owned(), disk, _lock: lock })
+        let default_log = Mutex::new(read_default_log(&root.join(DEFAULT_LOG))?);
+        Ok(Self { root: root.to_owned(), disk, default_log, changing: Mutex::default(), _lock: lock })
+    }
+
+    /// The log of followers that name none, if one was set.
+    pub fn default_log(&self) -> Option<LogId> {
+        *self.default_log.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Replaces the default log by what `change` makes of it, durably. Blocks.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn change_default_log(&self, change: impl FnOnce(Option<LogId>) -> Option<LogId>) -> io::Result<()> {
+        let _changing = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+        let log = change(self.default_log());
+        if log != self.default_log() {
+            write_durably(&self.root, DEFAULT_LOG, &log.map_or_else(String::new, |log| format!("{log}\n")))?;
+            *self.default_log.lock().unwrap_or_else(PoisonError::into_inner) = log;
+        }
+        Ok(())
     }
 
     /// The identity that the disk got at its first start.
@@ -101,6 +129,18 @@ impl DataDir {
         logs.sort();
         Ok(logs)
     }
+}
+
+fn read_default_log(path: &Path) -> Result<Option<LogId>, DataDirError> {
+    let text = match fs::read_to_string(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        text => text.map_err(DataDirError::io(path, "read"))?,
+    };
+    let log = Some(text.trim_end()).filter(|text| !text.is_empty()).map(str::parse).transpose();
+    log.map_err(|_| DataDirError::Inconsistent {
+        path: path.to_owned(),
+        reason: "does not name a log (cluster UUID/branch UUID): remove the file".to_owned(),
+    })
 }
 
 fn name(path: &Path) -> String {

@@ -34,7 +34,7 @@ use wire::{append::FollowersReport, postgres::HotStandbyFeedback};
 
 use self::slots::SlotTable;
 pub use self::{
-    admission::{Admission, Admitted, AdmittedDetached},
+    admission::{Admission, Admitted, AdmittedDetached, OfferedLogs},
     metrics::FollowerMetrics,
     slots::SlotLimits,
 };
@@ -172,7 +172,7 @@ impl Followers {
     pub async fn admit(
         self: &Rc<Self>,
         connection: driver::Connection,
-        logs: impl AsyncFnOnce() -> Vec<LogId>,
+        logs: impl AsyncFnOnce() -> OfferedLogs,
     ) -> Option<Admitted> {
         let (_guest, oldest) = self.greetings.enter(connection.closer());
         if let Some(oldest) = oldest {

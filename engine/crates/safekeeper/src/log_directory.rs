@@ -307,7 +307,7 @@ pub async fn delete(core: &Rc<Core>, log: LogId) -> io::Result<bool> {
     core.followers.forget(log);
     let directory = process.data_dir.log(log);
     let existed = driver::unblock({
-        let directory = directory.clone();
+        let (directory, process) = (directory.clone(), process.clone());
         move || -> io::Result<bool> {
             if !directory.exists() {
                 return Ok(false);
@@ -321,6 +321,7 @@ pub async fn delete(core: &Rc<Core>, log: LogId) -> io::Result<bool> {
             std::fs::remove_dir_all(&directory)?;
             let cluster = directory.parent().unwrap_or(Path::new("/"));
             std::fs::File::open(cluster)?.sync_all()?;
+            process.data_dir.change_default_log(|default| default.filter(|default| *default != log))?;
             Ok(true)
         }
     })

@@ -79,7 +79,7 @@ impl Link {
         let destination = Destination {
             address,
             role: Role::Safekeeper,
-            cluster: log.id().cluster,
+            log: log.id(),
             call: Call::Peer,
             connect_limit: CONNECT_LIMIT,
             handshake_limit: CONNECT_LIMIT,

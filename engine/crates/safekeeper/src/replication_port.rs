@@ -12,7 +12,7 @@ use wire::append::FollowersReport;
 use crate::{
     core::{Core, Cores},
     files::ReadError,
-    followers::{Admitted, FollowError, FollowedLog},
+    followers::{Admitted, FollowError, FollowedLog, OfferedLogs},
     log::LogRunner,
 };
 
@@ -148,7 +148,8 @@ pub async fn keep_slots(core: Rc<Core>) {
 }
 
 async fn follow(core: Rc<Core>, connection: Connection) {
-    let Some(admitted) = core.followers.admit(connection, async || all_logs(&core.cores).await).await else { return };
+    let logs = async || OfferedLogs { all: all_logs(&core.cores).await, default: core.process.data_dir.default_log() };
+    let Some(admitted) = core.followers.admit(connection, logs).await else { return };
     let owner = core.cores.owner_of(admitted.log);
     if owner == core.index {
         return serve(core, admitted).await;

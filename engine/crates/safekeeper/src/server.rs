@@ -121,7 +121,7 @@ async fn greet(core: Rc<Core>, connection: Connection, greetings: Rc<Greetings>)
         Purpose::Feed { .. } => Call::Feed,
     };
     let caller = process.caller(connection.peer_certificate().as_deref());
-    if let Err(error) = caller.and_then(|caller| caller.authorize(call, hello.log.cluster)) {
+    if let Err(error) = caller.and_then(|caller| caller.authorize(call, hello.log)) {
         return refuse(process, peer, connection, ErrorCode::NotAllowed, error.to_string()).await;
     }
     let client = Client { peer, frames, _permit: permit };

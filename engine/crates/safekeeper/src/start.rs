@@ -5,7 +5,7 @@
 use std::{io, sync::atomic::Ordering, thread, time::Duration};
 
 use driver::{Listener, Signals, mpsc};
-use identity::{Role, Tls, TlsError};
+use identity::{Role, Scope, Tls, TlsError};
 use member_files::DataDirError;
 use pgtypes::LogId;
 use prometheus_client::registry::Registry;
@@ -62,7 +62,7 @@ pub fn run(config: Config) -> Result<(), StartError> {
     }
     let tls = config.tls_files().map_err(StartError::Config)?.map(Tls::load).transpose()?;
     if let Some(tls) = &tls {
-        tls.check_own(Role::Safekeeper, None)?;
+        tls.check_own(Role::Safekeeper, Scope::WholeLakebase(tls.own().cluster))?;
     } else {
         tracing::warn!("TLS is off: anyone who reaches the ports can rewrite history");
     }

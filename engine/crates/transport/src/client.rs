@@ -4,7 +4,7 @@ use std::{io, time::Duration};
 
 use driver::Connection;
 use identity::{Call, Caller, NotAllowed, Role, Tls};
-use pgtypes::ClusterId;
+use pgtypes::LogId;
 
 /// The server that a client means to reach, and how long the client waits for it.
 pub struct Destination<'a> {
@@ -12,8 +12,8 @@ pub struct Destination<'a> {
     pub address: &'a str,
     /// The role that the server's certificate must name.
     pub role: Role,
-    /// The lakebase that the server's certificate must name.
-    pub cluster: ClusterId,
+    /// The log that the server's certificate must cover.
+    pub log: LogId,
     /// The call that the client is about to make; the error for a server of another role names it.
     pub call: Call,
     /// Time limit for resolving the host and connecting.
@@ -26,19 +26,19 @@ pub struct Destination<'a> {
 ///
 /// # Errors
 /// [`io::Error`] if the server cannot be reached in time or the handshake fails; [`NotAllowed`] if its certificate names another
-/// role or lakebase.
+/// role, lakebase or branch.
 pub async fn connect<E>(destination: Destination<'_>, tls: Option<&Tls>, hello: Vec<u8>) -> Result<Connection, E>
 where
     E: From<io::Error> + From<NotAllowed>,
 {
-    let Destination { address, role, cluster, call, connect_limit, handshake_limit } = destination;
+    let Destination { address, role, log, call, connect_limit, handshake_limit } = destination;
     let mut connection = driver::connect(address, connect_limit).await?;
     if let Some(tls) = tls {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let handshake = connection.upgrade_client(tls.client_config(), host);
         let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no TLS handshake within {handshake_limit:?}"));
         connection = driver::timeout(handshake_limit, handshake).await.ok_or_else(late)??;
-        Caller::of_certificate(connection.peer_certificate().as_deref())?.expect_server(role, cluster, call)?;
+        Caller::of_certificate(connection.peer_certificate().as_deref())?.expect_server(role, log, call)?;
     }
     connection.write_all(hello).await.0?;
     Ok(connection)

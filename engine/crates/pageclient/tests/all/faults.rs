@@ -417,6 +417,31 @@ impl Drop for Certificates {
 }
 
 #[test]
+fn page_server_of_another_branch_is_not_believed() {
+    let certificates = Certificates::new();
+    run(async {
+        let shard = only_shard();
+        for branch in [LOG.branch, pgtypes::BranchId([0xEE; 16])] {
+            let files =
+                ca::issue_for(&certificates.0, Some(branch), Role::PageServer, "server", &["127.0.0.1".to_owned()]);
+            let tls = Tls::load_once(files.expect("a certificate")).expect("sound files");
+            let server = FakeServer::at("127.0.0.1:0", shard, Some(tls), move |_, message, out| {
+                shard.answer(message, out);
+                After::GoOn
+            });
+            let tls = Some(certificates.issue(Role::Operator, "tool"));
+            let tool = PageClient::new(ClientConfig { tls, role: ReaderRole::Tool, ..config(&[&server]) });
+            match tool.expect("a sound map").get_pages(&blocks(0, 1), soon()).await {
+                Ok(_) => assert_eq!(LOG.branch, branch),
+                Err(error) => {
+                    assert!(branch != LOG.branch && error.to_string().contains("belongs to branch"), "{error}")
+                }
+            }
+        }
+    });
+}
+
+#[test]
 fn only_certificates_of_page_servers_are_accepted() {
     let certificates = Certificates::new();
     run(async {

@@ -5,6 +5,7 @@
 mod harness;
 mod world;
 
+mod certificates;
 mod copies;
 mod crashes;
 mod files_outside_wal;

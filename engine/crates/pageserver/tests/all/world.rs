@@ -330,8 +330,10 @@ pub struct PageServer {
     pub wait_limit: String,
     pub objects: PathBuf,
     safekeepers: Vec<u16>,
-    pages: u16,
-    admin: u16,
+    /// Makes the configuration file from the usual one.
+    pub rewrite: Box<dyn Fn(String) -> String + Send + Sync>,
+    pub pages: u16,
+    pub admin: u16,
     metrics: u16,
     child: Option<Child>,
 }
@@ -361,6 +363,7 @@ impl PageServer {
             wait_limit: "30s".to_owned(),
             objects: objects.to_owned(),
             safekeepers,
+            rewrite: Box::new(|config| config),
             pages,
             admin,
             metrics,
@@ -413,7 +416,7 @@ impl PageServer {
             settings.concat(),
         );
         let path = self.directory.join("pageserver.toml");
-        std::fs::write(&path, config).unwrap();
+        std::fs::write(&path, (self.rewrite)(config)).unwrap();
         let child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "world::child_process_runs_a_page_server", "--nocapture"])
             .env(CONFIG, path)

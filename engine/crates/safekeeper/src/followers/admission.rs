@@ -6,7 +6,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use admin::Notices;
 use driver::{Connection, Detached};
-use identity::{Call, FollowerTls, NotAllowed, Tls, peer_of};
+use identity::{Call, FollowerTls, NotAllowed, Scope, Tls, peer_of};
 use pgtypes::LogId;
 use wire::postgres::{
     ErrorReply, FrontendMessage, MessageReader, ProtocolError, Reply, Startup, StartupMessage, options_setting,
@@ -30,6 +30,14 @@ pub struct Admission {
     notices: Notices,
     /// The secret from which verifiers are made up for users that do not exist.
     mock_secret: [u8; 32],
+}
+
+/// The logs that followers can choose from.
+pub struct OfferedLogs {
+    /// All logs of the process.
+    pub all: Vec<LogId>,
+    /// The log of followers that name none.
+    pub default: Option<LogId>,
 }
 
 /// A follower that was let in.
@@ -125,6 +133,8 @@ struct StartupRequest {
     /// The log that the client wants. An error is told only to a client that may follow, so that strangers do not learn which
     /// logs exist.
     log: Result<LogId, ErrorReply>,
+    /// Whether this safekeeper has the log.
+    exists: bool,
 }
 
 impl Admission {
@@ -153,7 +163,7 @@ impl Admission {
     pub(super) async fn admit(
         &self,
         connection: Connection,
-        logs: impl AsyncFnOnce() -> Vec<LogId>,
+        logs: impl AsyncFnOnce() -> OfferedLogs,
         has_place: impl Fn() -> bool,
     ) -> Option<Admitted> {
         let mut who =
@@ -176,7 +186,7 @@ impl Admission {
     async fn log_in(
         &self,
         connection: Connection,
-        logs: impl AsyncFnOnce() -> Vec<LogId>,
+        logs: impl AsyncFnOnce() -> OfferedLogs,
         has_place: impl Fn() -> bool,
         who: &mut String,
     ) -> Result<Admitted, Refusal> {
@@ -186,14 +196,21 @@ impl Admission {
             *who = format!("{user} at {who}");
         }
         let result = async {
-            let requested = read_request(startup, logs).await?;
+            let requested = read_request(startup, login.certified_log(), &logs().await)?;
             let name = self.authenticate(&mut login, &requested).await?;
             // Only clients that may follow get a place: otherwise strangers could take all places.
             if !has_place() {
                 return Err(Refusal::told(sqlstate::TOO_MANY_CONNECTIONS, "sorry, too many followers already"));
             }
             let application = requested.startup.parameter("application_name").unwrap_or_default().to_owned();
-            Ok((requested.log.map_err(Refusal::Told)?, name, application))
+            let log = requested.log.map_err(Refusal::Told)?;
+            if !requested.exists {
+                return Err(Refusal::told(
+                    sqlstate::INVALID_CATALOG_NAME,
+                    format!("log \"{log}\" does not exist here"),
+                ));
+            }
+            Ok((log, name, application))
         };
         match result.await {
             Ok((log, name, application)) => {
@@ -218,8 +235,9 @@ impl Admission {
         }
         let certified = login.connection.peer_certificate().map(|certificate| {
             let peer = peer_of(&certificate).map_err(NotAllowed::from)?;
-            let cluster = requested.log.as_ref().map_or(peer.cluster, |log| log.cluster);
-            peer.authorize(Call::Replicate, cluster).map(|()| peer)
+            // A request without a log is refused later. Its sender is told why if its role may follow.
+            let log = requested.log.as_ref().ok().copied().or(login.certified_log());
+            peer.authorize(Call::Replicate, log.map_or(Scope::WholeLakebase(peer.cluster), Scope::Log)).map(|()| peer)
         });
         if let Some(Ok(peer)) = certified {
             return Ok(peer.name);
@@ -255,8 +273,8 @@ impl Admission {
 }
 
 /// Finds the log that the client wants, from the first of: the setting in `options`, the part of the user name behind `@`, the
-/// only log of the process.
-async fn read_request(startup: Startup, logs: impl AsyncFnOnce() -> Vec<LogId>) -> Result<StartupRequest, Refusal> {
+/// log in its certificate, the default log, the only log of the process.
+fn read_request(startup: Startup, certified: Option<LogId>, logs: &OfferedLogs) -> Result<StartupRequest, Refusal> {
     let Some(name) = startup.parameter("user").filter(|name| !name.is_empty()) else {
         return Err(Refusal::told(sqlstate::INVALID_AUTHORIZATION, "no user name specified in startup packet"));
     };
@@ -271,21 +289,20 @@ async fn read_request(startup: Startup, logs: impl AsyncFnOnce() -> Vec<LogId>) 
         None => (name.to_owned(), None),
     };
     let in_options = startup.parameter("options").and_then(|options| options_setting(options, LOG_SETTING));
-    let log = choose(in_options.or(in_name), &logs().await);
-    Ok(StartupRequest { startup, user, log })
+    let log = choose(in_options.or(in_name), certified.or(logs.default), &logs.all);
+    let exists = log.as_ref().is_ok_and(|log| logs.all.contains(log));
+    Ok(StartupRequest { startup, user, log, exists })
 }
 
-fn choose(named: Option<String>, logs: &[LogId]) -> Result<LogId, ErrorReply> {
+fn choose(named: Option<String>, implied: Option<LogId>, logs: &[LogId]) -> Result<LogId, ErrorReply> {
     let error = |message: String| ErrorReply::fatal(sqlstate::INVALID_CATALOG_NAME, message);
-    match (named, logs) {
-        (Some(text), _) => match text.parse() {
-            Ok(log) if logs.contains(&log) => Ok(log),
-            Ok(log) => Err(error(format!("log \"{log}\" does not exist here"))),
-            Err(_) => Err(error(format!("\"{text}\" does not name a log: expected <cluster>/<branch>"))),
-        },
-        (None, [log]) => Ok(*log),
-        (None, []) => Err(error("this safekeeper has no log".to_owned())),
-        (None, _) => {
+    match (named, implied, logs) {
+        (Some(text), ..) => {
+            text.parse().map_err(|_| error(format!("\"{text}\" does not name a log: expected <cluster>/<branch>")))
+        }
+        (None, Some(log), _) | (None, None, &[log]) => Ok(log),
+        (None, None, []) => Err(error("this safekeeper has no log".to_owned())),
+        (None, None, _) => {
             let detail =
                 format!("Add options='-c {LOG_SETTING}=<cluster>/<branch>', or user=<name>@<cluster>/<branch>.");
             Err(error("this safekeeper has more than one log: say which to follow".to_owned()).with_detail(detail))
@@ -294,6 +311,13 @@ fn choose(named: Option<String>, logs: &[LogId]) -> Result<LogId, ErrorReply> {
 }
 
 impl Login {
+    /// The log of the branch that the client's certificate is restricted to.
+    fn certified_log(&self) -> Option<LogId> {
+        // `authenticate` reports a certificate that names no member.
+        let peer = peer_of(&self.connection.peer_certificate()?).ok()?;
+        Some(LogId { cluster: peer.cluster, branch: peer.branch? })
+    }
+
     /// Reads up to the startup packet, and encrypts the connection when the client asks for it.
     async fn startup(mut self, tls: Option<&Tls>) -> Result<(Login, Startup), Refusal> {
         // Each request may come once: `ProcessStartupPacket` does not answer them again either.

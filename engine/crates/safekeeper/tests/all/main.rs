@@ -5,6 +5,7 @@
 mod harness;
 
 mod archive;
+mod branches;
 mod creation;
 mod feed;
 mod quorum;

@@ -4,6 +4,8 @@
 //! Knows nothing about the single tests.
 #![allow(dead_code, reason = "each test crate uses its own part")]
 
+pub mod certified;
+
 use std::{
     collections::BTreeMap,
     io::{Read, Write},
@@ -109,6 +111,11 @@ impl Safekeeper {
     }
 
     pub fn start(&mut self) {
+        self.spawn();
+        eventually("the admin port to answer", || self.try_call("GET", "/v1/status", None).is_some());
+    }
+
+    pub fn spawn(&mut self) {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
             .args(["--exact", "harness::child_process_runs_a_safekeeper", "--nocapture"])
@@ -119,7 +126,6 @@ impl Safekeeper {
             command.env("LAKEBASE_IO", "polling");
         }
         self.child = Some(command.spawn().unwrap());
-        eventually("the admin port to answer", || self.try_call("GET", "/v1/status", None).is_some());
     }
 
     pub fn kill(&mut self) {

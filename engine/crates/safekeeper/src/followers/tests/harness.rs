@@ -15,7 +15,7 @@ use driver::{Connection, Event, Listener};
 use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgTimeline, SystemId};
 use wire::append::FollowersReport;
 
-use crate::followers::{Admission, FollowError, FollowedLog, FollowerMetrics, Followers, SlotLimits};
+use crate::followers::{Admission, FollowError, FollowedLog, FollowerMetrics, Followers, OfferedLogs, SlotLimits};
 
 const SEGMENT_BYTES: u64 = 16 << 20;
 pub(super) const START: Lsn = Lsn(0x100_0000);
@@ -192,6 +192,7 @@ impl Server {
                 let connection = listener.accept().await.unwrap();
                 let (followers, log, logs) = (serving.clone(), served.clone(), logs.clone());
                 driver::spawn(async move {
+                    let logs = OfferedLogs { all: logs, default: None };
                     let Some(mut admitted) = followers.admit(connection, async move || logs).await else { return };
                     // Every second connection moves to another owner, as a connection moves to the core that owns its log.
                     if number % 2 == 0 {
