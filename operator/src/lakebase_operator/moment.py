@@ -8,8 +8,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from lakebase_operator.api.branch_status import BranchEntry, BranchState
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
-from lakebase_operator.api.status import ClusterStatus, FailoverPhase, FailoverRecord, FailoverState
+from lakebase_operator.api.status import ClusterStatus, FailoverPhase, FailoverRecord, FailoverState, RestorePhase
 from lakebase_operator.api.status import Condition as StoredCondition
 from lakebase_operator.plan.detection import cannot_start
 from lakebase_operator.plan.model import Observed, ObservedMember
@@ -27,6 +28,16 @@ Report = TypeVar("Report")
 
 ALARMS = frozenset({"Degraded", "Fenced", "Paused", "Progressing"})
 """Condition types for which True means a problem."""
+
+RESTORE_PHASES = {
+    RestorePhase.BRANCH: "making the restored state in object storage",
+    RestorePhase.START: "starting the members of the new state",
+    RestorePhase.COMMIT: "storing the new state as the one that serves",
+    RestorePhase.FENCE: "fencing the old state; writes wait",
+}
+"""What happens in each phase of a restore or an undo."""
+STATE_CHARACTERS = 8
+"""People see and type this much of the UUID of a kept state."""
 
 _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 """The steps of a failover, in order."""
@@ -132,6 +143,26 @@ class Snapshot:
 
 
 @dataclass(frozen=True)
+class BranchRow:
+    """A branch in the tree of branches."""
+
+    name: str
+    depth: int
+    """The number of its ancestors among the branches shown."""
+    parent: str
+    """Name of the lakebase or the branch that it was made of, which may be deleted by now."""
+    state: BranchState
+    lsn: str
+    at_ms: int
+    """The time of the parent that it began with; 0 if unknown."""
+    expires_ms: int
+    """0: never."""
+    alone_bytes: int | None
+    """What removing the branch frees; None until it is counted."""
+    note: str = ""
+
+
+@dataclass(frozen=True)
 class Moment:
     """A lakebase at one moment."""
 
@@ -158,6 +189,8 @@ class Moment:
     """Finished failovers, newest first."""
     events: tuple[TimedEvent, ...] = ()
     """Recent events, newest first."""
+    branches: tuple[BranchRow, ...] = ()
+    """Each branch is followed by the branches that were made of it."""
 
 
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
@@ -175,6 +208,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         shards_note=status.shards_note,
         change=None if status.failover is None else _under_way(status.failover, now_ms),
         changes=tuple(finished(record) for record in status.failovers),
+        branches=_tree(name, status.branches),
     )
 
 
@@ -206,6 +240,41 @@ def finished(record: FailoverRecord) -> Change:
         highest_commit_lsn_seen=record.highest_commit_lsn_seen,
         acknowledged_commits_lost=record.acknowledged_commits_lost,
         finished_ms=record.finished_ms,
+    )
+
+
+def _tree(lakebase: str, entries: tuple[BranchEntry, ...]) -> tuple[BranchRow, ...]:
+    # A name can be used again after a deletion, so a branch that is made is known to its children by its UUID.
+    def is_child(entry: BranchEntry, parent: BranchEntry) -> bool:
+        return entry.parent_branch == parent.branch if entry.parent_branch else entry.parent == parent.name
+
+    left = sorted(entries, key=lambda entry: entry.name)
+    rows: list[BranchRow] = []
+    while left:
+        # Waiting branches may name each other as parents; then none of them is a root, and the first one stands in.
+        root = next((entry for entry in left if not any(is_child(entry, other) for other in left)), left[0])
+        left.remove(root)
+        pending = [(root, 0)]
+        while pending:
+            entry, depth = pending.pop()
+            rows.append(_branch_row(lakebase, entry, depth))
+            pending += [(child, depth + 1) for child in reversed(left) if is_child(child, entry)]
+            left = [other for other in left if not is_child(other, entry)]
+    return tuple(rows)
+
+
+def _branch_row(lakebase: str, entry: BranchEntry, depth: int) -> BranchRow:
+    unclaimed = f"to use or delete it, declare a Branch with spec.id {entry.branch}"
+    return BranchRow(
+        name=entry.name,
+        depth=depth,
+        parent=entry.parent or lakebase,
+        state=entry.state,
+        lsn=entry.lsn,
+        at_ms=entry.at_ms,
+        expires_ms=entry.expires_ms,
+        alone_bytes=entry.alone_bytes,
+        note=entry.problem or (unclaimed if entry.state is BranchState.UNCLAIMED else ""),
     )
 
 

@@ -7,6 +7,7 @@ too.
 from collections.abc import Iterator
 from typing import cast
 
+from lakebase_operator.api.branch import FIXED, BranchSpec
 from lakebase_operator.api.cluster import Bootstrap, ClusterSpec
 
 _STATEMENTS = "initdb.postInitSQL"
@@ -27,6 +28,21 @@ def check_change(
         )
     if is_made:
         problems += _check_bootstrap(before.bootstrap, after.bootstrap, is_declared=is_declared)
+    return problems
+
+
+def check_branch_change(before: BranchSpec, after: BranchSpec, *, is_prepared: bool = True) -> list[str]:
+    """Returns one line for each change of a Branch that cannot be carried out. is_prepared: `onCreateSQL` has run."""
+    problems: list[str] = []
+    for field in FIXED:
+        known: str = getattr(before, field)
+        if getattr(after, field) != known:
+            advice = f"write {known!r}" if known else "leave it out"
+            problems.append(f"spec.{field}: it says which data the branch has: {advice}, or make another branch")
+    if is_prepared and after.on_create_sql != before.on_create_sql:
+        problems.append(
+            "spec.onCreateSQL: it was carried out when the branch was made: leave it as it was, or make another branch"
+        )
     return problems
 
 

@@ -7,6 +7,7 @@ import yaml
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
+from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.manifest_yaml import ManifestLoader
 from lakebase_operator.api.model import ACCEPTED
@@ -32,11 +33,7 @@ def read_cluster(text: str | bytes, *, storage_url: str | None = None) -> Lakeba
 
     Raises: ManifestError, the user's fault.
     """
-    try:
-        documents = [document for document in yaml.load_all(text, ManifestLoader) if document is not None]
-    except (yaml.YAMLError, ValueError) as error:
-        # PyYAML also raises ValueError, for example when it reads `0x_` as a number.
-        raise ManifestError([f"this is no YAML: {_yaml_problem(error)}"]) from error
+    documents = _documents(text)
     if len(documents) != 1:
         raise ManifestError([f"{len(documents)} documents: write exactly one LakebaseCluster"])
     if storage_url is not None:
@@ -58,7 +55,7 @@ def parse_cluster(document: object, *, is_checked: bool = False, is_accepted: bo
         raise ManifestError(["a manifest is a mapping that begins with apiVersion, kind, metadata and spec"])
     fields = cast("dict[object, object]", document)
     group = str(fields.get("apiVersion", API_GROUP)).partition("/")[0]
-    if fields.get("kind") not in (None, "LakebaseCluster") and group != API_GROUP:
+    if fields.get("kind") == "Branch" or (fields.get("kind") not in (None, "LakebaseCluster") and group != API_GROUP):
         # Validation would report each field of the other kind as a problem of its own.
         raise ManifestError([f"this is a {fields['kind']}: name a file that has a LakebaseCluster"])
     try:
@@ -66,6 +63,66 @@ def parse_cluster(document: object, *, is_checked: bool = False, is_accepted: bo
         return LakebaseCluster.model_validate(document, extra=extra, context=context)
     except ValidationError as error:
         raise ManifestError(_problems(error)) from error
+
+
+def read_manifests(text: str | bytes, *, storage_url: str | None = None) -> tuple[LakebaseCluster | None, list[Branch]]:
+    """Reads a YAML file with a LakebaseCluster, with Branches, or with both. storage_url: as in `read_cluster`.
+
+    Raises: ManifestError, the user's fault.
+    """
+    documents = _documents(text)
+    others = [document for document in documents if _kind(document) != "Branch"]
+    if len(others) > 1 or not documents:
+        raise ManifestError([f"{len(others)} documents: write exactly one LakebaseCluster, or Branches, or both"])
+    if others and storage_url is not None:
+        _add_missing_storage(others[0], storage_url)
+    cluster, branches = parse_cluster(others[0]) if others else None, dict[str, Branch]()
+    for number, document in enumerate(documents, 1):
+        if _kind(document) != "Branch":
+            continue
+        where = f"document {number}: " if len(documents) > 1 else ""
+        try:
+            branch = parse_branch(document)
+        except ManifestError as error:
+            raise ManifestError([where + problem for problem in error.problems]) from error
+        if branches.setdefault(branch.metadata.name, branch) is not branch:
+            raise ManifestError([f"{where}metadata.name: {branch.metadata.name!r} appears twice: keep one"])
+    return cluster, list(branches.values())
+
+
+def parse_branch(document: object, *, is_checked: bool = False, is_accepted: bool = False) -> Branch:
+    """Reads a Branch from parsed YAML or JSON. The options are those of `parse_cluster`.
+
+    Raises: ManifestError, the user's fault.
+    """
+    if not isinstance(document, dict):
+        raise ManifestError(["a manifest is a mapping that begins with apiVersion, kind, metadata and spec"])
+    fields = cast("dict[object, object]", document)
+    if _kind(fields) not in (None, "Branch"):
+        raise ManifestError([f"this is a {_kind(fields)}: name a file that has a Branch"])
+    try:
+        extra, context = "ignore" if is_checked else None, ACCEPTED if is_accepted else None
+        branch = Branch.model_validate(fields, extra=extra, context=context)
+    except ValidationError as error:
+        raise ManifestError(_problems(error)) from error
+    name, spec = branch.metadata.name, branch.spec
+    if name == spec.cluster:
+        raise ManifestError([f"metadata.name: {name!r} is the name of the lakebase: choose another name"])
+    if spec.parent in (name, spec.cluster):
+        raise ManifestError([f"spec.parent: {spec.parent!r}: name another Branch, or leave it out for the lakebase"])
+    return branch
+
+
+def _documents(text: str | bytes) -> list[object]:
+    try:
+        return [document for document in yaml.load_all(text, ManifestLoader) if document is not None]
+    except (yaml.YAMLError, ValueError) as error:
+        # PyYAML also raises ValueError, for example when it reads `0x_` as a number.
+        raise ManifestError([f"this is no YAML: {_yaml_problem(error)}"]) from error
+
+
+def _kind(document: object) -> object:
+    return cast("dict[object, object]", document).get("kind") if isinstance(document, dict) else None
 
 
 def _add_missing_storage(document: object, url: str) -> None:

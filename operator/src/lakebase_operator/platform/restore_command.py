@@ -1,0 +1,242 @@
+"""The command `restore` on both platforms: shows what would be lost, asks, writes the request, and waits for its record.
+
+The operator decides and carries out (`plan/`). A platform supplies `Restorable`.
+"""
+
+import argparse
+import uuid
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from lakebase_operator.api.branch_status import KeptState, RestoreAnswer, RestoreKind, RestoreRecord
+from lakebase_operator.api.moments import Time, format_time, parse_moment
+from lakebase_operator.api.quantities import format_duration, parse_lsn
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.moment import RESTORE_PHASES, STATE_CHARACTERS
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.conversation import (
+    ANSWER_SECONDS,
+    CommandFailed,
+    Person,
+    add_timeout,
+    size_text,
+    time_text,
+)
+from lakebase_operator.platform.typed_moment import EXAMPLES
+
+HELP = "take the database back to an earlier moment, in place, or undo that"
+
+_LATE_SECONDS = 3.0
+"""The operator may have read a request just before it was replaced. Its answer is awaited for this long."""
+_COUNT_SECONDS = 3.0
+"""An undo waits this long for the number of transactions that it loses. It must also work when no page server answers."""
+
+
+@dataclass(frozen=True)
+class Restorable:
+    """A lakebase, as a platform offers it to the command."""
+
+    name: str
+    undo_for_ms: int
+    """`spec.retention.undoFor`."""
+    command: Callable[[str], str]
+    """Returns the command line for a verb on this lakebase: `kubectl lakebase status demo` for `status`."""
+    read_status: Callable[[], ClusterStatus]
+    read_request: Callable[[], Request | None]
+    write_request: Callable[[Request], None]
+    """Replaces the stored request, and wakes the operator."""
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds the options of `restore`."""
+    target = parser.add_mutually_exclusive_group(required=True)
+    target.add_argument("--to", metavar="MOMENT", help=EXAMPLES)
+    target.add_argument(
+        "--undo",
+        nargs="?",
+        const="",
+        metavar="STATE",
+        help="return to the state before the last restore or undo, or to another kept state that `status` lists",
+    )
+    parser.add_argument("-y", "--yes", action="store_true", help="do not ask")
+    add_timeout(parser)
+
+
+def run(arguments: argparse.Namespace, lakebase: Restorable, person: Person) -> None:
+    """Returns when the restore or the undo is done. Raises: CommandFailed."""
+    status = lakebase.read_status()
+    if status.restore is not None:
+        kind = "an undo" if status.restore.kind is RestoreKind.UNDO else "a restore"
+        raise CommandFailed(f"{kind} of {lakebase.name} is under way: wait for it with `{lakebase.command('status')}`")
+    if status.identity is None:
+        raise CommandFailed(f"{lakebase.name} is not made yet: `{lakebase.command('status')}` shows what it waits for")
+    if arguments.to is not None:
+        kind, from_branch, to = RequestKind.RESTORE, *_show_restore(lakebase, person, arguments.to)
+    else:
+        kind, from_branch = RequestKind.UNDO, status.identity.branch
+        to = _show_undo(lakebase, person, status, arguments.undo)
+    kept_for = format_duration(lakebase.undo_for_ms)
+    person.tell(f"The present state is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it.")
+    if not arguments.yes:
+        person.confirm(f"Restore {lakebase.name}?" if kind is RequestKind.RESTORE else "Undo?")
+    request = Request(str(uuid.uuid4()), kind, to, asked_ms=person.now_ms(), from_branch=from_branch)
+    try:
+        lakebase.write_request(request)
+        status, record = _await_record(lakebase, person, request, arguments.timeout)
+    except KeyboardInterrupt:
+        person.remark(f"the {kind.value} goes on without this command: `{lakebase.command('status')}` shows it")
+        raise
+    if record.problem:
+        raise CommandFailed(f"the {kind.value} failed, and {lakebase.name} is as it was: {record.problem}")
+    person.tell(_closing(lakebase, status, record))
+
+
+def _show_restore(lakebase: Restorable, person: Person, typed: str) -> tuple[str, str]:
+    """Shows what a restore would lose. Returns the state that serves, and the position to restore to."""
+    moment = person.moment("--to", typed)
+    if not moment:
+        raise CommandFailed(f"--to: a restore to now would change nothing: write {EXAMPLES}")
+    answer = _preview(lakebase, person, moment, ANSWER_SECONDS)
+    if answer.problem:
+        raise CommandFailed(f"cannot restore {lakebase.name}: {answer.problem}")
+    parsed = parse_moment(moment)
+    position = f"position {answer.lsn}"
+    target = f"{time_text(parsed.unix_ms)} ({position})" if isinstance(parsed, Time) else position
+    last = f" The last commit that stays is of {time_text(answer.commit_ms)}." if answer.commit_ms else ""
+    wal = f"{size_text(max(0, parse_lsn(answer.newest_lsn) - parse_lsn(answer.lsn)))} of WAL"
+    person.tell(f"{lakebase.name} goes back to {target}.{last}\n{_loss(answer, wal)}")
+    return answer.branch, answer.lsn
+
+
+def _show_undo(lakebase: Restorable, person: Person, status: ClusterStatus, typed: str) -> str:
+    """Shows what an undo would lose. Returns the kept state to return to."""
+    kept = _kept_state(lakebase, status, typed)
+    end = f" (position {kept.end_of_log})" if kept.end_of_log else ""
+    state = kept.branch[:STATE_CHARACTERS]
+    person.tell(f"{lakebase.name} returns to the kept state {state}, as it was left at {time_text(kept.left_ms)}{end}.")
+    since_ms = status.kept[0].left_ms
+    try:
+        answer = _preview(lakebase, person, format_time(since_ms), _COUNT_SECONDS)
+    except CommandFailed as error:
+        answer = RestoreAnswer(request="", problem=str(error))
+    if answer.problem:
+        person.tell(f"Lost: all that was committed since {time_text(since_ms)}, and until the undo is done.")
+    else:
+        person.tell(_loss(answer, f"since {time_text(since_ms)}"))
+    return kept.branch
+
+
+def _kept_state(lakebase: Restorable, status: ClusterStatus, typed: str) -> KeptState:
+    if not status.kept:
+        why = "the state before the last restore has expired" if _last_done(status) else "it was never restored"
+        raise CommandFailed(f"{lakebase.name} has nothing to undo: {why}")
+    found = [each for each in status.kept if each.branch.startswith(typed.strip().lower())]
+    if not found or (typed and len(found) > 1):
+        states = ", ".join(
+            f"{each.branch[:STATE_CHARACTERS]} (left at {time_text(each.left_ms)})" for each in status.kept
+        )
+        raise CommandFailed(f"--undo: {typed!r} does not name one kept state: write one of {states}")
+    return found[0]
+
+
+def _last_done(status: ClusterStatus) -> RestoreRecord | None:
+    return next((record for record in status.restores if not record.problem), None)
+
+
+def _loss(answer: RestoreAnswer, detail: str) -> str:
+    if not answer.commits_after:
+        return f"Lost: no transaction so far ({detail}), but all that is committed until it is done."
+    count = f"about {answer.commits_after:,} transactions" if answer.commits_after > 1 else "1 transaction"
+    newest = f", the newest of {time_text(answer.newest_commit_ms)}" if answer.newest_commit_ms else ""
+    return f"Lost: {count} ({detail}){newest}, and all that is committed until it is done."
+
+
+def _preview(lakebase: Restorable, person: Person, moment: str, seconds: float) -> RestoreAnswer:
+    """Raises: CommandFailed if no answer comes."""
+    request = Request(str(uuid.uuid4()), RequestKind.PREVIEW, moment, asked_ms=person.now_ms())
+    lakebase.write_request(request)
+    status = _await_answer(lakebase, person, request, seconds)
+    if status.restore_answer is None or status.restore_answer.request != request.id:
+        raise CommandFailed(f"nothing was changed: {_silence(status, seconds)}")
+    return status.restore_answer
+
+
+def _await_answer(lakebase: Restorable, person: Person, request: Request, seconds: float) -> ClusterStatus:
+    """Returns the first status that mentions the request, or the last one after `seconds`.
+
+    Raises: CommandFailed if another request has taken its place.
+    """
+    deadline, is_replaced = person.seconds() + seconds, False
+    while not _mentions(status := lakebase.read_status(), request.id):
+        if person.seconds() > deadline:
+            if is_replaced:
+                raise CommandFailed(
+                    f"another request took the place of this one: look at `{lakebase.command('status')}`, and try again"
+                )
+            break
+        if not is_replaced and (stored := lakebase.read_request()) is not None and stored.id != request.id:
+            deadline, is_replaced = person.seconds() + _LATE_SECONDS, True
+        person.pause()
+    return status
+
+
+def _await_record(
+    lakebase: Restorable, person: Person, request: Request, seconds: float
+) -> tuple[ClusterStatus, RestoreRecord]:
+    """Raises: CommandFailed."""
+    deadline, kind = person.seconds() + seconds, request.kind.value
+    status = _await_answer(lakebase, person, request, ANSWER_SECONDS)
+    if not _mentions(status, request.id):
+        status = _withdraw(lakebase, person, request)
+    while (record := next((each for each in status.restores if each.request == request.id), None)) is None:
+        if status.restore_answer is not None and status.restore_answer.request == request.id:
+            raise CommandFailed(f"the {kind} is refused, and nothing was changed: {status.restore_answer.problem}")
+        if status.restore is None or status.restore.request != request.id:
+            raise CommandFailed(f"the status no longer tells of this {kind}: look at `{lakebase.command('status')}`")
+        doing = "; ".join((RESTORE_PHASES[status.restore.phase], *status.waiting[:1]))
+        if person.seconds() > deadline:
+            raise CommandFailed(f"not done within {seconds:g} s, but the {kind} goes on: {doing}")
+        person.progress(doing)
+        person.pause()
+        status = lakebase.read_status()
+    return status, record
+
+
+def _withdraw(lakebase: Restorable, person: Person, request: Request) -> ClusterStatus:
+    """Replaces an unanswered request by a preview, so that an operator that starts later restores nothing unexpectedly.
+
+    Returns the status if the operator has taken the request after all. Raises: CommandFailed otherwise.
+    """
+    now_ms = person.now_ms()
+    lakebase.write_request(Request(str(uuid.uuid4()), RequestKind.PREVIEW, format_time(now_ms), asked_ms=now_ms))
+    deadline = person.seconds() + _LATE_SECONDS
+    while not _mentions(status := lakebase.read_status(), request.id):
+        if person.seconds() > deadline:
+            raise CommandFailed(f"the request is withdrawn: {_silence(status, ANSWER_SECONDS)}")
+        person.pause()
+    return status
+
+
+def _mentions(status: ClusterStatus, request: str) -> bool:
+    return any(each and each.request == request for each in (status.restore_answer, status.restore, *status.restores))
+
+
+def _silence(status: ClusterStatus, seconds: float) -> str:
+    why = (
+        f"it waits for: {'; '.join(status.waiting)}" if status.waiting else "does it run, and can its release restore?"
+    )
+    return f"the operator has not answered within {seconds:g} s: {why}"
+
+
+def _closing(lakebase: Restorable, status: ClusterStatus, record: RestoreRecord) -> str:
+    done = "is restored to" if record.kind is RestoreKind.RESTORE else "is back at"
+    target = f"{time_text(record.at_ms)} (position {record.lsn})" if record.at_ms else f"position {record.lsn}"
+    took = f"It took {record.milliseconds / 1000:.1f} s; writes stood still for {record.standstill_ms} ms."
+    lines = [f"{lakebase.name} {done} {target}. {took}"]
+    if record.lost_after_lsn and record.end_of_log:
+        lines.append(f"Not in the database: the commits after {record.lost_after_lsn}, up to {record.end_of_log}.")
+    for kept in status.kept:
+        if kept.branch == record.from_branch:
+            undo = f"{lakebase.command('restore')} --undo"
+            lines.append(f"The state before is kept until {time_text(kept.until_ms)}: `{undo}` returns to it.")
+    return "\n".join(lines)
