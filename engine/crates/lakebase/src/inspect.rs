@@ -16,8 +16,16 @@ pub(crate) enum Command {
     /// Print the layers of a shard: as its page server has them, or as object storage has them
     #[command(group = clap::ArgGroup::new("source").required(true).args(["pageserver", "object_storage"]))]
     Layers(LayersArguments),
-    /// Print what object storage says about a lakebase (`cluster.json`), as JSON
-    Lakebase(LakebaseArguments),
+    /// Print what object storage says about a lakebase, in the JSON of `cluster.json`
+    Lakebase {
+        #[command(flatten)]
+        lakebase: LakebaseArguments,
+        /// UUID of the branch to describe; without it, the main branch
+        #[arg(long, value_name = "UUID")]
+        branch: Option<BranchId>,
+    },
+    /// Print the branches of a lakebase, and the bytes that each one holds alone, as JSON
+    Branches(LakebaseArguments),
     /// Print who owns the shards of a lakebase in object storage, and what was written there last, as JSON
     Shards(ShardsArguments),
     /// Print which shards serve, and which join or leave in a split or merge, as JSON
@@ -81,9 +89,12 @@ pub(crate) struct LayersArguments {
 pub(crate) fn run(command: &Command) -> CommandResult {
     let arguments = match command {
         Command::Layers(arguments) => arguments,
-        Command::Lakebase(arguments) => {
-            let description =
-                store::read_description(&arguments.object_storage, arguments.cluster, store::OF_OPERATOR)?;
+        Command::Branches(LakebaseArguments { object_storage, cluster }) => {
+            println!("{}", serde_json::to_string_pretty(&store::read_branches(object_storage, *cluster)?)?);
+            return Ok(());
+        }
+        Command::Lakebase { lakebase: LakebaseArguments { object_storage, cluster }, branch } => {
+            let description = store::read_description(object_storage, *cluster, *branch, store::OF_OPERATOR)?;
             println!("{}", serde_json::to_string_pretty(&description)?);
             return Ok(());
         }
@@ -118,7 +129,7 @@ fn stored_shards(arguments: &ShardsArguments) -> Result<Vec<StoredShard>, Box<dy
         let manifest = block_on(store.newest_manifest())?
             .ok_or_else(|| format!("{url}: shard {} of {log} has no manifest there", range.shard))?;
         // Heirs have higher numbers than their parents, so an inherited layer is never the newest beside one of the shard's own.
-        let newest = manifest.layers.iter().map(|layer| layer.id).max();
+        let newest = manifest.layers.iter().map(|layer| layer.id).max_by_key(|id| (id.branch == log.branch, *id));
         found.push(StoredShard {
             shard: range.shard,
             generation: claim.unwrap_or_default().0,
@@ -207,6 +218,7 @@ mod tests {
     fn layers_have_a_line_and_kinds_a_total() {
         let layer = |kind: &str, level, bytes| Layer {
             id: "00000000/0000000000000001-0000000000000002".to_owned(),
+            branch: None,
             kind: kind.to_owned(),
             level,
             begin: "00".repeat(22),

@@ -4,6 +4,7 @@
 //! (`local.rs`). It may not hold the logic of a member: each process is implemented in the crate of the same name, and most
 //! commands make a few calls to admin ports.
 
+mod branch_command;
 mod ca;
 mod config_keys;
 mod export_command;
@@ -65,6 +66,9 @@ enum Command {
     /// End its page servers and safekeepers first: what they write later stays. The same command goes on where one was interrupted
     /// or failed.
     Remove(remove_command::Arguments),
+    /// Branches in object storage, for a lakebase that runs without the operator
+    #[command(subcommand)]
+    Branch(branch_command::Command),
     /// Logs on safekeepers
     #[command(subcommand)]
     Log(log_command::Command),
@@ -122,6 +126,7 @@ fn main() -> ExitCode {
         Command::Compute(arguments) => arguments.run_compute(),
         Command::ConfigKeys => config_keys::run(),
         Command::Ca(command) => ca::run(&command),
+        Command::Branch(command) => branch_command::run(&command),
         Command::Log(command) => log_command::run(&command),
         Command::Fence(arguments) => fence::run(&arguments),
         Command::Grant(arguments) => grant::run(&arguments),

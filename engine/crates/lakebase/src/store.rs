@@ -2,20 +2,22 @@
 
 use std::time::Duration;
 
-use pgtypes::ClusterId;
+use pgtypes::{BranchId, ClusterId};
 use remote_storage::{
-    ClusterDescription, ClusterError, RemoteStorage, RetryPolicies, RetryPolicy, ShardMaps, ShardRange, block_on,
+    BranchError, BranchListJson, BranchLists, ClusterDescription, ClusterError, RemoteStorage, RetryPolicies,
+    RetryPolicy, ShardMaps, ShardRange, block_on,
 };
-use shardstore::ShardMap;
+use shardstore::{BranchStepError, ShardMap};
 
 use crate::LogArguments;
 
-/// Object storage has answered, but has no such lakebase.
+/// Object storage has answered, but has no such lakebase, or the lakebase no such branch.
 #[derive(Debug, thiserror::Error)]
-#[error("{url}: no lakebase {cluster} there; `lakebase import` makes one")]
-pub(crate) struct NoLakebase {
-    url: String,
-    cluster: ClusterId,
+pub(crate) enum NoLakebase {
+    #[error("{url}: no lakebase {cluster} there; `lakebase import` makes one")]
+    Cluster { url: String, cluster: ClusterId },
+    #[error("{url}: lakebase {cluster} has no branch {branch}; `lakebase inspect branches` lists those that it has")]
+    Branch { url: String, cluster: ClusterId, branch: BranchId },
 }
 
 /// How long to retry when the operator runs this command: half of the time that it waits, so that it gets an error message
@@ -24,24 +26,44 @@ pub(crate) const OF_OPERATOR: Duration = Duration::from_secs(4);
 /// How long to retry for a person, who would have to start the command again.
 pub(crate) const OF_USER: Duration = Duration::from_secs(30);
 
-/// Reads the `cluster.json` of a lakebase. Retries for `patience`.
+/// Reads the description of a branch, by default of the main one. Retries for `patience`.
 ///
 /// # Errors
-/// Object storage does not answer, or has no such lakebase.
+/// Object storage does not answer, or has no such lakebase or branch.
 pub(crate) fn read_description(
     url: &str,
     cluster: ClusterId,
+    branch: Option<BranchId>,
     patience: Duration,
 ) -> Result<ClusterDescription, Box<dyn std::error::Error>> {
-    match block_on(ClusterDescription::get(&open(url, patience)?, cluster)) {
-        Err(ClusterError::Storage(error)) if error.is_not_found() => {
-            Err(NoLakebase { url: url.to_owned(), cluster }.into())
+    let lists = BranchLists::new(open(url, patience)?, cluster);
+    block_on(lists.description(branch)).map_err(|error| explained(url, cluster, error))
+}
+
+/// Reads the branch list, and counts the bytes that each branch holds alone.
+///
+/// # Errors
+/// Object storage does not answer, or has no such lakebase.
+pub(crate) fn read_branches(url: &str, cluster: ClusterId) -> Result<BranchListJson, Box<dyn std::error::Error>> {
+    let lists = BranchLists::new(open(url, OF_OPERATOR)?, cluster);
+    let list = block_on(lists.current()).map_err(|error| explained(url, cluster, error))?;
+    Ok(BranchListJson::answer(&list, &block_on(lists.alone_bytes(&list))?))
+}
+
+fn explained(url: &str, cluster: ClusterId, error: BranchError) -> Box<dyn std::error::Error> {
+    let url = url.to_owned();
+    match error {
+        BranchError::Cluster(ClusterError::Storage(error)) if error.is_not_found() => {
+            NoLakebase::Cluster { url, cluster }.into()
         }
-        description => Ok(description?),
+        BranchError::Unfit(BranchStepError::Removed(branch) | BranchStepError::NotMade(branch)) => {
+            NoLakebase::Branch { url, cluster, branch }.into()
+        }
+        error => error.into(),
     }
 }
 
-/// Like [`read_with_map`], with the shards that serve today in place of those of the import.
+/// Like [`read_with_map`], with the shards that serve today in place of the first ones.
 ///
 /// # Errors
 /// Those of [`read_with_map`].
@@ -54,21 +76,16 @@ pub(crate) fn read_cluster(
     Ok(ClusterDescription { shards: map.serving.into_iter().map(ShardRange::from).collect(), ..description })
 }
 
-/// Like [`read_description`], but also checks the branch, and reads its newest shard map.
+/// Like [`read_description`], but also reads the newest shard map.
 ///
 /// # Errors
-/// Those of [`read_description`], the lakebase has another branch, or the shard map is damaged.
+/// Those of [`read_description`], or the shard map is damaged.
 pub(crate) fn read_with_map(
     url: &str,
     log: LogArguments,
     patience: Duration,
 ) -> Result<(ClusterDescription, ShardMap), Box<dyn std::error::Error>> {
-    let description = read_description(url, log.cluster, patience)?;
-    if description.branch != log.branch {
-        return Err(
-            format!("{url}: lakebase {} has branch {}, not {}", log.cluster, description.branch, log.branch).into()
-        );
-    }
+    let description = read_description(url, log.cluster, Some(log.branch), patience)?;
     let map = block_on(ShardMaps::new(open(url, patience)?, description.log()).current(&description))?;
     Ok((description, map))
 }

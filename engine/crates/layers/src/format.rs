@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use pgtypes::{BranchId, ClusterId, LogId, Lsn};
+use pgtypes::{BranchId, ClusterId, Lsn};
 
 use crate::{
     error::LayerError,
@@ -84,8 +84,8 @@ pub(crate) fn encode_header(identity: &LayerIdentity, kind: LayerKind) -> (Vec<u
     put(&mut bytes, kind_number(kind));
     put(&mut bytes, 0u8);
     put(&mut bytes, identity.id.shard.0);
-    bytes.extend_from_slice(&identity.log.cluster.0);
-    bytes.extend_from_slice(&identity.log.branch.0);
+    bytes.extend_from_slice(&identity.cluster.0);
+    bytes.extend_from_slice(&identity.id.branch.0);
     put(&mut bytes, identity.id.generation.0);
     put(&mut bytes, identity.id.number);
     put(&mut bytes, identity.stripe_blocks);
@@ -120,9 +120,9 @@ fn decode_header(bytes: &[u8]) -> Result<(LayerIdentity, LayerKind, u32), LayerE
     let kind = kind_of_number(fields.u8()?)?;
     let _reserved = fields.u8()?;
     let shard = ShardId(fields.u32()?);
-    let log = LogId { cluster: ClusterId(fields.array()?), branch: BranchId(fields.array()?) };
-    let id = LayerId { shard, generation: ShardGeneration(fields.u64()?), number: fields.u64()? };
-    let identity = LayerIdentity { log, id, stripe_blocks: fields.u32()? };
+    let (cluster, branch) = (ClusterId(fields.array()?), BranchId(fields.array()?));
+    let id = LayerId { branch, shard, generation: ShardGeneration(fields.u64()?), number: fields.u64()? };
+    let identity = LayerIdentity { cluster, id, stripe_blocks: fields.u32()? };
     Ok((identity, kind, seed))
 }
 

@@ -2,7 +2,7 @@
 
 use core::fmt;
 
-use pgtypes::{LogId, Lsn};
+use pgtypes::{BranchId, ClusterId, Lsn};
 
 use crate::key::{Key, KeyRange};
 
@@ -14,9 +14,11 @@ pub struct ShardId(pub u32);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct ShardGeneration(pub u64);
 
-/// Name of a layer within its branch. Two owners of a shard never create the same name, since their generations differ.
+/// Name of a layer within its lakebase. Two owners of a shard never create the same name, since their generations differ.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct LayerId {
+    /// The branch whose shard wrote the layer. Branches that were made of it may refer to the layer.
+    pub branch: BranchId,
     /// The shard whose owner wrote the layer. After a split or merge other shards may refer to it.
     pub shard: ShardId,
     /// The generation of the owner that wrote the layer.
@@ -25,6 +27,7 @@ pub struct LayerId {
     pub number: u64,
 }
 
+/// Leaves the branch out.
 impl fmt::Display for LayerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:08x}/{:016x}-{:016x}", self.shard.0, self.generation.0, self.number)
@@ -43,8 +46,7 @@ pub struct PieceId {
 /// this.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct LayerIdentity {
-    /// Lakebase and branch. A branch refers to its parent's layers by the parent's identity.
-    pub log: LogId,
+    pub cluster: ClusterId,
     pub id: LayerId,
     /// [`crate::Striping::stripe_blocks`] of the lakebase.
     pub stripe_blocks: u32,
@@ -93,7 +95,7 @@ pub struct LayerDescription {
     /// The longest chain of a key in the layer: values that a read needs, back to one that starts the page or to the layer's
     /// beginning.
     pub chain_max: u32,
-    /// Whether only a piece of the file counts, because a split or merge cut it: the file may have values outside `keys` and
+    /// Whether only a piece of the file counts, because a split, merge or branch cut it: the file may have values outside `keys` and
     /// behind `lsns`, which readers must skip ([`LayerDescription::covers`]). Sizes and counts are those of the whole file.
     pub is_cut: bool,
 }

@@ -3,7 +3,8 @@
 //! An [`OpenLayer`] collects values (WAL records, page images) in memory. Frozen, it becomes a *delta layer* file. *Image layers*
 //! have all pages of a range of keys as of one LSN. [`choose`] decides what to compact, [`collect`] which layers to remove. The
 //! [`LayerMap`] knows the live layers; with their indexes in memory it plans a read down to the bytes ([`LayerMap::plan_read`]).
-//! [`derive`] makes the first manifest of a shard from the manifests of the shards that it replaces.
+//! [`derive`] makes the first manifest of a shard from the manifests of the shards that it replaces, and
+//! [`derive_branch`] that of a branch's shard.
 //!
 //! It promises that a damaged or missing layer is an error, and is never taken for a page that does not exist. Pure: it may not
 //! touch files, object storage or clocks, and does not know what a record does to a page. Bytes: `docs/formats/layers.md`. Read
@@ -33,7 +34,7 @@ mod varint;
 mod writer;
 
 pub use compaction::{Choice, Limits, MergeTask, choose, image_keys, new_bytes};
-pub use derive::{DeriveError, derive};
+pub use derive::{BranchPoint, DeriveError, derive, derive_branch};
 pub use error::{LayerError, PutError};
 pub use filter::KeyHash;
 pub use format::{ByteRange, HEADER_BYTES, LayerFile, TRAILER_BYTES, VERSION};

@@ -3,8 +3,7 @@
 //! To open a shard, a page server reads its newest manifest, builds the [`crate::LayerMap`] from it, and asks for WAL from
 //! [`Manifest::through`] on. Knows nothing about where manifests are stored: see `remote-storage`.
 
-use alloc::vec::Vec;
-use core::num::NonZeroU64;
+use alloc::{collections::BTreeSet, vec::Vec};
 
 use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgTimeline, SystemId};
 use thiserror::Error;
@@ -16,16 +15,19 @@ use crate::{
     key::{HashRange, KEY_BYTES, Key, KeyRange},
 };
 
-/// The highest version that can be read. It is written only by shards that took part in a split or merge; all others write 1.
-pub const MANIFEST_VERSION: u16 = 2;
+/// The highest version that can be read. A shard writes the lowest that it can: 3 if its lakebase has branches, else 2 if it took
+/// part in a split or merge, else 1.
+pub const MANIFEST_VERSION: u16 = 3;
 /// The most layers that a manifest names. Their manifest has 120 MB; compaction leaves far fewer. A shard with more has to be
 /// compacted or split before it can write another manifest.
 pub const MANIFEST_LAYERS_MAX: usize = 1 << 20;
 
 const MAGIC: &[u8; 8] = b"LBMANIF\0";
 const HEADER_BYTES: usize = 160;
-/// Version 2 has [`Manifest::map_version`] behind the header of version 1.
+/// Versions 2 and 3 have [`Manifest::map_version`] behind the header of version 1.
 const MAP_VERSION_BYTES: usize = 8;
+/// Version 3 then names the *sources*: the other branches whose layers the shard has.
+const SOURCE_BYTES: usize = 32;
 const LAYER_BYTES: usize = 112;
 const CHECKSUM_BYTES: usize = 4;
 
@@ -58,7 +60,10 @@ pub struct Manifest {
     /// tells its heirs with it that it knows of them. Above 0 the format is version 2, so that an engine that knows no shared
     /// layers refuses the shard instead of removing them.
     pub map_version: u64,
-    /// The layers, each piece once. After a split or merge other shards' layers are among them. [`Manifest::decode`] sorts them by
+    /// Whether the shard may share layers with other branches. The format is then version 3, so that an engine that knows no
+    /// branches refuses the shard instead of removing their layers.
+    pub knows_branches: bool,
+    /// The layers, each piece once. Layers of other shards and branches may be among them. [`Manifest::decode`] sorts them by
     /// their identities.
     pub layers: Vec<LayerDescription>,
 }
@@ -93,10 +98,6 @@ pub enum ManifestError {
     /// More than [`MANIFEST_LAYERS_MAX`] layers.
     #[error("manifest: {0} layers are too many, {MANIFEST_LAYERS_MAX} is the most: compact or split the shard")]
     TooManyLayers(usize),
-    /// The shard shares layers with another branch. This version knows no branches: it would serve a branch without its parent's
-    /// layers, or remove layers that a branch needs.
-    #[error("manifest: the shard shares layers with another branch: a later version of lakebase is needed")]
-    SharedLayers,
 }
 
 impl From<LayerError> for ManifestError {
@@ -119,9 +120,10 @@ impl Manifest {
         let mut layers: Vec<&LayerDescription> = self.layers.iter().collect();
         layers.sort_unstable_by_key(|layer| layer.piece());
         self.check(layers.iter().copied())?;
+        let sources = self.sources();
         let mut bytes = Vec::with_capacity(HEADER_BYTES + layers.len() * LAYER_BYTES + CHECKSUM_BYTES);
         bytes.extend_from_slice(MAGIC);
-        put(&mut bytes, if self.map_version == 0 { 1 } else { MANIFEST_VERSION });
+        put(&mut bytes, self.version());
         put(&mut bytes, u8::from(self.checksums));
         put(&mut bytes, 0u8);
         put(&mut bytes, self.shard.0);
@@ -142,13 +144,17 @@ impl Manifest {
         put(&mut bytes, self.through.timeline.0);
         put(&mut bytes, layers.len() as u32);
         put(&mut bytes, self.next_layer);
-        // The rest of the header stays zero: it counts the branches that share layers with this one, and this version has none.
+        put(&mut bytes, sources.len() as u32);
         bytes.resize(HEADER_BYTES, 0);
-        if self.map_version > 0 {
+        if self.version() > 1 {
             put(&mut bytes, self.map_version);
         }
+        for source in &sources {
+            bytes.extend_from_slice(&self.log.cluster.0);
+            bytes.extend_from_slice(&source.0);
+        }
         for layer in layers {
-            put_layer(&mut bytes, layer);
+            put_layer(&mut bytes, layer, sources.binary_search(&layer.id.branch).map_or(0, |at| at as u16 + 1));
         }
         let crc = wal::crc32c(0, &bytes);
         put(&mut bytes, crc);
@@ -178,19 +184,45 @@ impl Manifest {
         if crc != wal::crc32c(0, summed).to_le_bytes() {
             return Err(ManifestError::Checksum);
         }
-        let (header, described) = summed.split_at(header_bytes);
-        let (mut manifest, count) = decode_header(header)?;
-        // Checks the number of layers against the bytes before it allocates memory for them.
-        let length = (count as u64).saturating_mul(LAYER_BYTES as u64);
-        if described.len() as u64 != length {
+        let (header, rest) = summed.split_at(header_bytes);
+        let (mut manifest, source_count, layer_count) = decode_header(header, found)?;
+        // Checks the numbers against the bytes before it allocates memory for them.
+        let length = u64::from(source_count) * SOURCE_BYTES as u64 + u64::from(layer_count) * LAYER_BYTES as u64;
+        if rest.len() as u64 != length {
             return Err(ManifestError::Length {
                 found: bytes.len() as u64,
                 expected: length.saturating_add(expected(least)),
             });
         }
-        manifest.layers = described.chunks_exact(LAYER_BYTES).map(decode_layer).collect::<Result<_, _>>()?;
+        let (sources, described) = rest.split_at(source_count as usize * SOURCE_BYTES);
+        let mut branches = Vec::from([manifest.log.branch]);
+        for mut source in sources.chunks_exact(SOURCE_BYTES).map(Fields) {
+            if ClusterId(source.array()?) != manifest.log.cluster {
+                return Err(ManifestError::Malformed("a source is of another lakebase"));
+            }
+            branches.push(BranchId(source.array()?));
+        }
+        let layers = described.chunks_exact(LAYER_BYTES).map(|layer| decode_layer(layer, &branches));
+        manifest.layers = layers.collect::<Result<_, _>>()?;
         manifest.check(manifest.layers.iter())?;
+        if manifest.sources() != branches[1..] {
+            return Err(ManifestError::Malformed("the sources are not those of the layers"));
+        }
         Ok(manifest)
+    }
+
+    fn version(&self) -> u16 {
+        match (self.knows_branches, self.map_version) {
+            (true, _) => 3,
+            (false, 1..) => 2,
+            (false, 0) => 1,
+        }
+    }
+
+    /// The other branches whose layers the manifest names, ascending.
+    fn sources(&self) -> Vec<BranchId> {
+        let others = self.layers.iter().map(|layer| layer.id.branch).filter(|branch| *branch != self.log.branch);
+        others.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Checks the rules of a manifest. `layers` are sorted by their identities.
@@ -211,6 +243,9 @@ impl Manifest {
         if self.horizon > self.through.record_end {
             return malformed("the horizon is ahead of the log");
         }
+        if self.sources().len() > if self.knows_branches { u16::MAX.into() } else { 0 } {
+            return malformed("log of a layer");
+        }
         let mut before: Option<&LayerDescription> = None;
         for layer in layers {
             let is_next_piece =
@@ -219,7 +254,7 @@ impl Manifest {
                 return malformed("layers are out of order or named twice");
             }
             before = Some(layer);
-            if layer.is_cut && self.map_version == 0 {
+            if layer.is_cut && self.version() == 1 {
                 return malformed("reserved bytes");
             }
             let (keys, lsns) = (layer.keys, layer.lsns);
@@ -230,7 +265,8 @@ impl Manifest {
             if layer.lsns.through > self.through.record_end {
                 return malformed("a layer is ahead of the log");
             }
-            let own = layer.id.shard == self.shard && layer.id.generation == self.generation;
+            let own = (layer.id.branch, layer.id.shard, layer.id.generation)
+                == (self.log.branch, self.shard, self.generation);
             if own && layer.id.number >= self.next_layer {
                 return malformed("number of the next layer");
             }
@@ -239,8 +275,8 @@ impl Manifest {
     }
 }
 
-/// Decodes everything but the layers; returns how many of them have to follow.
-fn decode_header(header: &[u8]) -> Result<(Manifest, u32), ManifestError> {
+/// Decodes everything but the sources and the layers; returns how many of each have to follow.
+fn decode_header(header: &[u8], version: u16) -> Result<(Manifest, u32, u32), ManifestError> {
     let mut fields = Fields(&header[10..]);
     let checksums = match fields.u8()? {
         0 => false,
@@ -267,17 +303,14 @@ fn decode_header(header: &[u8]) -> Result<(Manifest, u32), ManifestError> {
     through.timeline = PgTimeline(fields.u32()?);
     let count = fields.u32()?;
     let next_layer = fields.u64()?;
-    let (sources, dependants) = (fields.u32()?, fields.u32()?);
-    if reserved != 0 {
+    let (sources, unused) = (fields.u32()?, fields.u32()?);
+    if reserved != 0 || unused != 0 || version < 3 && sources != 0 {
         return Err(ManifestError::Malformed("reserved bytes"));
     }
-    if sources != 0 || dependants != 0 {
-        return Err(ManifestError::SharedLayers);
+    let map_version = if version == 1 { 0 } else { fields.u64()? };
+    if version == 2 && map_version == 0 {
+        return Err(ManifestError::Malformed("version of the shard map"));
     }
-    let map_version = match fields.0.is_empty() {
-        true => 0,
-        false => NonZeroU64::new(fields.u64()?).ok_or(ManifestError::Malformed("version of the shard map"))?.get(),
-    };
     let manifest = Manifest {
         log,
         shard,
@@ -292,17 +325,18 @@ fn decode_header(header: &[u8]) -> Result<(Manifest, u32), ManifestError> {
         through,
         next_layer,
         map_version,
+        knows_branches: version == 3,
         layers: Vec::new(),
     };
-    Ok((manifest, count))
+    Ok((manifest, sources, count))
 }
 
-fn put_layer(bytes: &mut Vec<u8>, layer: &LayerDescription) {
+/// `log` is 0 for a layer of the manifest's own branch, else the number of its source, from 1.
+fn put_layer(bytes: &mut Vec<u8>, layer: &LayerDescription, log: u16) {
     put(bytes, layer.id.shard.0);
     put(bytes, kind_number(layer.kind));
     put(bytes, layer.level);
-    // Number of the layer's log: 0 is the manifest's own.
-    put(bytes, 0u16);
+    put(bytes, log);
     put(bytes, layer.id.generation.0);
     put(bytes, layer.id.number);
     put(bytes, layer.lsns.after.0);
@@ -315,22 +349,20 @@ fn put_layer(bytes: &mut Vec<u8>, layer: &LayerDescription) {
     put(bytes, u64::from(layer.is_cut));
 }
 
-fn decode_layer(bytes: &[u8]) -> Result<LayerDescription, ManifestError> {
+/// `branches` are the manifest's own, and then its sources.
+fn decode_layer(bytes: &[u8], branches: &[BranchId]) -> Result<LayerDescription, ManifestError> {
     let mut fields = Fields(bytes);
     let shard = ShardId(fields.u32()?);
     let kind = kind_of_number(fields.u8()?)?;
     let level = fields.u8()?;
-    let log: [u8; 2] = fields.array()?;
-    let id = LayerId { shard, generation: ShardGeneration(fields.u64()?), number: fields.u64()? };
+    let log = usize::from(u16::from_le_bytes(fields.array()?));
+    let branch = *branches.get(log).ok_or(ManifestError::Malformed("log of a layer"))?;
+    let id = LayerId { branch, shard, generation: ShardGeneration(fields.u64()?), number: fields.u64()? };
     let lsns = LsnRange { after: Lsn(fields.u64()?), through: Lsn(fields.u64()?) };
     let (file_bytes, values) = (fields.u64()?, fields.u64()?);
     let chain_max = fields.u32()?;
     let mut key = || fields.array::<KEY_BYTES>().map(Key::from_bytes);
     let keys = KeyRange { begin: key()?, end: key()? };
-    // This version has no branches, so a layer can only belong to the manifest's own log.
-    if log != [0; 2] {
-        return Err(ManifestError::Malformed("log of a layer"));
-    }
     let is_cut = match fields.u64()? {
         0 => false,
         1 => true,

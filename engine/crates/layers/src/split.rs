@@ -173,7 +173,7 @@ fn after(identity: LayerIdentity) -> LayerIdentity {
 
 #[cfg(test)]
 mod tests {
-    use pgtypes::{BranchId, ClusterId, LogId};
+    use pgtypes::{BranchId, ClusterId};
     use wal::{Fork, RelFileLocator};
 
     use super::*;
@@ -184,8 +184,9 @@ mod tests {
 
     #[test]
     fn part_without_values_extends_the_layer_beneath() {
-        let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
-        let id = |number| LayerId { shard: ShardId(0), generation: ShardGeneration(1), number };
+        let cluster = ClusterId([1; 16]);
+        let id =
+            |number| LayerId { branch: BranchId([2; 16]), shard: ShardId(0), generation: ShardGeneration(1), number };
         let cuts: Vec<Key> = [100, 200].map(Key::first_of_hash).into();
         let beneath = LayerDescription {
             id: id(3),
@@ -202,7 +203,7 @@ mod tests {
         split.cuts.extend(&cuts);
         split.beneath.insert(cuts[0], beneath);
         let lsns = LsnRange { after: Lsn(20), through: Lsn(30) };
-        let mut writer = SplitWriter::deltas(LayerIdentity { log, id: id(50), stripe_blocks: 16 }, split, lsns);
+        let mut writer = SplitWriter::deltas(LayerIdentity { cluster, id: id(50), stripe_blocks: 16 }, split, lsns);
         writer.push(Key::first_of_hash(1), Lsn(25), ValueKind::Record, b"a record").unwrap();
 
         let row = writer.finish().unwrap().into_iter().filter(|output| !matches!(output, LayerOutput::Bytes(..)));
@@ -227,10 +228,10 @@ mod tests {
     /// A merge that needed an image of the block then failed with `MissingLayer`, and compaction of the whole shard stood still.
     #[test]
     fn image_layers_end_between_stripes() {
-        let id = LayerId { shard: ShardId(0), generation: ShardGeneration(1), number: 1 };
-        let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
+        let id = LayerId { branch: BranchId([2; 16]), shard: ShardId(0), generation: ShardGeneration(1), number: 1 };
+        let cluster = ClusterId([1; 16]);
         let split = Split::uncut(KeyRange::ALL, 40_000);
-        let mut writer = SplitWriter::images(LayerIdentity { log, id, stripe_blocks: 16 }, split, Lsn(100));
+        let mut writer = SplitWriter::images(LayerIdentity { cluster, id, stripe_blocks: 16 }, split, Lsn(100));
         let striping = Striping { stripe_blocks: 16 };
         let relation = RelFileLocator { tablespace: 1663, database: 5, relation: 16384 };
         let mut keys: Vec<Key> = (0..160).map(|block| striping.block(relation, Fork::Main, block)).collect();

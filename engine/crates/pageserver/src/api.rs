@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use admin::text;
 use layers::{LayerDescription, LayerKind};
 use pgtypes::{BranchId, ClusterId, Lsn};
-use remote_storage::{ShardMapJson, ShardRange};
+use remote_storage::{BranchUuid, ShardMapJson, ShardRange};
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/status`.
@@ -84,6 +84,11 @@ pub struct Status {
     pub standing: Standing,
     /// The newest shard map that the page server has read; `None` if it knows of no split or merge.
     pub shard_map: Option<ShardMapJson>,
+    /// Version of the newest branch list that the page server has read; 0 if it knows of none.
+    #[serde(default)]
+    pub branch_list_version: u64,
+    /// The main branch according to that list.
+    pub main_branch: Option<BranchUuid>,
     /// Whether this owner has written a manifest, has no lost layer, and has fetched what it needs to take over readers.
     pub is_ready: bool,
     /// Bytes of layers that an heir has yet to fetch.
@@ -157,6 +162,8 @@ pub enum StorageTroubleCode {
 pub struct Layer {
     /// Name of the layer: `shard/generation-number`, hexadecimal.
     pub id: String,
+    /// The branch that wrote the layer. Older page servers do not say.
+    pub branch: Option<BranchUuid>,
     /// Kind of the layer: `delta` or `image`.
     pub kind: String,
     /// 0 for a frozen layer, 1 for a compacted one.
@@ -189,6 +196,7 @@ impl Layer {
         let hexadecimal = |key: layers::Key| key.to_bytes().iter().map(|byte| format!("{byte:02x}")).collect();
         Layer {
             id: layer.id.to_string(),
+            branch: Some(BranchUuid(layer.id.branch)),
             kind: match layer.kind {
                 LayerKind::Delta => "delta".to_owned(),
                 LayerKind::Image => "image".to_owned(),

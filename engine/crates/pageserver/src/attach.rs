@@ -142,7 +142,7 @@ async fn pause(process: &Process, error: &ShardError) -> Result<(), StartError> 
 /// Finds the manifest to start from. A new heir waits here for its parents.
 async fn find_start(process: &Process, store: &ShardStore) -> Result<Start, StartError> {
     let config = &process.config;
-    let mut attach = Attach::new(Span { shard: config.shard(), range: config.range() });
+    let mut attach = Attach::new(config.branch, Span { shard: config.shard(), range: config.range() });
     let (begun, mut parents_pause) = (driver::now(), PARENTS_PAUSE);
     loop {
         let answer = match store.read(attach.request()).await {
@@ -169,7 +169,9 @@ async fn find_start(process: &Process, store: &ShardStore) -> Result<Start, Star
                 return Err(StartError::Superseded(text));
             }
             Ok(Attaching::Ready(start)) => return Ok(*start),
-            Err(error @ AttachError::Retired) => return Err(StartError::Superseded(error.to_string())),
+            Err(error @ (AttachError::Retired | AttachError::NotListed)) => {
+                return Err(StartError::Superseded(error.to_string()));
+            }
             Err(error) => return Err(StartError::Manifest(error.to_string())),
         }
     }

@@ -72,13 +72,11 @@ impl BlockCache {
 
 #[cfg(test)]
 mod tests {
-    use layers::{ShardGeneration, ShardId};
-
     use super::*;
 
     #[test]
     fn cache_is_bounded_and_keeps_used_blocks() {
-        let layer = LayerId { shard: ShardId(1), generation: ShardGeneration(1), number: 1 };
+        let layer = LayerId::default();
         let cache = BlockCache::new(1000);
         for number in 0..100 {
             cache.put(layer, number, Rc::new(vec![0; 100]));

@@ -14,7 +14,6 @@ use shard::Poisoned;
 use shardstore::{Change, Work};
 
 use crate::{
-    data_dir::layer_path,
     fault_point,
     flush::{LayerFileWriter, WriteError},
     images_between::ImagesBetween,
@@ -214,7 +213,7 @@ impl Owner {
     /// Removes files that a failed compaction had already finished. Their numbers are consecutive.
     fn remove_leftovers(&self, first: LayerId) {
         for number in first.number.. {
-            let path = layer_path(self.files.directory(), LayerId { number, ..first });
+            let path = self.files.directory().file(LayerId { number, ..first });
             // If the file is missing, there are no more. After another error the next start removes the rest.
             if fs::remove_file(path).is_err() {
                 return;
@@ -257,7 +256,8 @@ impl Owner {
         }
         fault_point::pass(steps[0]);
         self.tell(|machine| machine.handle_unused(gone.iter().copied()));
-        self.until(|| self.machine.borrow().is_removal_idle()).await;
+        // With branches a removal may have to read the manifests of all of them, which must not hold compaction up.
+        self.until(|| self.machine.borrow().is_removal_idle() || self.machine.borrow().branch_list().is_some()).await;
         fault_point::pass(steps[1]);
         self.process.metrics.collected.inc_by(gone.len() as u64);
         self.changed.set();

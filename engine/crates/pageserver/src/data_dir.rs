@@ -12,7 +12,7 @@ use std::{
 
 use layers::{LayerId, ShardGeneration, ShardId};
 use member_files::{DataDirError, create_directory, sync_directory, write_durably};
-use pgtypes::LogId;
+use pgtypes::{BranchId, LogId};
 use remote_storage::ClaimNonce;
 
 /// Version of the directory's layout that this program reads and writes.
@@ -27,6 +27,7 @@ const UNFINISHED: &str = ".unfinished";
 #[derive(Debug)]
 pub struct DataDir {
     root: PathBuf,
+    branch: BranchId,
     /// Holds the lock until the process stops.
     _lock: File,
 }
@@ -90,12 +91,12 @@ impl DataDir {
         let layers = root.join("layers");
         create_directory(&layers)?;
         sync_directory(root).map_err(DataDirError::io(root, "sync"))?;
-        Ok(Self { root: root.to_owned(), _lock: lock })
+        Ok(Self { root: root.to_owned(), branch: log.branch, _lock: lock })
     }
 
     /// Directory of the layer files.
-    pub fn layers(&self) -> PathBuf {
-        self.root.join("layers")
+    pub fn layers(&self) -> LayerDirectory {
+        LayerDirectory { path: self.root.join("layers"), branch: self.branch }
     }
 
     /// The claim that this disk stored last.
@@ -139,14 +140,14 @@ impl DataDir {
 
     /// Removes one layer file, finished or not; `false` if there is none.
     fn give_up_a_layer(&self) -> bool {
-        let files = fs::read_dir(self.layers()).into_iter().flatten().flatten();
-        let is_ours = |name: &str| layer_of_name(name).is_some() || is_unfinished(name);
+        let files = fs::read_dir(self.layers().path).into_iter().flatten().flatten();
+        let is_ours = |name: &str| layer_of_name(name, self.branch).is_some() || is_unfinished(name, self.branch);
         let mut ours = files.filter(|file| file.file_name().to_str().is_some_and(is_ours));
         ours.any(|file| fs::remove_file(file.path()).is_ok())
     }
 
     pub fn remove_layer(&self, layer: LayerId) -> Result<(), DataDirError> {
-        let path = layer_path(&self.layers(), layer);
+        let path = self.layers().file(layer);
         fs::remove_file(&path).map_err(DataDirError::io(&path, "remove"))
     }
 
@@ -155,19 +156,19 @@ impl DataDir {
     /// # Errors
     /// The directory cannot be read, or a file cannot be removed.
     pub fn take_stock(&self) -> Result<Vec<(LayerId, u64)>, DataDirError> {
-        let directory = self.layers();
+        let directory = self.layers().path;
         let mut found = Vec::new();
         for entry in fs::read_dir(&directory).map_err(DataDirError::io(&directory, "list"))? {
             let path = entry.map_err(DataDirError::io(&directory, "list"))?.path();
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            match layer_of_name(name) {
+            match layer_of_name(name, self.branch) {
                 Some(id) => {
                     let bytes = fs::metadata(&path).map_err(DataDirError::io(&path, "stat"))?.len();
                     found.push((id, bytes));
                 }
                 // A file that was being written or fetched. On NFS, also a file that was removed while it was open before the
                 // machine failed.
-                None if is_unfinished(name) || name.starts_with(".nfs") => {
+                None if is_unfinished(name, self.branch) || name.starts_with(".nfs") => {
                     fs::remove_file(&path).map_err(DataDirError::io(&path, "remove"))?;
                 }
                 None => {
@@ -180,25 +181,40 @@ impl DataDir {
     }
 }
 
-/// Path of a layer's file in the directory of layers.
-pub fn layer_path(directory: &Path, id: LayerId) -> PathBuf {
-    directory.join(format!("{:08x}-{:016x}-{:016x}{LAYER}", id.shard.0, id.generation.0, id.number))
+/// The directory of layer files, and their names.
+#[derive(Clone, Debug)]
+pub struct LayerDirectory {
+    pub path: PathBuf,
+    /// The shard's branch. The names of other branches' layers begin with their branch.
+    pub branch: BranchId,
 }
 
-/// Path of a layer's file while it is incomplete.
-pub fn unfinished_path(directory: &Path, id: LayerId) -> PathBuf {
-    let mut path = layer_path(directory, id).into_os_string();
-    path.push(UNFINISHED);
-    path.into()
+impl LayerDirectory {
+    /// Path of a layer's file.
+    pub fn file(&self, id: LayerId) -> PathBuf {
+        let prefix = if id.branch == self.branch { String::new() } else { format!("{}_", id.branch) };
+        self.path.join(format!("{prefix}{:08x}-{:016x}-{:016x}{LAYER}", id.shard.0, id.generation.0, id.number))
+    }
+
+    /// Path of a layer's file while it is incomplete.
+    pub fn unfinished(&self, id: LayerId) -> PathBuf {
+        let mut path = self.file(id).into_os_string();
+        path.push(UNFINISHED);
+        path.into()
+    }
 }
 
 /// Whether this is the name of a layer file with a further suffix, as all writers of unfinished files use it.
-fn is_unfinished(name: &str) -> bool {
+fn is_unfinished(name: &str, own: BranchId) -> bool {
     let end = name.find(LAYER).map_or(0, |at| at + LAYER.len());
-    end < name.len() && layer_of_name(&name[..end]).is_some()
+    end < name.len() && layer_of_name(&name[..end], own).is_some()
 }
 
-fn layer_of_name(name: &str) -> Option<LayerId> {
+fn layer_of_name(name: &str, own: BranchId) -> Option<LayerId> {
+    let (branch, name) = match name.split_once('_') {
+        Some((other, name)) => (other.parse().ok().filter(|other| *other != own)?, name),
+        None => (own, name),
+    };
     let mut parts = name.strip_suffix(LAYER)?.split('-');
     let mut hexadecimal = |digits: usize| {
         let part = parts.next().filter(|part| part.len() == digits)?;
@@ -207,7 +223,7 @@ fn layer_of_name(name: &str) -> Option<LayerId> {
     let shard = ShardId(hexadecimal(8)? as u32);
     let generation = ShardGeneration(hexadecimal(16)?);
     let number = hexadecimal(16)?;
-    parts.next().is_none().then_some(LayerId { shard, generation, number })
+    parts.next().is_none().then_some(LayerId { branch, shard, generation, number })
 }
 
 /// Name of a file that does not belong to a page server, if there is one: the directory is used for something else.
@@ -272,7 +288,7 @@ mod tests {
         let root = std::env::temp_dir().join(format!("pageserver-nfs-{}", std::process::id()));
         let log = "11111111-1111-1111-1111-111111111111/22222222-2222-2222-2222-222222222222".parse().unwrap();
         let directory = DataDir::open(&root, log, ShardId(7)).unwrap();
-        let removed = directory.layers().join(".nfs000000000012a4f200000007");
+        let removed = directory.layers().path.join(".nfs000000000012a4f200000007");
         fs::write(&removed, "a layer").unwrap();
         assert!(directory.take_stock().unwrap().is_empty());
         assert!(!removed.exists());
@@ -293,17 +309,21 @@ mod tests {
 
     #[test]
     fn layer_file_names_round_trip() {
-        let id = LayerId { shard: ShardId(0xABC), generation: ShardGeneration(7), number: u64::MAX };
-        let path = layer_path(Path::new("/d"), id);
-        assert_eq!("/d/00000abc-0000000000000007-ffffffffffffffff.layer", path.to_str().unwrap());
-        assert_eq!(Some(id), layer_of_name(path.file_name().unwrap().to_str().unwrap()));
-        for name in ["", "a.layer", "00000abc-7-1.layer", "+0000abc-0000000000000007-ffffffffffffffff.layer"] {
-            assert_eq!(None, layer_of_name(name), "{name}");
-            assert!(!is_unfinished(name), "{name}");
+        let (own, other) = (BranchId([0x11; 16]), BranchId([0x22; 16]));
+        let directory = LayerDirectory { path: "/d".into(), branch: own };
+        for (branch, prefix) in [(own, ""), (other, "22222222-2222-2222-2222-222222222222_")] {
+            let id = LayerId { branch, shard: ShardId(0xABC), generation: ShardGeneration(7), number: u64::MAX };
+            let name = format!("{prefix}00000abc-0000000000000007-ffffffffffffffff.layer");
+            assert_eq!(Path::new("/d").join(&name), directory.file(id));
+            assert_eq!(Some(id), layer_of_name(&name, own));
+            for ending in [".unfinished", ".0123456789abcdef.incoming"] {
+                let name = format!("{name}{ending}");
+                assert!(is_unfinished(&name, own) && layer_of_name(&name, own).is_none(), "{name}");
+            }
         }
-        for ending in [".unfinished", ".0123456789abcdef.incoming"] {
-            let name = format!("{}{ending}", path.file_name().unwrap().to_str().unwrap());
-            assert!(is_unfinished(&name) && layer_of_name(&name).is_none(), "{name}");
+        for name in ["", "a.layer", "00000abc-7-1.layer", "+0000abc-0000000000000007-ffffffffffffffff.layer"] {
+            assert_eq!(None, layer_of_name(name, own), "{name}");
+            assert!(!is_unfinished(name, own), "{name}");
         }
     }
 }

@@ -3,15 +3,7 @@
 //! Safekeepers keep the WAL behind the durable position, from which all layers that the manifest lacks can be made again. Read next:
 //! `storage.rs`.
 
-use std::{
-    fs, io,
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
-    path::{Path, PathBuf},
-    rc::Rc,
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, io, io::Write, os::unix::fs::OpenOptionsExt, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
 
 use layers::{FinishedLayer, Index, Key, LayerDescription, LayerId, LayerIdentity, LayerOutput, LayerWriter, PutError};
 use member_files::sync_directory;
@@ -19,7 +11,7 @@ use pgtypes::Lsn;
 use shardstore::Change;
 
 use crate::{
-    data_dir::{layer_path, unfinished_path},
+    data_dir::LayerDirectory,
     fault_point,
     owner::{Owner, Waiting},
     start_error::StartError,
@@ -56,14 +48,14 @@ impl WriteError {
 /// Writes the bytes that a `LayerWriter` or `SplitWriter` returns into layer files. Its calls block: use it on threads beside the
 /// core.
 pub struct LayerFileWriter {
-    directory: PathBuf,
+    directory: LayerDirectory,
     file: Option<(PathBuf, fs::File)>,
     buffer: Vec<u8>,
 }
 
 impl LayerFileWriter {
     /// A writer for files in `directory`.
-    pub fn new(directory: &Path) -> LayerFileWriter {
+    pub fn new(directory: &LayerDirectory) -> LayerFileWriter {
         LayerFileWriter { directory: directory.to_owned(), file: None, buffer: Vec::new() }
     }
 
@@ -73,7 +65,7 @@ impl LayerFileWriter {
     /// Those of the disk.
     pub fn write(&mut self, layer: LayerId, bytes: &[u8]) -> Result<(), WriteError> {
         if self.file.is_none() {
-            let path = unfinished_path(&self.directory, layer);
+            let path = self.directory.unfinished(layer);
             let file = fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&path);
             let file = file.map_err(|source| WriteError::Io { path: path.clone(), source })?;
             self.file = Some((path, file));
@@ -99,11 +91,11 @@ impl LayerFileWriter {
         self.write(id, &layer.output)?;
         self.spill()?;
         let Some((unfinished, file)) = self.file.take() else { return Ok(()) };
-        let path = layer_path(&self.directory, id);
+        let path = self.directory.file(id);
         let done = file
             .sync_data()
             .and_then(|()| fs::rename(&unfinished, &path))
-            .and_then(|()| sync_directory(&self.directory));
+            .and_then(|()| sync_directory(&self.directory.path));
         done.map_err(|source| {
             // The next attempt uses another name. If this file stayed, a full disk would never have room again.
             let _ = fs::remove_file(&unfinished).or_else(|_| fs::remove_file(&path));
@@ -136,7 +128,7 @@ impl Drop for LayerFileWriter {
 
 /// Writes the delta layer of a frozen layer. Blocks.
 fn write_frozen(
-    directory: &Path,
+    directory: &LayerDirectory,
     frozen: &Frozen,
     identity: LayerIdentity,
     end: Key,
@@ -266,15 +258,17 @@ mod tests {
     fn failed_layer_file_is_removed() {
         let directory = std::env::temp_dir().join(format!("pageserver-unfinished-{}", std::process::id()));
         let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
-        let id = LayerId { shard: ShardId(1), generation: ShardGeneration(1), number: 1 };
+        let id = LayerId { branch: log.branch, shard: ShardId(1), generation: ShardGeneration(1), number: 1 };
         let lsns = LsnRange { after: Lsn(10), through: Lsn(20) };
-        let writer = LayerWriter::delta(LayerIdentity { log, id, stripe_blocks: 16 }, 0, Key::MIN, lsns);
+        let writer =
+            LayerWriter::delta(LayerIdentity { cluster: log.cluster, id, stripe_blocks: 16 }, 0, Key::MIN, lsns);
         let layer = writer.finish(Key::MAX).unwrap();
         // A directory with the name of the file, so that the last step fails.
-        let in_the_way = layer_path(&directory, id);
+        let layers = LayerDirectory { path: directory.clone(), branch: log.branch };
+        let in_the_way = layers.file(id);
         fs::create_dir_all(&in_the_way).unwrap();
 
-        let result = LayerFileWriter::new(&directory).finish(&layer);
+        let result = LayerFileWriter::new(&layers).finish(&layer);
 
         assert!(matches!(result, Err(WriteError::Io { .. })));
         let left: Vec<PathBuf> = fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path()).collect();

@@ -9,7 +9,6 @@ use std::{
     collections::{BTreeMap, HashMap},
     io,
     ops::Range,
-    path::{Path, PathBuf},
     rc::Rc,
     sync::Arc,
 };
@@ -20,7 +19,7 @@ use remote_storage::{ShardStore, StorageError};
 
 use crate::{
     block_cache::BlockCache,
-    data_dir::{free_bytes, layer_path},
+    data_dir::{LayerDirectory, free_bytes},
     metrics::Metrics,
 };
 
@@ -113,7 +112,7 @@ pub struct Bounds {
 
 /// All layer files of a shard.
 pub struct LayerFiles {
-    directory: PathBuf,
+    directory: LayerDirectory,
     store: ShardStore,
     metrics: Metrics,
     /// Limit for local copies; 0 means no limit.
@@ -143,7 +142,7 @@ impl Drop for Pin {
 
 impl LayerFiles {
     /// Starts with no known files in `directory`.
-    pub fn new(directory: PathBuf, store: ShardStore, bounds: Bounds, metrics: Metrics) -> Rc<LayerFiles> {
+    pub fn new(directory: LayerDirectory, store: ShardStore, bounds: Bounds, metrics: Metrics) -> Rc<LayerFiles> {
         Rc::new(LayerFiles {
             directory,
             store,
@@ -160,7 +159,7 @@ impl LayerFiles {
     }
 
     /// Directory of the local files.
-    pub fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &LayerDirectory {
         &self.directory
     }
 
@@ -207,7 +206,7 @@ impl LayerFiles {
 
     /// Removes a local file, and subtracts its length from the total.
     fn remove_file(&self, layer: LayerId) {
-        let path = layer_path(&self.directory, layer);
+        let path = self.directory.file(layer);
         match std::fs::metadata(&path).and_then(|metadata| std::fs::remove_file(&path).map(|()| metadata.len())) {
             Ok(bytes) => self.count_local(-(bytes as i64)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -289,7 +288,7 @@ impl LayerFiles {
                 return Some(file.clone());
             }
         }
-        let path = layer_path(&self.directory, layer);
+        let path = self.directory.file(layer);
         match File::open(&path, OpenOptions::default()).await {
             Ok(file) => {
                 let mut entries = self.entries.borrow_mut();
@@ -545,7 +544,7 @@ impl LayerFiles {
             self.entries.borrow_mut().entry(layer).and_modify(|entry| entry.is_fetched = false);
             return Err(LayerFault::Unavailable { layer, cause: error.to_string() });
         }
-        let path = layer_path(&self.directory, layer);
+        let path = self.directory.file(layer);
         // The file gets its name only when it is complete. Its directory need not be synced: after a power loss the object is
         // still there.
         let result = self.store.get_layer(layer, &path).await;
@@ -605,13 +604,13 @@ impl LayerFiles {
     /// There is no room.
     pub fn reserve(&self, bytes: u64) -> Result<(), NoRoom> {
         let wanted = bytes + self.kept_free;
-        let free = free_bytes(&self.directory)?;
+        let free = free_bytes(&self.directory.path)?;
         let idle: u64 = self.entries.borrow().values().filter(|entry| entry.is_idle()).map(|entry| entry.bytes).sum();
         if free + idle < wanted {
             return Err(NoRoom::Full { wanted, free, idle });
         }
         self.make_room(bytes);
-        self.evict(wanted.saturating_sub(free_bytes(&self.directory)?));
+        self.evict(wanted.saturating_sub(free_bytes(&self.directory.path)?));
         Ok(())
     }
 
@@ -679,22 +678,28 @@ mod tests {
         let root = std::env::temp_dir().join(format!("pageserver-layer-files-{}", std::process::id()));
         std::fs::create_dir(&root).unwrap();
         let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
-        let id = LayerId { shard: ShardId(1), generation: ShardGeneration(1), number: 1 };
+        let id = LayerId { branch: log.branch, shard: ShardId(1), generation: ShardGeneration(1), number: 1 };
         let lsns = LsnRange { after: Lsn(10), through: Lsn(20) };
-        let mut writer = LayerWriter::delta(LayerIdentity { log, id, stripe_blocks: 16 }, 0, Key::MIN, lsns);
+        let mut writer =
+            LayerWriter::delta(LayerIdentity { cluster: log.cluster, id, stripe_blocks: 16 }, 0, Key::MIN, lsns);
         writer.push(Key::first_of_hash(1), Lsn(15), ValueKind::Image, b"a value").unwrap();
         let finished = writer.finish(Key::MAX).unwrap();
         let layer = finished.file.description;
         let storage = RemoteStorage::open(&format!("file://{}/objects", root.display())).unwrap();
         let bounds = Bounds { local_bytes: 0, kept_free: 0, block_bytes: 0 };
         let metrics = Metrics::register(&mut Registry::default());
-        let files = LayerFiles::new(root.clone(), ShardStore::new(storage, log, id.shard), bounds, metrics);
+        let files = LayerFiles::new(
+            LayerDirectory { path: root.clone(), branch: log.branch },
+            ShardStore::new(storage, log, id.shard),
+            bounds,
+            metrics,
+        );
         files.add_written(&layer);
 
         driver::run_core(async {
             // The file is still missing, which has the same effect as one that cannot be opened.
             assert!(matches!(files.load_index(&layer).await, Err(LayerFault::Lost { .. })));
-            std::fs::write(layer_path(&root, id), &finished.output).unwrap();
+            std::fs::write(files.directory().file(id), &finished.output).unwrap();
             files.set_uploaded(id);
             assert!(files.load_index(&layer).await.is_ok());
         })

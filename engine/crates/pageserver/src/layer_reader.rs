@@ -9,7 +9,6 @@ use std::{
     fs,
     ops::Range,
     os::unix::fs::FileExt,
-    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -23,7 +22,7 @@ use shard::{CopiedBlock, PendingCopies, RebuildError, Rebuilt, StripeSize, poiso
 
 use crate::{
     compaction::CompactionError,
-    data_dir::layer_path,
+    data_dir::LayerDirectory,
     layer_files::{LayerFault, check_description},
     state::{AllIndexes, HeldIndexes, IndexTable},
 };
@@ -74,7 +73,7 @@ struct Last {
 
 /// Reads the layers of one fixed layer map, from local files or object storage, for compaction and for copies of databases.
 pub struct LayerReader {
-    directory: PathBuf,
+    directory: LayerDirectory,
     store: ShardStore,
     map: LayerMap,
     /// Recently used indexes. Keys are read in order, and so are the layers of a tile.
@@ -97,7 +96,7 @@ impl LayerReader {
     /// A reader of the layers in `map`. Their files are in `directory` or in `store`. Keeps up to `index_bytes` of indexes in
     /// memory.
     pub fn new(
-        directory: &Path,
+        directory: &LayerDirectory,
         store: ShardStore,
         map: LayerMap,
         index_bytes: u64,
@@ -126,7 +125,7 @@ impl LayerReader {
     }
 
     /// Directory of the local files.
-    pub fn directory(&self) -> &Path {
+    pub fn directory(&self) -> &LayerDirectory {
         &self.directory
     }
 
@@ -249,7 +248,7 @@ impl LayerReader {
     }
 
     fn file(&self, layer: LayerId) -> Option<Arc<fs::File>> {
-        let open = || fs::File::open(layer_path(&self.directory, layer)).ok().map(Arc::new);
+        let open = || fs::File::open(self.directory.file(layer)).ok().map(Arc::new);
         self.files.borrow_mut().entry(layer).or_insert_with(open).clone()
     }
 

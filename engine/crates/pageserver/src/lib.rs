@@ -15,6 +15,9 @@ pub mod api;
 mod archive;
 mod attach;
 mod block_cache;
+pub mod branch_routes;
+mod branches;
+mod bridge;
 mod commit_times;
 mod compaction;
 pub mod config;
@@ -46,6 +49,7 @@ mod start_error;
 mod state;
 mod storage;
 mod stored;
+mod subscriptions;
 mod verify;
 mod warm;
 

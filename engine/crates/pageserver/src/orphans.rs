@@ -1,7 +1,8 @@
 //! When to search for orphans: layers in object storage that no manifest names. The crate `shardstore` decides which they are.
 //!
 //! An owner leaves orphans when it dies between uploading a layer and writing the manifest, or between writing a manifest and
-//! removing the layers that it no longer names. A split or merge leaves the objects of the shards that it retires.
+//! removing the layers that it no longer names. A split or merge leaves the objects of the shards that it retires, and the
+//! removal of a branch those of the branch.
 
 use std::{rc::Rc, time::Duration};
 
@@ -33,14 +34,21 @@ pub async fn remove_orphans(owner: Rc<Owner>) {
 }
 
 impl Owner {
-    /// Searches for orphans once, and waits for their removal.
-    pub async fn sweep(&self) {
+    /// Starts a search for orphans; `false` if none may be removed.
+    pub fn begin_sweep(&self) -> bool {
         // Remove nothing while uploads are held because of a lost layer: if that layer is restored before the next start, other
         // layers may be needed.
-        if self.hold_uploads.get() {
+        if !self.hold_uploads.get() {
+            self.tell(shardstore::ShardMachine::handle_sweep_due);
+        }
+        !self.hold_uploads.get()
+    }
+
+    /// Searches for orphans once, and waits for their removal.
+    pub async fn sweep(&self) {
+        if !self.begin_sweep() {
             return;
         }
-        self.tell(shardstore::ShardMachine::handle_sweep_due);
         self.until(|| self.machine.borrow().is_removal_idle()).await;
         let counter = &self.process.metrics.orphans;
         let removed = self.machine.borrow().orphans_removed() - counter.get();

@@ -23,6 +23,7 @@ use shardstore::{ShardMachine, Standing, Tending};
 
 use crate::{
     api::{StorageTrouble, StorageTroubleCode},
+    branches::Branches,
     kept_files::Files,
     layer_files::LayerFiles,
     load::Load,
@@ -77,6 +78,7 @@ pub struct Owner {
     pub tending: RefCell<Tending>,
     /// Decides what is written to object storage and removed there. `storage.rs` passes it events.
     pub machine: RefCell<ShardMachine>,
+    pub branches: Branches,
     /// Whether the kept files are loaded. An heir loads them after its switch.
     pub has_kept_files: Cell<bool>,
     /// Bytes of layers that an heir has yet to fetch before it is ready; `None` until it has counted them.
@@ -162,6 +164,7 @@ impl Owner {
             applied: Cell::new(manifest.through.record_end),
             commit_lsn: Cell::new(manifest.through.record_end),
             machine: RefCell::new(machine),
+            branches: Branches::default(),
             has_kept_files: Cell::new(false),
             cold_bytes: Cell::new(None),
             load: RefCell::default(),
@@ -213,7 +216,7 @@ impl Owner {
     /// Reserves `count` layer numbers; returns the identity of the first.
     pub fn take_identities(&self, count: u64) -> LayerIdentity {
         let id = self.machine.borrow_mut().take_layer_ids(count);
-        LayerIdentity { log: self.log(), id, stripe_blocks: self.striping.stripe_blocks }
+        LayerIdentity { cluster: self.log().cluster, id, stripe_blocks: self.striping.stripe_blocks }
     }
 
     /// The shard's place in the shard map, as readers see it: an heir serves only when it has its parent's kept files.

@@ -29,7 +29,8 @@ pub async fn watch_map(owner: Rc<Owner>) {
     }
 }
 
-/// Whenever this shard becomes a parent, makes what it has ingested durable and then lets its heirs start, until the process stops.
+/// Whenever this shard becomes a parent, makes what it has ingested durable and then lets its heirs or branches start, until the
+/// process stops.
 pub async fn start_heirs(owner: Rc<Owner>) {
     while owner.until(|| owner.machine.borrow().has_waiting_heirs()).await {
         if owner.flush().await.is_none() || !owner.commit(Change::Announced).await {

@@ -11,7 +11,7 @@ use axum::{
 };
 use identity::{Call, Caller};
 use layers::{LayerKind, Limits};
-use remote_storage::ShardMapJson;
+use remote_storage::{BranchUuid, ShardMapJson};
 
 use crate::{
     api::{Compacted, Frozen, Layer, LayerDump, ShardMapStep, Status},
@@ -34,6 +34,7 @@ pub fn router(process: Arc<Process>) -> Router {
         .route("/v1/freeze", post(freeze))
         .route("/v1/compact", post(compact))
         .route("/v1/shard-map", post(shard_map))
+        .merge(crate::branch_routes::router())
         .with_state(process)
 }
 
@@ -117,6 +118,7 @@ async fn compact_all(owner: &Rc<Owner>) -> Result<u32, String> {
             Ok(CompactionOutcome::Compacted) => driver::yield_now().await,
             Ok(CompactionOutcome::Nothing) => {
                 owner.sweep().await;
+                owner.count_branches().await;
                 return Ok(round);
             }
             Ok(CompactionOutcome::Stopping) => return Ok(round),
@@ -172,6 +174,8 @@ impl Owner {
             storage_trouble: self.storage_trouble(),
             standing: self.standing().into(),
             shard_map: machine.shard_map().map(ShardMapJson::from),
+            branch_list_version: machine.branch_list().map_or(0, |list| list.version),
+            main_branch: machine.branch_list().map(|list| BranchUuid(list.main)),
             is_ready: machine.durable().is_some() && self.cold_bytes.get() == Some(0) && !self.files.has_lost(),
             cold_bytes: self.cold_bytes.get().unwrap_or(0),
             readers: self.process.metrics.connections.get().unsigned_abs(),

@@ -8,9 +8,7 @@ use layers::{LayerDescription, LayerId};
 use remote_storage::ShardError;
 use shardstore::{Answer, Change, Command, Lane, Request, ShardMachine};
 
-use crate::{
-    data_dir::layer_path, fault_point, owner::Owner, ownership::ownership_lost, start_error::StartError, verify::verify,
-};
+use crate::{fault_point, owner::Owner, ownership::ownership_lost, start_error::StartError, verify::verify};
 
 /// Pause before a failed write is reported to the machine, which asks for it again. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(200);
@@ -128,6 +126,6 @@ impl Owner {
     }
 
     fn path_of(&self, layer: LayerId) -> PathBuf {
-        layer_path(self.files.directory(), layer)
+        self.files.directory().file(layer)
     }
 }

@@ -3,7 +3,7 @@
 use layers::{HashRange, ShardId};
 use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgTimeline, SystemId};
 use serde::{Deserialize, Serialize};
-use shardstore::Span;
+use shardstore::{Branch, Span};
 use thiserror::Error;
 
 use crate::{
@@ -55,7 +55,7 @@ pub struct ClusterDescription {
     pub version: u32,
     #[serde(with = "text")]
     pub cluster: ClusterId,
-    /// The first branch.
+    /// The first branch, or the one of [`ClusterDescription::of_branch`].
     #[serde(with = "text")]
     pub branch: BranchId,
     /// The system identifier from PostgreSQL's `pg_control`.
@@ -82,16 +82,16 @@ pub struct ClusterDescription {
     pub shards: Vec<ShardRange>,
 }
 
-mod text {
+pub(crate) mod text {
     use std::{fmt::Display, str::FromStr};
 
     use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
-    pub(super) fn serialize<T: Display, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<T: Display, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(value)
     }
 
-    pub(super) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
+    pub(crate) fn deserialize<'de, T, D>(deserializer: D) -> Result<T, D::Error>
     where
         T: FromStr,
         T::Err: Display,
@@ -156,6 +156,34 @@ impl ClusterDescription {
     /// The id of the log: the lakebase and its first branch.
     pub fn log(&self) -> LogId {
         LogId { cluster: self.cluster, branch: self.branch }
+    }
+
+    /// The first branch as an entry of the branch list.
+    pub fn as_branch(&self) -> Branch {
+        Branch {
+            id: self.branch,
+            parent: None,
+            name: String::new(),
+            lsn: self.start_lsn,
+            commit_ms: 0,
+            created_ms: 0,
+            expires_ms: 0,
+            is_made: true,
+            has_subscriptions: true,
+            keeps_history: false,
+            system_id: self.system_id,
+            start_lsn: self.start_lsn,
+            timeline: self.timeline,
+            next_full_xid: self.next_full_xid,
+            shards: self.shards.iter().map(ShardRange::span).collect(),
+        }
+    }
+
+    /// The description that the lakebase would have if the import had made `branch`.
+    pub fn of_branch(&self, branch: &Branch) -> ClusterDescription {
+        let Branch { id, system_id, start_lsn, timeline, next_full_xid, .. } = *branch;
+        let shards = branch.shards.iter().copied().map(ShardRange::from).collect();
+        ClusterDescription { branch: id, system_id, start_lsn, timeline, next_full_xid, shards, ..*self }
     }
 
     /// Writes the description if there is none yet. Writing the same one again succeeds: an import may see an error although its

@@ -12,6 +12,14 @@ pub(crate) fn cluster(cluster: ClusterId) -> String {
     format!("{cluster}/cluster.json")
 }
 
+pub(crate) fn branch_lists(cluster: ClusterId) -> String {
+    format!("{cluster}/branch-lists")
+}
+
+pub(crate) fn branch_list(cluster: ClusterId, version: u64) -> String {
+    format!("{}/{version:016x}", branch_lists(cluster))
+}
+
 pub(crate) fn wal(log: LogId) -> String {
     format!("{log}/wal")
 }
@@ -73,8 +81,13 @@ pub(crate) fn versioned(log: LogId, shard: ShardId, kind: Kind, version: Manifes
     format!("{}/{:016x}-{sequence:016x}", directory(log, shard, kind), generation.0)
 }
 
-pub(crate) fn layer(log: LogId, id: LayerId) -> String {
+pub(crate) fn layer(cluster: ClusterId, id: LayerId) -> String {
+    let log = LogId { cluster, branch: id.branch };
     format!("{}/{:016x}-{:016x}", directory(log, id.shard, Kind::Layers), id.generation.0, id.number)
+}
+
+pub(crate) fn is_layer(key: &str) -> bool {
+    key.rsplit_once('/').is_some_and(|(directory, file)| name(directory) == "layers" && pair(file).is_some())
 }
 
 /// Version of a shard's manifest, or of its object with the files that are not in WAL. The highest one is the current state.
@@ -125,13 +138,14 @@ mod tests {
         assert_eq!(format!("{root}/cluster.json"), cluster(LOG.cluster));
         assert_eq!(format!("{branch}/wal/0000000a0b000000"), segment(LOG, Lsn(0xA_0B00_0000)));
         assert_eq!(format!("{branch}/shard-maps/000000000000001f"), shard_map(LOG, 0x1F));
+        assert_eq!(format!("{root}/branch-lists/000000000000001f"), branch_list(LOG.cluster, 0x1F));
         let of_shard = |rest: &str| format!("{branch}/shards/00000abc/{rest}");
         assert_eq!(of_shard("claims/000000000000001f"), claim(LOG, shard, generation));
         let version = ManifestVersion { generation, sequence: 2 };
         assert_eq!(of_shard("manifests/000000000000001f-0000000000000002"), manifest(LOG, shard, version));
         assert_eq!(of_shard("files/000000000000001f-0000000000000002"), files(LOG, shard, version));
-        let id = LayerId { shard, generation, number: 3 };
-        assert_eq!(of_shard("layers/000000000000001f-0000000000000003"), layer(LOG, id));
+        let id = LayerId { branch: LOG.branch, shard, generation, number: 3 };
+        assert_eq!(of_shard("layers/000000000000001f-0000000000000003"), layer(LOG.cluster, id));
     }
 
     #[test]

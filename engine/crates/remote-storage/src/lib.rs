@@ -2,15 +2,18 @@
 //!
 //! [`RemoteStorage`] reads and writes objects of S3, Google Cloud Storage, Azure or a local directory. It retries within a budget
 //! and counts operations. It works on its own thread, and its futures run on any executor. [`ShardStore`], [`ShardOwner`],
-//! [`ShardMaps`], [`WalArchive`] and [`ClusterDescription`] know the keys and formats (`docs/formats/object-store.md`).
+//! [`ShardMaps`], [`BranchLists`], [`WalArchive`] and [`ClusterDescription`] know the keys and formats
+//! (`docs/formats/object-store.md`).
 //!
-//! It promises that a layer, manifest or shard map is never overwritten. It may not know the content of a layer, nor decide when one
-//! is made or removed: the crate `shardstore` does. Read next: `storage.rs`, `shard_store.rs`.
+//! It promises that a layer, manifest, shard map or branch list is never overwritten. It may not know the content of a layer, nor
+//! decide when one is made or removed: the crate `shardstore` does. Read next: `storage.rs`, `shard_store.rs`.
 #![forbid(unsafe_code)]
 
 mod archive;
 mod backend;
 mod block_on;
+mod branch_json;
+mod branch_lists;
 mod claim;
 mod cluster;
 mod error;
@@ -36,6 +39,8 @@ pub use faults::{Faults, FaultsError};
 pub use crate::{
     archive::{ARCHIVE_SEGMENT_BYTES, ArchiveError, Removal, RemovalError, WalArchive},
     block_on::block_on,
+    branch_json::{BranchJson, BranchListJson, BranchUuid},
+    branch_lists::{BranchError, BranchLists},
     claim::ClaimNonce,
     cluster::{CLUSTER_VERSION, ClusterDescription, ClusterError, ShardRange},
     error::StorageError,

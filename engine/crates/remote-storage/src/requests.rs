@@ -3,9 +3,11 @@
 use std::path::PathBuf;
 
 use layers::{LayerId, ShardId};
+use pgtypes::{BranchId, LogId};
 use shardstore::{Answer, Read, Request};
 
 use crate::{
+    branch_lists::BranchLists,
     error::StorageError,
     keys::{self, Kind},
     shard_maps::ShardMaps,
@@ -13,25 +15,34 @@ use crate::{
 };
 
 impl ShardStore {
-    /// Answers a request about any shard of this log.
+    /// Answers a request about any shard of any branch of this lakebase.
     ///
     /// # Errors
-    /// A manifest or shard map is damaged, or see [`StorageError`].
+    /// A manifest, shard map or branch list is damaged, or see [`StorageError`].
     pub async fn read(&self, read: Read) -> Result<Answer, ShardError> {
+        let log = |branch| LogId { branch, ..self.log() };
+        let of = |branch, shard| ShardStore::new(self.storage().clone(), log(branch), shard);
         Ok(match read {
-            Read::NewestClaim(shard) => Answer::Claim(self.of_shard(shard).newest_claim().await?),
-            Read::NewestManifest(shard) => {
-                Answer::Manifest(self.of_shard(shard).newest_manifest().await?.map(Box::new))
+            Read::NewestClaim(branch, shard) => Answer::Claim(of(branch, shard).newest_claim().await?),
+            Read::NewestManifest(branch, shard) => {
+                Answer::Manifest(of(branch, shard).newest_manifest().await?.map(Box::new))
             }
-            Read::NewestMap => Answer::Map(self.shard_maps().newest().await?),
-            Read::ListShards => {
-                let directories = self.storage().list_directories(&keys::shards(self.log())).await?;
+            Read::NewestMap(branch) => Answer::Map(ShardMaps::new(self.storage().clone(), log(branch)).newest().await?),
+            Read::NewestList => Answer::List(self.branch_lists().newest().await?),
+            Read::ListBranches => Answer::Branches(self.branch_lists().stored().await?),
+            Read::ListShards(branch) => {
+                let directories = self.storage().list_directories(&keys::shards(log(branch))).await?;
                 Answer::Shards(directories.iter().filter_map(|name| keys::shard(name)).collect())
             }
-            Read::ListLayers(shard) => {
-                Answer::Layers(self.of_shard(shard).list_layers().await?.into_iter().map(|(layer, _)| layer).collect())
+            Read::ListLayers(branch, shard) => {
+                Answer::Layers(of(branch, shard).list_layers().await?.into_iter().map(|(layer, _)| layer).collect())
             }
         })
+    }
+
+    /// The branch lists of this lakebase.
+    pub fn branch_lists(&self) -> BranchLists {
+        BranchLists::new(self.storage().clone(), self.log().cluster)
     }
 
     /// The shard maps of this log.
@@ -57,11 +68,22 @@ impl ShardOwner {
             Request::PutManifest(_) => {}
             Request::DeleteOldManifests => self.remove_old(Kind::Manifests).await,
             Request::DeleteLayers(layers) => {
-                self.storage().delete(layers.iter().map(|layer| keys::layer(self.log(), *layer)).collect()).await?;
+                self.storage()
+                    .delete(layers.iter().map(|layer| keys::layer(self.log().cluster, *layer)).collect())
+                    .await?;
             }
             Request::DeleteRecords(shard) => self.delete_records(*shard).await?,
+            Request::DeleteBranch(branch) => self.delete_branch(*branch).await?,
         }
         Ok(Answer::Done)
+    }
+
+    async fn delete_branch(&self, branch: BranchId) -> Result<(), StorageError> {
+        let (storage, log) = (self.storage(), LogId { branch, ..self.log() });
+        let objects = storage.list(&log.to_string()).await?.into_iter().map(|object| object.key);
+        let (layers, others): (Vec<String>, Vec<String>) = objects.partition(|key| keys::is_layer(key));
+        storage.delete(others).await?;
+        if layers.is_empty() { storage.remove_directory(&log.to_string()).await } else { Ok(()) }
     }
 
     async fn delete_records(&self, retired: ShardId) -> Result<(), StorageError> {

@@ -7,7 +7,8 @@ use shardstore::{ShardMap, Span, Step, StepError};
 use thiserror::Error;
 
 use crate::{
-    cluster::{ClusterDescription, ClusterError, ShardRange},
+    branch_lists::{BranchError, BranchLists},
+    cluster::{ClusterDescription, ShardRange},
     error::StorageError,
     keys,
     shard_store::{ShardError, ShardStore},
@@ -56,7 +57,7 @@ pub enum StepRefused {
     #[error(transparent)]
     Store(#[from] ShardError),
     #[error(transparent)]
-    Cluster(#[from] ClusterError),
+    Cluster(#[from] BranchError),
 }
 
 /// The shard maps of a log.
@@ -83,7 +84,7 @@ impl ShardMaps {
         decode(&bytes, version).map(Some).map_err(|cause| ShardError::Map { key, cause })
     }
 
-    /// The newest version, or version 0 with the shards of the import.
+    /// The newest version, or version 0 with the first shards. `cluster` describes the branch of this log.
     ///
     /// # Errors
     /// As [`ShardMaps::newest`].
@@ -98,7 +99,8 @@ impl ShardMaps {
     /// # Errors
     /// [`StepRefused`]. After an error of the store the step may have been taken nevertheless.
     pub async fn take_step(&self, after: u64, step: &Step) -> Result<ShardMap, StepRefused> {
-        let cluster = ClusterDescription::get(&self.storage, self.log.cluster).await?;
+        let cluster =
+            BranchLists::new(self.storage.clone(), self.log.cluster).description(Some(self.log.branch)).await?;
         let map = self.current(&cluster).await?;
         if map.version != after {
             let newest = map.version;

@@ -56,7 +56,7 @@ pub enum ShardError {
     /// The store has a layer with this name and other bytes: one name was given to two layers.
     #[error("{key} is there with other bytes")]
     LayerDiffers { key: String },
-    /// The shard map is damaged, or has another format.
+    /// The shard map or the branch list is damaged, or has another format.
     #[error("{key}: {cause}")]
     Map { key: String, cause: String },
     /// The newest manifest was replaced again and again before it could be read.
@@ -247,12 +247,12 @@ impl ShardStore {
     }
 
     /// Downloads a layer to a local file, which appears only when it is complete. Returns the length. The layer may belong to
-    /// another shard.
+    /// another shard or branch.
     ///
     /// # Errors
     /// See [`StorageError`].
     pub async fn get_layer(&self, id: LayerId, file: &Path) -> Result<u64, StorageError> {
-        self.storage.download(&keys::layer(self.log, id), file).await
+        self.storage.download(&keys::layer(self.log.cluster, id), file).await
     }
 
     /// Reads a range of a layer, half-open.
@@ -264,7 +264,7 @@ impl ShardStore {
         id: LayerId,
         range: std::ops::Range<u64>,
     ) -> Result<bytes::Bytes, StorageError> {
-        self.storage.get_range(&keys::layer(self.log, id), range).await
+        self.storage.get_range(&keys::layer(self.log.cluster, id), range).await
     }
 
     /// All layers in the directory of this shard with their lengths, ascending. Includes layers that no manifest names: an owner
@@ -278,7 +278,12 @@ impl ShardStore {
             .iter()
             .filter_map(|layer| {
                 let (generation, number) = keys::pair(keys::name(&layer.key))?;
-                let id = LayerId { shard: self.shard, generation: ShardGeneration(generation), number };
+                let id = LayerId {
+                    branch: self.log.branch,
+                    shard: self.shard,
+                    generation: ShardGeneration(generation),
+                    number,
+                };
                 Some((id, layer.bytes))
             })
             .collect();
@@ -325,10 +330,10 @@ impl ShardOwner {
     /// # Errors
     /// Another layer has this name, the file cannot be read, or see [`StorageError`].
     pub async fn put_layer(&self, id: LayerId, file: &Path) -> Result<(), ShardError> {
-        let key = keys::layer(self.store.log, id);
+        let key = keys::layer(self.store.log.cluster, id);
         assert!(
-            id.shard == self.store.shard && id.generation == self.generation,
-            "an owner names layers by its own shard and generation"
+            (id.branch, id.shard, id.generation) == (self.store.log.branch, self.store.shard, self.generation),
+            "an owner names layers by its own branch, shard and generation"
         );
         match self.store.storage.upload_new(&key, file).await? {
             PutNew::Created | PutNew::AlreadyThere { same: true } => Ok(()),

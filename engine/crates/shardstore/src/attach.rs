@@ -6,9 +6,11 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use layers::{DeriveError, HashRange, Manifest, ShardId, derive};
+use pgtypes::BranchId;
 use thiserror::Error;
 
 use crate::{
+    branches::BranchList,
     command::{Answer, Read},
     map::{ShardMap, Span, Standing},
     survey::{Survey, Surveyed},
@@ -18,8 +20,10 @@ use crate::{
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Start {
     pub manifest: Manifest,
-    /// `None` until the lakebase's first split or merge.
+    /// `None` until the branch's first split or merge.
     pub map: Option<ShardMap>,
+    /// `None` until the lakebase's first branch.
+    pub list: Option<BranchList>,
 }
 
 /// What to do after an answer.
@@ -48,6 +52,10 @@ pub enum AttachError {
     NoManifest,
     #[error("a split or merge has retired this shard: `lakebase inspect shard-map` lists the shards of today")]
     Retired,
+    #[error("this branch was removed, or never made: `lakebase inspect branches` lists the branches of today")]
+    NotListed,
+    #[error("this branch is not made yet: repeat `lakebase branch create`, and then start its page servers")]
+    NotMade,
     #[error("the manifest is of hashes {} to {}, the configuration says {} to {}", found.begin, found.end, given.begin, given.end)]
     OtherRange {
         /// The range in object storage.
@@ -60,6 +68,7 @@ pub enum AttachError {
 
 #[derive(Debug)]
 enum Reading {
+    List,
     Map,
     Own(Option<ShardMap>),
     Parents(ShardMap, Survey),
@@ -68,20 +77,23 @@ enum Reading {
 /// The search for the manifest to start from. It has one request at a time.
 #[derive(Debug)]
 pub struct Attach {
+    branch: BranchId,
     span: Span,
+    list: Option<BranchList>,
     reading: Reading,
 }
 
 impl Attach {
-    pub fn new(span: Span) -> Attach {
-        Attach { span, reading: Reading::Map }
+    pub fn new(branch: BranchId, span: Span) -> Attach {
+        Attach { branch, span, list: None, reading: Reading::List }
     }
 
     /// The request to carry out next. It only reads.
     pub fn request(&self) -> Read {
         match &self.reading {
-            Reading::Map => Read::NewestMap,
-            Reading::Own(_) => Read::NewestManifest(self.span.shard),
+            Reading::List => Read::NewestList,
+            Reading::Map => Read::NewestMap(self.branch),
+            Reading::Own(_) => Read::NewestManifest(self.branch, self.span.shard),
             Reading::Parents(_, survey) => survey.request(),
         }
     }
@@ -95,14 +107,22 @@ impl Attach {
             return Ok(Attaching::Continue);
         }
         // Unless an arm says otherwise, the search starts again.
-        match (core::mem::replace(&mut self.reading, Reading::Map), answer) {
+        match (core::mem::replace(&mut self.reading, Reading::List), answer) {
+            (Reading::List, Answer::List(list)) => {
+                match list.as_ref().map(|list| list.get(self.branch)) {
+                    Some(None) => return Err(AttachError::NotListed),
+                    Some(Some(branch)) if !branch.is_made => return Err(AttachError::NotMade),
+                    None | Some(Some(_)) => {}
+                }
+                (self.list, self.reading) = (list, Reading::Map);
+            }
             (Reading::Map, Answer::Map(Some(map))) if map.is_retired(self.span.shard) => {
                 return Err(AttachError::Retired);
             }
             (Reading::Map, Answer::Map(map)) => self.reading = Reading::Own(map),
             (Reading::Own(map), Answer::Manifest(Some(manifest))) => {
                 self.check_range(manifest.range)?;
-                return Ok(Attaching::Ready(Box::new(Start { manifest: *manifest, map })));
+                return Ok(Attaching::Ready(Box::new(Start { manifest: *manifest, map, list: self.list.take() })));
             }
             (Reading::Own(map), Answer::Manifest(None)) => self.ask_parents(map)?,
             (Reading::Parents(map, mut survey), answer) => match survey.handle_answer(answer) {
@@ -129,18 +149,18 @@ impl Attach {
         let heir = map.joining.iter().find(|heir| heir.shard == self.span.shard).ok_or(AttachError::NoManifest)?;
         self.check_range(heir.range)?;
         let parents = map.parents().filter(|parent| parent.range.overlaps(&heir.range));
-        let survey = Survey::new(&map, parents.map(|parent| parent.shard).collect::<Vec<_>>());
+        let survey = Survey::new(self.branch, &map, parents.map(|parent| parent.shard).collect::<Vec<_>>());
         self.reading = Reading::Parents(map, survey);
         Ok(())
     }
 
-    fn inherit(&self, map: ShardMap, parents: &[Manifest]) -> Result<Attaching, AttachError> {
+    fn inherit(&mut self, map: ShardMap, parents: &[Manifest]) -> Result<Attaching, AttachError> {
         // Until a parent has written a manifest for this map, an engine that knows no shared layers could take it over.
         if let Some(unaware) = parents.iter().find(|parent| parent.map_version < map.version) {
             return Ok(Attaching::Wait(Wait::Parent(unaware.shard)));
         }
         match derive(parents, self.span.shard, self.span.range) {
-            Ok(manifest) => Ok(Attaching::Ready(Box::new(Start { manifest, map: Some(map) }))),
+            Ok(manifest) => Ok(Attaching::Ready(Box::new(Start { manifest, map: Some(map), list: self.list.take() }))),
             Err(later @ DeriveError::NotYet { .. }) => Ok(Attaching::Wait(Wait::Positions(later))),
             Err(error) => Err(AttachError::Parents(error)),
         }

@@ -6,8 +6,9 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use layers::{LayerDescription, LayerId, Manifest, ShardGeneration, ShardId};
+use pgtypes::BranchId;
 
-use crate::map::ShardMap;
+use crate::{branches::BranchList, map::ShardMap};
 
 /// A request to carry out. Its answer goes to [`crate::ShardMachine::handle_answer`] with the same lane.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -42,21 +43,27 @@ pub enum Request {
     /// Remove what a retired shard has apart from layers: [`Answer::Done`]. A shard of the import keeps its claims and its newest
     /// manifest, which stop engines that read no shard map.
     DeleteRecords(ShardId),
+    /// Remove what a removed branch has apart from layers: [`Answer::Done`].
+    DeleteBranch(BranchId),
 }
 
 /// A request that changes nothing, and so needs no claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Read {
     /// [`Answer::Claim`].
-    NewestClaim(ShardId),
+    NewestClaim(BranchId, ShardId),
     /// [`Answer::Manifest`].
-    NewestManifest(ShardId),
+    NewestManifest(BranchId, ShardId),
     /// [`Answer::Map`].
-    NewestMap,
+    NewestMap(BranchId),
+    /// [`Answer::List`].
+    NewestList,
+    /// The branches that have any object: [`Answer::Branches`].
+    ListBranches,
     /// The shards that have any object: [`Answer::Shards`].
-    ListShards,
+    ListShards(BranchId),
     /// The layers that a shard has written and that still exist: [`Answer::Layers`].
-    ListLayers(ShardId),
+    ListLayers(BranchId, ShardId),
 }
 
 /// The result of a [`Request`].
@@ -71,6 +78,9 @@ pub enum Answer {
     Manifest(Option<Box<Manifest>>),
     /// `None` until the first split or merge.
     Map(Option<ShardMap>),
+    /// `None` until the first branch is added.
+    List(Option<BranchList>),
+    Branches(Vec<BranchId>),
     Shards(Vec<ShardId>),
     Layers(Vec<LayerId>),
     /// No answer. The caller pauses before it reports this, since the request may be asked again at once.

@@ -15,6 +15,7 @@ use thiserror::Error;
 
 use crate::{
     attach::Start,
+    branches::BranchList,
     command::{Answer, Command, Lane, Read, Request},
     durability::Durable,
     map::{ShardMap, Standing},
@@ -29,7 +30,7 @@ pub enum Change {
     Flushed { layers: Vec<LayerDescription>, through: FrameSummary },
     /// The result of a [`crate::Work`]. Reads below `horizon` are refused already.
     Compacted { edit: Edit, horizon: Lsn },
-    /// Lets the heirs of this shard start, if it has any.
+    /// Lets the heirs of this shard start, and branches be made of it, if any are waiting.
     Announced,
 }
 
@@ -45,6 +46,8 @@ pub enum End {
     Superseded { generation: ShardGeneration, newest: ShardGeneration },
     #[error("a split or merge has retired this shard")]
     Retired,
+    #[error("its branch was removed")]
+    Removed,
 }
 
 /// The steps of one commit.
@@ -64,6 +67,9 @@ pub struct ShardMachine {
     manifest: Manifest,
     durable: Option<Durable>,
     map: Option<ShardMap>,
+    list: Option<BranchList>,
+    /// Whether the next manifest gets the format for branches.
+    knows_branches: bool,
     uploading: BTreeMap<LayerId, LayerDescription>,
     changes: VecDeque<Change>,
     commit: Option<Commit>,
@@ -81,12 +87,15 @@ impl ShardMachine {
     ///
     /// It writes a manifest at once: until then it releases no WAL, and other shards remove no layer that it might need.
     pub fn new(start: Start, generation: ShardGeneration, first_number: u64) -> ShardMachine {
-        let next_layer = LayerId { shard: start.manifest.shard, generation, number: first_number };
+        let (branch, shard) = (start.manifest.log.branch, start.manifest.shard);
+        let next_layer = LayerId { branch, shard, generation, number: first_number };
         let mut machine = ShardMachine {
             next_layer,
             manifest: start.manifest,
             durable: None,
             map: start.map,
+            list: None,
+            knows_branches: false,
             uploading: BTreeMap::new(),
             changes: VecDeque::new(),
             commit: None,
@@ -96,6 +105,9 @@ impl ShardMachine {
             commands: VecDeque::new(),
             end: None,
         };
+        if let Some(list) = start.list {
+            machine.handle_list(list);
+        }
         machine.handle_change(Change::Announced);
         machine
     }
@@ -127,7 +139,7 @@ impl ShardMachine {
         self.advance();
     }
 
-    /// Searches for objects that earlier owners or retired shards have left, and removes them.
+    /// Searches for objects that earlier owners, retired shards or removed branches have left, and removes them.
     pub fn handle_sweep_due(&mut self) {
         self.removal.sweep();
         self.advance();
@@ -143,10 +155,29 @@ impl ShardMachine {
         }
     }
 
+    /// Takes a branch list that was read from object storage. One that is not newer than the known one changes nothing.
+    pub fn handle_list(&mut self, list: BranchList) {
+        if self.list.as_ref().map_or(0, |known| known.version) < list.version {
+            if list.get(self.manifest.log.branch).is_none() {
+                self.stop(End::Removed);
+            }
+            self.removal.note_made(&list, self.next_layer);
+            self.knows_branches = true;
+            self.list = Some(list);
+        }
+    }
+
+    /// A branch is about to be made of this shard: see [`ShardMachine::has_waiting_heirs`].
+    pub fn handle_share(&mut self) {
+        self.knows_branches = true;
+    }
+
     /// Takes the answer to the command of `lane`.
     pub fn handle_answer(&mut self, lane: Lane, answer: Answer) {
-        if let Answer::Map(Some(map)) = &answer {
-            self.handle_map(map.clone());
+        match &answer {
+            Answer::Map(Some(map)) if self.removal.is_reading_own_map() => self.handle_map(map.clone()),
+            Answer::List(Some(list)) => self.handle_list(list.clone()),
+            _ => {}
         }
         if self.end.is_some() {
             return;
@@ -203,6 +234,11 @@ impl ShardMachine {
         self.map.as_ref()
     }
 
+    /// The newest branch list that this owner knows; `None` if it knows of no branch.
+    pub fn branch_list(&self) -> Option<&BranchList> {
+        self.list.as_ref()
+    }
+
     /// The shard's place in [`ShardMachine::shard_map`]. A retired shard counts as leaving until its process has ended.
     pub fn standing(&self) -> Standing {
         self.map
@@ -210,9 +246,9 @@ impl ShardMachine {
             .map_or(Standing::Serving, |map| map.standing(self.manifest.shard).unwrap_or(Standing::Leaving))
     }
 
-    /// Whether heirs wait for [`Change::Announced`]. Flush before it, so that they have less WAL to take in.
+    /// Whether heirs or branches wait for [`Change::Announced`]. Flush before it, so that heirs have less WAL to take in.
     pub fn has_waiting_heirs(&self) -> bool {
-        self.map_version_due() > self.manifest.map_version
+        self.map_version_due() > self.manifest.map_version || self.knows_branches && !self.manifest.knows_branches
     }
 
     /// Whether no removal or sweep is under way or due.
@@ -226,7 +262,7 @@ impl ShardMachine {
         self.removal.is_put_off()
     }
 
-    /// Layers of earlier owners and of retired shards that sweeps have found and removed.
+    /// Layers of earlier owners, retired shards and removed branches that sweeps have found and removed.
     pub fn orphans_removed(&self) -> u64 {
         self.removal.orphans_removed()
     }
@@ -292,6 +328,7 @@ impl ShardMachine {
         }
         next.sequence = if next.generation == self.next_layer.generation { next.sequence + 1 } else { 1 };
         next.generation = self.next_layer.generation;
+        next.knows_branches |= self.knows_branches;
         next.next_layer = self.next_layer.number;
         next
     }
@@ -299,7 +336,7 @@ impl ShardMachine {
     fn ask_commit(&mut self, step: Commit) {
         let request = match &step {
             Commit::Put(manifest) => Request::PutManifest(manifest.clone()),
-            Commit::CheckClaims(manifest) => Request::Read(Read::NewestClaim(manifest.shard)),
+            Commit::CheckClaims(manifest) => Request::Read(Read::NewestClaim(manifest.log.branch, manifest.shard)),
             Commit::DeleteOld => Request::DeleteOldManifests,
         };
         self.commit = Some(step);

@@ -14,6 +14,11 @@ pub enum Bug {
     NoClaimCheck,
     ManifestBeforeUpload,
     SweepOwnLayers,
+    CensusSkipsBranches,
+    CensusSkipsUnmade,
+    CensusIgnoresNewBranches,
+    AllOwnLayersArePrivate,
+    SweepListedBranches,
 }
 
 #[cfg(feature = "planted-bugs")]
@@ -22,7 +27,7 @@ static PLANTED: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new
 impl Bug {
     /// All bugs, by the names that scripts use.
     #[cfg(feature = "planted-bugs")]
-    pub const ALL: [(&str, Bug); 8] = [
+    pub const ALL: [(&str, Bug); 13] = [
         ("remove-without-survey", Bug::RemoveWithoutSurvey),
         ("survey-ignores-claims", Bug::SurveyIgnoresClaims),
         ("survey-ignores-map-change", Bug::SurveyIgnoresMapChange),
@@ -31,6 +36,11 @@ impl Bug {
         ("no-claim-check", Bug::NoClaimCheck),
         ("manifest-before-upload", Bug::ManifestBeforeUpload),
         ("sweep-own-layers", Bug::SweepOwnLayers),
+        ("census-skips-branches", Bug::CensusSkipsBranches),
+        ("census-skips-unmade", Bug::CensusSkipsUnmade),
+        ("census-ignores-new-branches", Bug::CensusIgnoresNewBranches),
+        ("all-own-layers-are-private", Bug::AllOwnLayersArePrivate),
+        ("sweep-listed-branches", Bug::SweepListedBranches),
     ];
 
     /// Plants the bug `name` in this process and returns it; `None` if no bug has that name.

@@ -1,23 +1,26 @@
-//! Removes layers that no shard needs. One rule holds for every layer, whichever shard wrote it:
+//! Removes layers that no shard needs. One rule holds for every layer, whichever shard of whichever branch wrote it:
 //!
 //! 1. a [`Durable`] manifest of this owner does not name it;
-//! 2. *then* the shard map is read, and no settled manifest of another live shard names it (`survey.rs`).
+//! 2. *then* no settled manifest of another live shard of a listed branch names it (`census.rs`).
 //!
 //! A manifest gets a layer of another owner only from the manifest before it, or from a parent's when the shard is derived. An heir
-//! is in the map before it reads its parents. So an heir either shows in step 2, or reads manifests without the layer.
+//! is in the shard map, and a branch in the branch list, before it reads its parents. So it either shows in step 2, or reads
+//! manifests without the layer.
 //!
-//! Each shard tries when it drops a layer, and the last one succeeds. A *sweep* finds what crashes have left.
+//! Each shard tries when it drops a layer, and the last one succeeds. A *sweep* (`sweep.rs`) finds what crashes have left.
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use layers::{LayerId, Manifest, ShardId};
+use layers::{LayerId, Manifest};
+use pgtypes::BranchId;
 
 use crate::{
+    branches::BranchList,
+    census::{Census, Counted, PrivateFrom},
     command::{Answer, Read, Request},
     durability::Durable,
-    map::ShardMap,
     planted::Bug,
-    survey::{Survey, Surveyed},
+    sweep::{Found, Sweep},
 };
 
 /// The most layers that wait for their removal, as while object storage denies it. Further ones stay until a sweep finds them.
@@ -26,21 +29,14 @@ const WAITING_MAX: usize = 100_000;
 /// The most layers of one attempt: what object storage removes with one request.
 const BATCH_MAX: usize = 1000;
 
-/// The request that is under way.
+/// The work whose request is under way.
 #[derive(Debug)]
 enum Step {
-    /// A sweep reads the map, to learn which shards are retired.
-    SweepMap,
-    /// A sweep lists the directories of shards.
-    SweepShards(ShardMap),
-    /// A sweep lists the layers of the last of these shards.
-    SweepLayers(Vec<ShardId>),
-    /// A sweep removes the other objects of a retired shard, before it goes on with these shards.
-    SweepRecords(Vec<ShardId>),
-    /// The map is read for a batch of layers that a durable manifest does not name.
-    Map(Vec<LayerId>),
-    Survey(Vec<LayerId>, Survey),
-    Delete(Vec<LayerId>),
+    Sweep(Sweep),
+    /// The other shards are asked about a batch of layers that a durable manifest does not name.
+    Census(Vec<LayerId>, Census),
+    DeleteLayers(Vec<LayerId>),
+    DeleteBranch,
 }
 
 /// The layers that wait for their removal, and the work on them. It has one request at a time.
@@ -48,12 +44,17 @@ enum Step {
 pub(crate) struct Removal {
     /// The first layer of this process. Lower ones of its shard are those of earlier owners, or of earlier starts.
     first_layer: LayerId,
+    private_from: PrivateFrom,
     /// Layers that the manifest of this owner does not name, and never will.
     waiting: BTreeSet<LayerId>,
     /// Those of them that a sweep has found.
     orphans: BTreeSet<LayerId>,
+    /// Those of them that another shard named at the last attempt. Only a sweep tries them again.
+    held: BTreeSet<LayerId>,
     /// Those of them that are yet to be tried in this round.
     untried: Vec<LayerId>,
+    /// Removed branches whose other objects go after the round.
+    removed: Vec<BranchId>,
     is_round_due: bool,
     is_sweep_due: bool,
     is_put_off: bool,
@@ -65,9 +66,12 @@ impl Removal {
     pub(crate) fn new(first_layer: LayerId) -> Removal {
         Removal {
             first_layer,
+            private_from: PrivateFrom::new(),
             waiting: BTreeSet::new(),
             orphans: BTreeSet::new(),
+            held: BTreeSet::new(),
             untried: Vec::new(),
+            removed: Vec::new(),
             is_round_due: false,
             is_sweep_due: false,
             is_put_off: false,
@@ -76,10 +80,16 @@ impl Removal {
         }
     }
 
-    /// Adds layers, and tries all that wait.
+    /// Adds layers, and tries all that wait and are not held.
     pub(crate) fn add(&mut self, layers: impl IntoIterator<Item = LayerId>) {
         self.waiting.extend(layers.into_iter().take(WAITING_MAX.saturating_sub(self.waiting.len())));
-        self.is_round_due = !self.waiting.is_empty();
+        self.is_round_due = self.waiting.len() > self.held.len();
+    }
+
+    /// Takes a newer branch list. `next_layer` is the first name that this process has not given to a layer yet.
+    pub(crate) fn note_made(&mut self, list: &BranchList, next_layer: LayerId) {
+        let made = list.branches.iter().filter(|branch| branch.is_made).map(|branch| branch.id);
+        self.private_from = made.map(|id| (id, self.private_from.get(&id).copied().unwrap_or(next_layer))).collect();
     }
 
     pub(crate) fn sweep(&mut self) {
@@ -87,7 +97,8 @@ impl Removal {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.step.is_none() && self.untried.is_empty() && !self.is_round_due && !self.is_sweep_due
+        let has_work = !self.untried.is_empty() || !self.removed.is_empty() || self.is_round_due || self.is_sweep_due;
+        self.step.is_none() && !has_work
     }
 
     pub(crate) fn is_put_off(&self) -> bool {
@@ -98,67 +109,76 @@ impl Removal {
         self.orphans_removed
     }
 
+    /// Whether the request under way reads the shard map of this shard's branch.
+    pub(crate) fn is_reading_own_map(&self) -> bool {
+        self.request() == Some(Request::Read(Read::NewestMap(self.first_layer.branch)))
+    }
+
     /// The first request of the work that is due, unless a request is under way. Nothing starts without the proof of rule 1.
     pub(crate) fn start(&mut self, _: Durable) -> Option<Request> {
         if self.step.is_some() {
             return None;
         }
-        if self.untried.is_empty() && core::mem::take(&mut self.is_sweep_due) {
+        if self.untried.is_empty() && self.removed.is_empty() && core::mem::take(&mut self.is_sweep_due) {
             self.is_put_off = false;
-            return self.ask(Step::SweepMap, Request::Read(Read::NewestMap));
+            self.held.clear();
+            return self.go_on(Step::Sweep(Sweep::new(self.first_layer.branch)));
         }
         if self.untried.is_empty() && core::mem::take(&mut self.is_round_due) {
-            self.untried.extend(&self.waiting);
+            self.untried.extend(self.waiting.difference(&self.held));
         }
         let batch = self.untried.split_off(self.untried.len().saturating_sub(BATCH_MAX));
-        if batch.is_empty() { None } else { self.ask(Step::Map(batch), Request::Read(Read::NewestMap)) }
+        if !batch.is_empty() {
+            let census = Census::new(self.first_layer.branch, &batch);
+            return self.go_on(Step::Census(batch, census));
+        }
+        let branch = self.removed.pop()?;
+        self.step = Some(Step::DeleteBranch);
+        Some(Request::DeleteBranch(branch))
     }
 
     /// Takes an answer, and returns the next request of the same work. `own` is the newest durable manifest of this owner.
     pub(crate) fn handle_answer(&mut self, answer: Answer, own: &Manifest) -> Option<Request> {
         match (self.step.take(), answer) {
-            (Some(_), Answer::Failed) => self.put_off(),
-            // Retired shards have no owner. The shard with the metadata cleans up after them, since there always is one.
-            (Some(Step::SweepMap), Answer::Map(Some(map))) if map.serving[0].shard == own.shard => {
-                self.ask(Step::SweepShards(map), Request::Read(Read::ListShards))
-            }
-            (Some(Step::SweepMap), Answer::Map(_)) => self.list_next(Vec::from([own.shard])),
-            (Some(Step::SweepShards(map)), Answer::Shards(mut shards)) => {
-                shards.retain(|shard| map.is_retired(*shard) || *shard == own.shard);
-                self.list_next(shards)
-            }
-            (Some(Step::SweepLayers(mut shards)), Answer::Layers(layers)) => {
+            (Some(Step::Sweep(mut sweep)), answer) => {
+                let Some(Found { layers, removed }) = sweep.handle_answer(answer, own) else { return self.put_off() };
                 self.add_orphans(layers, own);
-                match shards.pop().filter(|shard| *shard != own.shard) {
-                    Some(retired) => self.ask(Step::SweepRecords(shards), Request::DeleteRecords(retired)),
-                    None => self.list_next(shards),
+                self.removed.extend(removed);
+                sweep.request().and_then(|_| self.go_on(Step::Sweep(sweep)))
+            }
+            (Some(_), Answer::Failed) => self.put_off(),
+            (Some(Step::Census(batch, mut census)), answer) => {
+                match census.handle_answer(answer, own, &self.private_from) {
+                    None => self.go_on(Step::Census(batch, census)),
+                    Some(Counted::PutOff) => self.put_off(),
+                    Some(Counted::Unnamed(unnamed)) => self.delete_unnamed(batch, &unnamed, own),
                 }
             }
-            (Some(Step::SweepRecords(shards)), Answer::Done) => self.list_next(shards),
-            (Some(Step::Map(batch)), Answer::Map(map)) => self.survey(batch, map.as_ref(), own),
-            (Some(Step::Survey(batch, mut survey)), answer) => match survey.handle_answer(answer) {
-                None => {
-                    let request = Request::Read(survey.request());
-                    self.ask(Step::Survey(batch, survey), request)
-                }
-                Some(Surveyed::Settled(others)) => self.delete_unnamed(batch, &others, own),
-                Some(Surveyed::Unsettled(_)) => self.put_off(),
-                Some(Surveyed::MapChanged) => self.ask(Step::Map(batch), Request::Read(Read::NewestMap)),
-            },
-            (Some(Step::Delete(layers)), Answer::Done) => {
+            (Some(Step::DeleteLayers(layers)), Answer::Done) => {
                 for layer in layers {
                     self.waiting.remove(&layer);
                     self.orphans_removed += u64::from(self.orphans.remove(&layer));
                 }
                 None
             }
+            (Some(Step::DeleteBranch), Answer::Done) => None,
             (_, answer) => answer.unasked(),
         }
     }
 
-    fn ask(&mut self, step: Step, request: Request) -> Option<Request> {
+    fn go_on(&mut self, step: Step) -> Option<Request> {
         self.step = Some(step);
-        Some(request)
+        self.request()
+    }
+
+    /// The request of a sweep, a census or a removal of layers.
+    fn request(&self) -> Option<Request> {
+        match self.step.as_ref()? {
+            Step::Sweep(sweep) => sweep.request(),
+            Step::Census(_, census) => Some(Request::Read(census.request())),
+            Step::DeleteLayers(layers) => Some(Request::DeleteLayers(layers.clone())),
+            Step::DeleteBranch => None,
+        }
     }
 
     /// Ends the round. Its layers go on waiting.
@@ -168,63 +188,44 @@ impl Removal {
         None
     }
 
-    fn list_next(&mut self, shards: Vec<ShardId>) -> Option<Request> {
-        let next = *shards.last()?;
-        self.ask(Step::SweepLayers(shards), Request::Read(Read::ListLayers(next)))
+    fn is_of_this_shard(&self, layer: LayerId) -> bool {
+        (layer.branch, layer.shard) == (self.first_layer.branch, self.first_layer.shard)
     }
 
-    /// Adds the listed layers that the manifest does not name. Layers of this process and of later owners may be on their way into
+    /// Adds the found layers that the manifest does not name. Layers of this process and of later owners may be on their way into
     /// a manifest, and are left alone.
-    fn add_orphans(&mut self, mut listed: Vec<LayerId>, own: &Manifest) {
-        let named = names(core::slice::from_ref(own));
+    fn add_orphans(&mut self, mut found: Vec<LayerId>, own: &Manifest) {
+        let named = names(own);
         // Planted bug: layers of this process count as orphans, too.
         let end = if Bug::SweepOwnLayers.is_planted() {
             LayerId { number: u64::MAX, ..self.first_layer }
         } else {
             self.first_layer
         };
-        listed.retain(|layer| (layer.shard != own.shard || *layer < end) && !named.contains(layer));
-        listed.retain(|layer| !self.waiting.contains(layer));
-        self.add(listed.iter().copied());
-        self.orphans.extend(listed.into_iter().filter(|layer| self.waiting.contains(layer)));
+        found.retain(|layer| (!self.is_of_this_shard(*layer) || *layer < end) && !named.contains(layer));
+        found.retain(|layer| !self.waiting.contains(layer));
+        self.add(found.iter().copied());
+        self.orphans.extend(found.into_iter().filter(|layer| self.waiting.contains(layer)));
     }
 
-    fn survey(&mut self, batch: Vec<LayerId>, map: Option<&ShardMap>, own: &Manifest) -> Option<Request> {
-        // A layer of this shard has only keys of this shard. An inherited one may have those of any other.
-        let has_inherited = batch.iter().any(|layer| layer.shard != own.shard);
-        let live = map.into_iter().flat_map(ShardMap::live);
-        let others =
-            live.filter(|other| other.shard != own.shard && (has_inherited || other.range.overlaps(&own.range)));
-        let others: Vec<ShardId> = others.map(|other| other.shard).collect();
-        // Planted bug: no other shard is asked.
-        match map.filter(|_| !others.is_empty() && !Bug::RemoveWithoutSurvey.is_planted()) {
-            None => self.delete_unnamed(batch, &[], own),
-            Some(map) => {
-                let survey = Survey::new(map, others);
-                let request = Request::Read(survey.request());
-                self.ask(Step::Survey(batch, survey), request)
+    fn delete_unnamed(&mut self, batch: Vec<LayerId>, unnamed: &BTreeSet<LayerId>, own: &Manifest) -> Option<Request> {
+        let named_here = names(own);
+        let (unneeded, needed): (Vec<_>, Vec<_>) =
+            batch.into_iter().partition(|layer| unnamed.contains(layer) && !named_here.contains(layer));
+        // The shard that names an inherited layer removes it later. A layer of this shard goes on waiting, because the heirs or
+        // branches that name it may be given up.
+        for layer in needed {
+            if self.is_of_this_shard(layer) {
+                self.held.insert(layer);
+            } else {
+                self.waiting.remove(&layer);
+                self.orphans.remove(&layer);
             }
         }
-    }
-
-    fn delete_unnamed(&mut self, batch: Vec<LayerId>, others: &[Manifest], own: &Manifest) -> Option<Request> {
-        let (named_here, named_there) = (names(core::slice::from_ref(own)), names(others));
-        let (needed, unneeded): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|layer| named_here.contains(layer) || named_there.contains(layer));
-        // The shard that names an inherited layer removes it later. A layer of this shard goes on waiting, because the heirs that
-        // name it may be given up.
-        for layer in needed.iter().filter(|layer| layer.shard != own.shard) {
-            self.waiting.remove(layer);
-            self.orphans.remove(layer);
-        }
-        if unneeded.is_empty() {
-            None
-        } else {
-            self.ask(Step::Delete(unneeded.clone()), Request::DeleteLayers(unneeded))
-        }
+        if unneeded.is_empty() { None } else { self.go_on(Step::DeleteLayers(unneeded)) }
     }
 }
 
-fn names(manifests: &[Manifest]) -> BTreeSet<LayerId> {
-    manifests.iter().flat_map(|manifest| &manifest.layers).map(|layer| layer.id).collect()
+fn names(manifest: &Manifest) -> BTreeSet<LayerId> {
+    manifest.layers.iter().map(|layer| layer.id).collect()
 }

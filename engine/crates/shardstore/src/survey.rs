@@ -11,6 +11,7 @@
 use alloc::{boxed::Box, vec::Vec};
 
 use layers::{Manifest, ShardId};
+use pgtypes::BranchId;
 
 use crate::{
     command::{Answer, Read},
@@ -32,6 +33,7 @@ pub(crate) enum Surveyed {
 /// A survey under way.
 #[derive(Debug)]
 pub(crate) struct Survey {
+    branch: BranchId,
     map_version: u64,
     /// Shards that are not done yet; the last one is being read.
     unread: Vec<ShardId>,
@@ -41,16 +43,16 @@ pub(crate) struct Survey {
 }
 
 impl Survey {
-    /// A survey of `shards`, which are live in `map`.
-    pub(crate) fn new(map: &ShardMap, shards: Vec<ShardId>) -> Survey {
-        Survey { map_version: map.version, unread: shards, unchecked: None, settled: Vec::new() }
+    /// A survey of `shards`, which are live in `map`, the shard map of `branch`.
+    pub(crate) fn new(branch: BranchId, map: &ShardMap, shards: Vec<ShardId>) -> Survey {
+        Survey { branch, map_version: map.version, unread: shards, unchecked: None, settled: Vec::new() }
     }
 
     pub(crate) fn request(&self) -> Read {
         match (self.unread.last(), &self.unchecked) {
-            (Some(shard), None) => Read::NewestManifest(*shard),
-            (Some(shard), Some(_)) => Read::NewestClaim(*shard),
-            (None, _) => Read::NewestMap,
+            (Some(shard), None) => Read::NewestManifest(self.branch, *shard),
+            (Some(shard), Some(_)) => Read::NewestClaim(self.branch, *shard),
+            (None, _) => Read::NewestMap(self.branch),
         }
     }
 
@@ -72,7 +74,7 @@ impl Survey {
             (None, _, Answer::Map(map)) => {
                 // Planted bug: heirs that joined during the survey are overlooked.
                 let is_same =
-                    map.is_some_and(|map| map.version == self.map_version) || Bug::SurveyIgnoresMapChange.is_planted();
+                    map.map_or(0, |map| map.version) == self.map_version || Bug::SurveyIgnoresMapChange.is_planted();
                 let settled = core::mem::take(&mut self.settled);
                 return Some(if is_same { Surveyed::Settled(settled) } else { Surveyed::MapChanged });
             }

@@ -4,14 +4,14 @@ use layers::{
     Index, Key, LayerDescription, LayerError, LayerFile, LayerId, LayerIdentity, LayerKind, LayerWriter, LsnRange,
     Metadata, ShardGeneration, ShardId, Slru, Striping, ValueKind,
 };
-use pgtypes::{BranchId, ClusterId, LogId, Lsn};
+use pgtypes::{BranchId, ClusterId, Lsn};
 use wal::{Fork, RelFileLocator};
 
 use crate::support::open_file;
 
 const IDENTITY: LayerIdentity = LayerIdentity {
-    log: LogId { cluster: ClusterId([0x11; 16]), branch: BranchId([0x22; 16]) },
-    id: LayerId { shard: ShardId(3), generation: ShardGeneration(4), number: 5 },
+    cluster: ClusterId([0x11; 16]),
+    id: LayerId { branch: BranchId([0x22; 16]), shard: ShardId(3), generation: ShardGeneration(4), number: 5 },
     stripe_blocks: 2048,
 };
 const LSNS: LsnRange = LsnRange { after: Lsn(0x0100_0000), through: Lsn(0x0100_4000) };

@@ -8,10 +8,12 @@ use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgTimeline, SystemI
 use proptest::prelude::*;
 
 const FIXTURE: &[u8] = include_bytes!("../../../../../tests/compat/manifest/v1.manifest");
+const FIXTURE_3: &[u8] = include_bytes!("../../../../../tests/compat/manifest/v3.manifest");
+const OWN: BranchId = BranchId([0x22; 16]);
 
 fn layer(shard: u32, generation: u64, number: u64) -> LayerDescription {
     LayerDescription {
-        id: LayerId { shard: ShardId(shard), generation: ShardGeneration(generation), number },
+        id: LayerId { branch: OWN, shard: ShardId(shard), generation: ShardGeneration(generation), number },
         kind: LayerKind::Delta,
         level: 1,
         keys: KeyRange { begin: Key::first_of_hash(7), end: Key::MAX },
@@ -52,6 +54,7 @@ fn example() -> Manifest {
         },
         next_layer: 10,
         map_version: 0,
+        knows_branches: false,
         layers: vec![image, layer(3, 3, 99), layer(3, 4, 9)],
     }
 }
@@ -124,10 +127,10 @@ fn another_version_is_refused() {
     let mut bytes = FIXTURE.to_vec();
     bytes[8..10].copy_from_slice(&(MANIFEST_VERSION + 1).to_le_bytes());
     let error = Manifest::decode(&bytes).unwrap_err();
-    assert_eq!(ManifestError::UnknownVersion { found: 3 }, error);
-    assert!(error.to_string().contains("use a version of lakebase that reads format 3"), "{error}");
+    assert_eq!(ManifestError::UnknownVersion { found: 4 }, error);
+    assert!(error.to_string().contains("use a version of lakebase that reads format 4"), "{error}");
     // A manifest of another version may be shorter than one of version 1.
-    assert_eq!(Err(ManifestError::UnknownVersion { found: 3 }), Manifest::decode(&bytes[..10]));
+    assert_eq!(Err(ManifestError::UnknownVersion { found: 4 }), Manifest::decode(&bytes[..10]));
 }
 
 /// Overwrites bytes of the fixture and corrects the checksum, as a faulty program might write them.
@@ -153,21 +156,43 @@ fn false_number_of_layers_allocates_nothing() {
     );
 }
 
-/// This version knows no branches: it would serve a branch without its parent's layers, and remove layers that a branch needs.
+/// The manifest in the fixture of version 3: two of its layers are of other branches.
+fn example_with_sources() -> Manifest {
+    let mut manifest = Manifest { knows_branches: true, ..example() };
+    manifest.layers[0].id.branch = BranchId([0x21; 16]);
+    // Number 10 would not be below the next one if the layer were this owner's.
+    manifest.layers[2].id = LayerId { branch: BranchId([0x23; 16]), number: 10, ..manifest.layers[2].id };
+    manifest.layers[2].is_cut = true;
+    manifest
+}
+
 #[test]
-fn layers_shared_with_a_branch_are_refused() {
-    let other_log = [0x33u8; 32];
-    let with_log = [&FIXTURE[..160], &other_log[..], &FIXTURE[160..]].concat();
-    let mut child = with_log.clone();
-    child[152] = 1;
-    // The last of the three layers belongs to the parent.
-    child[160 + 32 + 2 * 112 + 6] = 1;
-    let mut parent = with_log;
-    parent[156] = 1;
-    for manifest in [child, parent] {
-        let error = decode_summed(manifest).unwrap_err();
-        assert_eq!(ManifestError::SharedLayers, error);
-        assert!(error.to_string().contains("a later version of lakebase is needed"), "{error}");
+fn version_3_manifests_round_trip() {
+    assert_eq!(Ok(example_with_sources()), Manifest::decode(FIXTURE_3));
+    assert_eq!(FIXTURE_3, example_with_sources().encode().unwrap());
+}
+
+/// An engine that reads only versions 1 and 2 would remove layers that other branches need.
+#[test]
+fn layers_of_other_branches_need_version_3() {
+    let unaware = Manifest { knows_branches: false, map_version: 1, ..example_with_sources() };
+    assert_eq!(Err(ManifestError::Malformed("log of a layer")), unaware.encode());
+    assert_eq!(Err(ManifestError::Malformed("reserved bytes")), forged(152, &[1]));
+    assert_eq!(3, Manifest { knows_branches: true, ..example() }.encode().unwrap()[8]);
+}
+
+#[test]
+fn sources_are_those_of_the_layers() {
+    let layer = |number: usize| 168 + 2 * 32 + number * 112;
+    for (at, byte, what) in [
+        (168, 0x12, "a source is of another lakebase"),
+        (layer(0) + 6, 3, "log of a layer"),
+        (layer(0) + 6, 0, "the sources are not those of the layers"),
+        (156, 1, "reserved bytes"),
+    ] {
+        let mut bytes = FIXTURE_3.to_vec();
+        bytes[at] = byte;
+        assert_eq!(Err(ManifestError::Malformed(what)), decode_summed(bytes));
     }
 }
 
@@ -198,15 +223,15 @@ fn invalid_manifest_is_neither_read_nor_written() {
 }
 
 prop_compose! {
-    fn layers_of_a_shard()(ids in prop::collection::btree_set((0u32..4, 0u64..5, 1u64..1000), 0..40),
+    fn layers_of_a_shard()(ids in prop::collection::btree_set((0x20u8..0x24, 0u32..4, 0u64..5, 1u64..1000), 0..40),
         kinds in prop::collection::vec(any::<(bool, u8, u64, u64, u32)>(), 40), hashes in prop::collection::vec(0u32..u32::MAX, 40),
         after in prop::collection::vec(0u64..1 << 40, 40))
         -> Vec<LayerDescription> {
-        ids.into_iter().enumerate().map(|(at, (shard, generation, number))| {
+        ids.into_iter().enumerate().map(|(at, (branch, shard, generation, number))| {
             let (image, level, file_bytes, values, chain_max) = kinds[at];
             let after_lsn = Lsn(after[at]);
             LayerDescription {
-                id: LayerId { shard: ShardId(shard), generation: ShardGeneration(generation), number },
+                id: LayerId { branch: BranchId([branch; 16]), shard: ShardId(shard), generation: ShardGeneration(generation), number },
                 kind: if image { LayerKind::Image } else { LayerKind::Delta },
                 level,
                 keys: KeyRange { begin: Key::first_of_hash(hashes[at]), end: Key::MAX },
@@ -227,7 +252,7 @@ proptest! {
         checksums in any::<bool>(), summary in any::<(u64, u32, u64, i64)>(), layers in layers_of_a_shard(),
     ) {
         let manifest = Manifest {
-            log: LogId { cluster: ClusterId(ids.0), branch: BranchId(ids.1) },
+            log: LogId { cluster: ClusterId(ids.0), branch: if ids.1[0] % 2 == 0 { OWN } else { BranchId(ids.1) } },
             shard: ShardId(ids.2),
             generation: ShardGeneration(ids.3),
             sequence: ids.4,
@@ -243,6 +268,7 @@ proptest! {
             },
             next_layer: 1000,
             map_version: 0,
+            knows_branches: true,
             layers,
         };
         let bytes = manifest.encode().unwrap();

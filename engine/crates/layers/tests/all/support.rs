@@ -50,6 +50,7 @@ impl Indexes for IndexMap {
 }
 
 pub struct Shard {
+    pub branch: BranchId,
     pub id: ShardId,
     pub range: HashRange,
     pub map: LayerMap,
@@ -69,9 +70,8 @@ pub struct Shard {
 
 /// Identity of layer `number` of the first shard of these tests.
 pub fn identity(number: u64) -> LayerIdentity {
-    let log = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
-    let id = LayerId { shard: ShardId(3), generation: ShardGeneration(4), number };
-    LayerIdentity { log, id, stripe_blocks: 4 }
+    let id = LayerId { branch: BranchId([2; 16]), shard: ShardId(3), generation: ShardGeneration(4), number };
+    LayerIdentity { cluster: ClusterId([1; 16]), id, stripe_blocks: 4 }
 }
 
 /// Opens a layer file as a page server does: header and trailer first, then the index.
@@ -100,6 +100,7 @@ impl Shard {
     pub fn of(manifest: &Manifest, parents: &[Shard]) -> Shard {
         let manifest = Manifest::decode(&manifest.encode().unwrap()).unwrap();
         let mut shard = Shard::empty(manifest.shard, manifest.range, manifest.horizon, manifest.through.record_end);
+        (shard.branch, shard.next_number) = (manifest.log.branch, manifest.next_layer);
         for layer in &manifest.layers {
             let bytes = parents.iter().find_map(|parent| parent.files.get(&layer.id)).unwrap();
             let (file, index) = open_file(bytes).unwrap();
@@ -113,6 +114,7 @@ impl Shard {
 
     fn empty(id: ShardId, range: HashRange, horizon: Lsn, end: Lsn) -> Shard {
         Shard {
+            branch: identity(1).id.branch,
             id,
             range,
             map: LayerMap::new(range.keys(), horizon),
@@ -131,7 +133,7 @@ impl Shard {
     pub fn manifest(&self) -> Manifest {
         let next = self.next_identity();
         Manifest {
-            log: next.log,
+            log: LogId { cluster: next.cluster, branch: self.branch },
             shard: self.id,
             generation: next.id.generation,
             sequence: 1,
@@ -144,13 +146,14 @@ impl Shard {
             through: FrameSummary { record_end: self.open.lsns().after, ..FrameSummary::default() },
             next_layer: self.next_number,
             map_version: 1,
+            knows_branches: self.branch != identity(1).id.branch,
             layers: self.map.layers().copied().collect(),
         }
     }
 
     fn next_identity(&self) -> LayerIdentity {
         let identity = identity(self.next_number);
-        LayerIdentity { id: LayerId { shard: self.id, ..identity.id }, ..identity }
+        LayerIdentity { id: LayerId { branch: self.branch, shard: self.id, ..identity.id }, ..identity }
     }
 
     pub fn new_identity(&mut self) -> LayerIdentity {

@@ -279,8 +279,8 @@ fn genesis(objects: &Path) {
     std::fs::create_dir(objects).unwrap();
     let storage = RemoteStorage::open(&format!("file://{}", objects.display())).unwrap();
     let owner = block_on(ShardStore::new(storage, log(), SHARD).claim(ShardGeneration(0))).unwrap();
-    let id = LayerId { shard: SHARD, generation: ShardGeneration(0), number: 1 };
-    let identity = LayerIdentity { log: log(), id, stripe_blocks: STRIPING.stripe_blocks };
+    let id = LayerId { branch: log().branch, shard: SHARD, generation: ShardGeneration(0), number: 1 };
+    let identity = LayerIdentity { cluster: log().cluster, id, stripe_blocks: STRIPING.stripe_blocks };
     let keys = RANGE.keys();
     let mut writer = LayerWriter::image(identity, keys.begin, START);
     writer.push(Key::metadata(Metadata::Checkpoint), START, ValueKind::Image, &counters().to_bytes()).unwrap();
@@ -303,6 +303,7 @@ fn genesis(objects: &Path) {
         through,
         next_layer: 2,
         map_version: 0,
+        knows_branches: false,
         layers: vec![finished.file.description],
     };
     block_on(owner.put_manifest(&manifest)).unwrap();

@@ -7,8 +7,8 @@
 //! be wrong, and then the archive is the last copy of the WAL:
 //!
 //! - *Every shard counts* that is not retired: those in the shard map and every other shard that has a directory. If a shard has
-//!   no manifest, or an unreadable one, nothing is removed. The same holds if there is no `cluster.json`, or if it describes another
-//!   branch.
+//!   no manifest, or an unreadable one, nothing is removed. The same holds if there is no `cluster.json`, or if the log is no made
+//!   branch of the lakebase.
 //! - *The shard map has to be the same afterwards*. An heir that joins meanwhile may begin before the manifests that were read.
 //! - *Every manifest of a shard counts*, not only the newest. A replaced owner may still have been writing a manifest: that one
 //!   is then the highest, although the new owner started from the manifest before it. The manifest that the new owner started
@@ -31,7 +31,8 @@ use thiserror::Error;
 
 use super::{ARCHIVE_SEGMENT_BYTES, WalArchive};
 use crate::{
-    cluster::{ClusterDescription, ClusterError},
+    branch_lists::{BranchError, BranchLists},
+    cluster::ClusterError,
     error::StorageError,
     keys,
     shard_maps::ShardMaps,
@@ -59,7 +60,7 @@ pub enum RemovalError {
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
-    Cluster(#[from] ClusterError),
+    Cluster(#[from] BranchError),
     #[error(transparent)]
     Shard(#[from] ShardError),
     /// A shard without a manifest may need all of the WAL.
@@ -88,14 +89,13 @@ impl WalArchive {
 
     /// Start of the WAL that a page server may still need, now or later. `None` if the store has no page service for this log.
     async fn needed_from(&self) -> Result<Option<Lsn>, RemovalError> {
-        let cluster = match ClusterDescription::get(&self.storage, self.log.cluster).await {
+        let lists = BranchLists::new(self.storage.clone(), self.log.cluster);
+        let cluster = match lists.description(Some(self.log.branch)).await {
             Ok(cluster) => cluster,
-            Err(ClusterError::Storage(error)) if error.is_not_found() => return Ok(None),
+            Err(BranchError::Cluster(ClusterError::Storage(error))) if error.is_not_found() => return Ok(None),
+            Err(BranchError::Unfit(_)) => return Ok(None),
             Err(error) => return Err(error.into()),
         };
-        if cluster.log() != self.log {
-            return Ok(None);
-        }
         let maps = ShardMaps::new(self.storage.clone(), self.log);
         let map = maps.current(&cluster).await?;
         let directories = self.storage.list_directories(&keys::shards(self.log)).await?;

@@ -305,7 +305,7 @@ fn newest_manifest_names_only_existing_layers() {
 fn own(owner: &ShardOwner, scratch: &Scratch, written: &AtomicU64) -> Option<Vec<LayerId>> {
     const ROUNDS: u64 = 8;
     let manifest = block_on(owner.newest_manifest()).unwrap().unwrap_or_else(|| manifest(0, 0, []));
-    let mut machine = ShardMachine::new(Start { manifest, map: None }, owner.generation(), 1);
+    let mut machine = ShardMachine::new(Start { manifest, map: None, list: None }, owner.generation(), 1);
     let file = scratch.path().join(format!("layer-of-{}", owner.generation().0));
     fs::write(&file, "x").unwrap();
     let run = |machine: &mut ShardMachine| {

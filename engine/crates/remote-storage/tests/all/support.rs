@@ -96,7 +96,7 @@ pub const LOG: LogId = LogId { cluster: ClusterId([0x11; 16]), branch: BranchId(
 pub const SHARD: ShardId = ShardId(3);
 
 pub fn layer_id(generation: u64, number: u64) -> LayerId {
-    LayerId { shard: SHARD, generation: ShardGeneration(generation), number }
+    LayerId { branch: LOG.branch, shard: SHARD, generation: ShardGeneration(generation), number }
 }
 
 pub fn description(id: LayerId) -> LayerDescription {
@@ -128,6 +128,7 @@ pub fn manifest(generation: u64, sequence: u64, layers: impl IntoIterator<Item =
         through: FrameSummary { record_end: Lsn(100), ..FrameSummary::default() },
         next_layer: u64::MAX,
         map_version: 0,
+        knows_branches: false,
         layers: layers.into_iter().map(description).collect(),
     }
 }

@@ -85,6 +85,7 @@ impl Store {
             through: FrameSummary { record_end: horizon.advance(8), ..FrameSummary::default() },
             next_layer: 1,
             map_version: 0,
+            knows_branches: false,
             layers: Vec::new(),
         };
         block_on(owner.put_manifest(&manifest)).unwrap();

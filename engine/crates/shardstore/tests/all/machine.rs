@@ -28,7 +28,8 @@ fn layer(id: LayerId, kind: LayerKind, range: HashRange, after: Lsn, through: Ls
     LayerDescription { id, kind, level: 0, keys, lsns, file_bytes: 1, values: 1, chain_max: 1, is_cut: false }
 }
 
-const IMPORTED: LayerId = LayerId { shard: ShardId(0), generation: ShardGeneration(0), number: 1 };
+const IMPORTED: LayerId =
+    LayerId { branch: BranchId([2; 16]), shard: ShardId(0), generation: ShardGeneration(0), number: 1 };
 
 impl Store {
     fn new() -> Store {
@@ -46,6 +47,7 @@ impl Store {
             through: FrameSummary { record_end: START, ..FrameSummary::default() },
             next_layer: 2,
             map_version: 0,
+            knows_branches: false,
             layers: vec![layer(IMPORTED, LayerKind::Image, HashRange::ALL, START, START)],
         };
         let (map, manifests) = (ShardMap::imported(even(0, 1)), BTreeMap::from([(ShardId(0), manifest)]));
@@ -54,15 +56,21 @@ impl Store {
 
     fn answer(&mut self, request: Request) -> Answer {
         match request {
-            Request::Read(Read::NewestClaim(shard)) => return Answer::Claim(self.claims.get(&shard).copied()),
-            Request::Read(Read::NewestManifest(shard)) => {
+            Request::Read(Read::NewestClaim(_, shard)) => return Answer::Claim(self.claims.get(&shard).copied()),
+            Request::Read(Read::NewestManifest(_, shard)) => {
                 return Answer::Manifest(self.manifests.get(&shard).cloned().map(Box::new));
             }
-            Request::Read(Read::NewestMap) => return Answer::Map(Some(self.map.clone()).filter(|map| map.version > 0)),
-            Request::Read(Read::ListShards) => return Answer::Shards((0..self.map.next_shard).map(ShardId).collect()),
-            Request::Read(Read::ListLayers(shard)) => {
+            Request::Read(Read::NewestMap(_)) => {
+                return Answer::Map(Some(self.map.clone()).filter(|map| map.version > 0));
+            }
+            Request::Read(Read::ListShards(_)) => {
+                return Answer::Shards((0..self.map.next_shard).map(ShardId).collect());
+            }
+            Request::Read(Read::ListLayers(_, shard)) => {
                 return Answer::Layers(self.layers.iter().copied().filter(|layer| layer.shard == shard).collect());
             }
+            Request::Read(Read::NewestList) => return Answer::List(None),
+            Request::Read(Read::ListBranches) | Request::DeleteBranch(_) => panic!("there is no branch list"),
             Request::PutLayer(layer) => drop(self.layers.insert(layer.id)),
             Request::PutManifest(manifest) => {
                 let version = (manifest.generation, manifest.sequence);
@@ -86,7 +94,7 @@ impl Store {
     /// Claims the next generation of a shard, and looks for its manifest.
     fn attach(&mut self, span: Span) -> Result<Attaching, AttachError> {
         self.claims.entry(span.shard).or_default().0 += 1;
-        let mut attach = Attach::new(span);
+        let mut attach = Attach::new(IMPORTED.branch, span);
         loop {
             match attach.handle_answer(self.answer(Request::Read(attach.request())))? {
                 Attaching::Continue => {}
@@ -174,7 +182,7 @@ fn wal_is_released_after_upload_manifest_and_claims() {
         [
             (PutLayer(_), 100),
             (PutManifest(_), 100),
-            (Request::Read(Read::NewestClaim(_)), 200),
+            (Request::Read(Read::NewestClaim(..)), 200),
             (DeleteOldManifests, 200)
         ]
     );

@@ -49,7 +49,7 @@ impl Server {
     }
 
     async fn find_start(&self) -> Option<Start> {
-        let mut attach = Attach::new(self.span);
+        let mut attach = Attach::new(crate::world::log_id().branch, self.span);
         loop {
             let request = attach.request();
             let answer = self.world.read(|store| store.answer(request)).await;

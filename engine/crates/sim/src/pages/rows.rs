@@ -44,7 +44,7 @@ pub fn import(world: &World) {
     let mut store = world.store.borrow_mut();
     for Span { shard, range } in spans.iter().copied() {
         let generation = ShardGeneration(0);
-        let id = |number| LayerId { shard, generation, number };
+        let id = |number| LayerId { branch: log_id().branch, shard, generation, number };
         let deltas = world.range(0, 3);
         let at = |number| Lsn(IMPORT_END.0 - 10 * (deltas - number));
         let mut layers = vec![image(id(1), range.keys(), at(0))];
@@ -67,6 +67,7 @@ pub fn import(world: &World) {
             through: FrameSummary { record_end: IMPORT_END, ..FrameSummary::default() },
             next_layer: deltas + 2,
             map_version: 0,
+            knows_branches: false,
             layers,
         };
         let manifests = [((generation, 1), Rc::new(manifest))].into();

@@ -169,7 +169,7 @@ impl Server {
                     world.tasks.sleep(world.range(30, if is_first { 120 } else { 70 })).await;
                 }
             }
-            (Trap::OvertakenSurveys, Request::Read(Read::NewestManifest(_))) => {
+            (Trap::OvertakenSurveys, Request::Read(Read::NewestManifest(..))) => {
                 let map = world.store.borrow().map().clone();
                 if map.joining.is_empty() && world.fault(70) {
                     while world.has_faults() && world.store.borrow().map().next_shard == map.next_shard {
@@ -196,6 +196,7 @@ impl Server {
                 };
                 Write::DeleteRecords(self.span.shard, Names { manifests: world.read(old).await?, ..Names::default() })
             }
+            Request::DeleteBranch(_) => unreachable!("this world has no branch list"),
             Request::DeleteRecords(shard) => {
                 Write::DeleteRecords(shard, world.read(|store| records_to_delete(store, shard)).await?)
             }

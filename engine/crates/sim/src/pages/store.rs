@@ -70,24 +70,28 @@ impl Store {
     }
 
     pub fn layers_of(&self, shard: ShardId) -> impl Iterator<Item = LayerId> + '_ {
-        let first = LayerId { shard, ..LayerId::default() };
+        let first = LayerId { branch: crate::world::log_id().branch, shard, ..LayerId::default() };
         self.layers.range(first..).map(|(id, _)| *id).take_while(move |id| id.shard == shard)
     }
 
     /// Answers as `remote_storage::ShardStore::read` does.
     pub fn answer(&self, read: Read) -> Answer {
         match read {
-            Read::NewestClaim(shard) => Answer::Claim(self.newest_claim(shard)),
-            Read::NewestManifest(shard) => {
+            Read::NewestClaim(_, shard) => Answer::Claim(self.newest_claim(shard)),
+            Read::NewestManifest(_, shard) => {
                 Answer::Manifest(self.newest_manifest(shard).map(|manifest| Box::new(Manifest::clone(manifest))))
             }
-            Read::NewestMap => Answer::Map(Some(self.map()).filter(|map| map.version > 0).map(|map| (**map).clone())),
-            Read::ListShards => {
+            Read::NewestList => Answer::List(None),
+            Read::ListBranches => Answer::Branches(Vec::new()),
+            Read::NewestMap(_) => {
+                Answer::Map(Some(self.map()).filter(|map| map.version > 0).map(|map| (**map).clone()))
+            }
+            Read::ListShards(_) => {
                 let has_objects =
                     |shard: &ShardId| !self.of(*shard).is_empty() || self.layers_of(*shard).next().is_some();
                 Answer::Shards((0..self.map().next_shard).map(ShardId).filter(has_objects).collect())
             }
-            Read::ListLayers(shard) => Answer::Layers(self.layers_of(shard).collect()),
+            Read::ListLayers(_, shard) => Answer::Layers(self.layers_of(shard).collect()),
         }
     }
 

@@ -1,13 +1,8 @@
-//! Chooses the next transaction id for an exported PGDATA.
-//!
-//! The counters of page servers belong to a position a little before X, since some transaction ids occur only in records that no
-//! shard receives (`docs/design/2026-11-27-page-service.md`, "Values of a shard"). If the next id were one that a page already
-//! contains, rows of committed transactions would seem to lie in the future. Every used id has a place in `pg_xact`, whose page
-//! is created before the id is used. So the export continues after the last existing page of `pg_xact`, and skips at most 32,768
-//! ids.
+//! Chooses the next transaction id for an exported PGDATA. The rule is that of [`last_xids`].
 
-use layers::{Key, Metadata, Slru};
+use layers::{Key, Metadata};
 use metadata::{Counters, CountersError};
+use shard::last_xids;
 
 /// The last full transaction id that has a place in `pg_xact`. Returns 0 if there are no counters, which the plan refuses later.
 ///
@@ -16,19 +11,13 @@ use metadata::{Counters, CountersError};
 pub(super) fn last_full_xid(metadata: &[(Key, Vec<u8>)]) -> Result<u64, CountersError> {
     let value_of = |key| metadata.binary_search_by_key(&key, |(key, _)| *key).ok().map(|at| &metadata[at].1);
     let Some(counters) = value_of(Key::metadata(Metadata::Checkpoint)) else { return Ok(0) };
-    let next = Counters::from_bytes(counters)?.checkpoint.next_full_xid;
-    let per_page = u64::from(metadata::Slru::TransactionStatus.entries_per_page());
-    let pages_of_epoch = (1u64 << 32) / per_page;
-    let has_page = |page: u64| value_of(Key::slru(Slru::TransactionStatus, (page % pages_of_epoch) as u32)).is_some();
-    // Start at the `pg_xact` page of the last transaction id that is known to be used. The next id may not have a page yet.
-    let known = next.saturating_sub(1) / per_page;
-    // The search ends, since existing pages never cover more than half of all ids.
-    let last = (known..known + pages_of_epoch).take_while(|page| *page == known || has_page(*page)).last();
-    Ok((last.unwrap_or(known) + 1) * per_page - 1)
+    let (known, pages) = last_xids(&Counters::from_bytes(counters)?);
+    Ok(pages.take_while(|(page, _)| value_of(*page).is_some()).last().map_or(known, |(_, last)| last))
 }
 
 #[cfg(test)]
 mod tests {
+    use layers::Slru;
     use pgformat::{CheckPoint, sample};
     use pgtypes::Lsn;
 

@@ -250,6 +250,7 @@ impl Importer<'_> {
             },
             next_layer: layers.iter().map(|layer| layer.id.number).max().unwrap_or(0) + 1,
             map_version: 0,
+            knows_branches: false,
             layers,
         }
     }
@@ -283,8 +284,8 @@ impl Importer<'_> {
     ) -> Result<u64, ImportError> {
         let Import { pgdata, log, striping, .. } = self.import;
         let identity = LayerIdentity {
-            log: *log,
-            id: LayerId { shard, generation: GENERATION, number: 1 },
+            cluster: log.cluster,
+            id: LayerId { branch: log.branch, shard, generation: GENERATION, number: 1 },
             stripe_blocks: striping.stripe_blocks,
         };
         let split = Split::uncut(range.keys(), LAYER_BYTES_TARGET);

@@ -1,0 +1,152 @@
+//! The branch list as JSON: in object storage, on the admin port and in `lakebase inspect branches`.
+
+use std::collections::BTreeMap;
+
+use pgtypes::{BranchId, Lsn, PgTimeline, SystemId};
+use serde::{Deserialize, Serialize};
+use shardstore::{Branch, BranchList};
+
+use crate::cluster::{ShardRange, text};
+
+/// Version of the format that is written, and the only one that can be read.
+const FORMAT: u32 = 1;
+
+/// See [`BranchList`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BranchListJson {
+    pub format: u32,
+    pub version: u64,
+    pub main: BranchUuid,
+    pub branches: Vec<BranchJson>,
+    pub removed: Vec<BranchUuid>,
+}
+
+/// The id of a branch, as text.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct BranchUuid(#[serde(with = "text")] pub BranchId);
+
+/// See [`Branch`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BranchJson {
+    pub branch: BranchUuid,
+    pub parent: Option<BranchUuid>,
+    pub name: String,
+    #[serde(with = "text")]
+    pub lsn: Lsn,
+    pub commit_ms: u64,
+    pub created_ms: u64,
+    pub expires_ms: u64,
+    pub is_made: bool,
+    pub has_subscriptions: bool,
+    pub keeps_history: bool,
+    #[serde(with = "text")]
+    pub system_id: u64,
+    #[serde(with = "text")]
+    pub start_lsn: Lsn,
+    pub timeline: u32,
+    #[serde(with = "text")]
+    pub next_full_xid: u64,
+    pub shards: Vec<ShardRange>,
+    /// Only in answers, where it is `null` until it has been counted: see [`crate::BranchLists::alone_bytes`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alone_bytes: Option<Option<u64>>,
+}
+
+impl BranchListJson {
+    /// The list for an answer, with the bytes that were counted.
+    pub fn answer(list: &BranchList, alone_bytes: &BTreeMap<BranchId, u64>) -> BranchListJson {
+        let mut json = BranchListJson::stored(list);
+        for branch in &mut json.branches {
+            branch.alone_bytes = Some(alone_bytes.get(&branch.branch.0).copied());
+        }
+        json
+    }
+
+    fn stored(list: &BranchList) -> BranchListJson {
+        BranchListJson {
+            format: FORMAT,
+            version: list.version,
+            main: BranchUuid(list.main),
+            branches: list.branches.iter().map(BranchJson::from).collect(),
+            removed: list.removed.iter().copied().map(BranchUuid).collect(),
+        }
+    }
+}
+
+impl From<&Branch> for BranchJson {
+    fn from(branch: &Branch) -> BranchJson {
+        BranchJson {
+            branch: BranchUuid(branch.id),
+            parent: branch.parent.map(BranchUuid),
+            name: branch.name.clone(),
+            lsn: branch.lsn,
+            commit_ms: branch.commit_ms,
+            created_ms: branch.created_ms,
+            expires_ms: branch.expires_ms,
+            is_made: branch.is_made,
+            has_subscriptions: branch.has_subscriptions,
+            keeps_history: branch.keeps_history,
+            system_id: branch.system_id.0,
+            start_lsn: branch.start_lsn,
+            timeline: branch.timeline.0,
+            next_full_xid: branch.next_full_xid,
+            shards: branch.shards.iter().copied().map(ShardRange::from).collect(),
+            alone_bytes: None,
+        }
+    }
+}
+
+impl From<BranchJson> for Branch {
+    fn from(json: BranchJson) -> Branch {
+        Branch {
+            id: json.branch.0,
+            parent: json.parent.map(|parent| parent.0),
+            name: json.name,
+            lsn: json.lsn,
+            commit_ms: json.commit_ms,
+            created_ms: json.created_ms,
+            expires_ms: json.expires_ms,
+            is_made: json.is_made,
+            has_subscriptions: json.has_subscriptions,
+            keeps_history: json.keeps_history,
+            system_id: SystemId(json.system_id),
+            start_lsn: json.start_lsn,
+            timeline: PgTimeline(json.timeline),
+            next_full_xid: json.next_full_xid,
+            shards: json.shards.iter().map(ShardRange::span).collect(),
+        }
+    }
+}
+
+pub(crate) fn encode(list: &BranchList) -> Vec<u8> {
+    let mut json =
+        serde_json::to_vec(&BranchListJson::stored(list)).expect("numbers, text and lists can always be written");
+    json.push(b'\n');
+    json
+}
+
+/// Decodes the list with this version, or says what is wrong with it.
+pub(crate) fn decode(bytes: &[u8], version: u64) -> Result<BranchList, String> {
+    #[derive(Deserialize)]
+    struct Format {
+        format: u32,
+    }
+    let damaged = |error: serde_json::Error| format!("it is no branch list: {error}");
+    // Check the format before the other fields: these may differ in another one.
+    let Format { format } = serde_json::from_slice(bytes).map_err(damaged)?;
+    if format != FORMAT {
+        return Err(format!(
+            "branch list format {format} is not known: this engine reads {FORMAT}; use a version of lakebase that reads it"
+        ));
+    }
+    let json: BranchListJson = serde_json::from_slice(bytes).map_err(damaged)?;
+    if json.version != version {
+        return Err(format!("it is the branch list of version {}", json.version));
+    }
+    let branches = json.branches.into_iter().map(Branch::from).collect();
+    let removed = json.removed.iter().map(|removed| removed.0).collect();
+    let list = BranchList { version, main: json.main.0, branches, removed };
+    list.check().map(|()| list).map_err(|broken| format!("it is no valid branch list: {broken}"))
+}

@@ -1,0 +1,186 @@
+//! The versions of the branch list in object storage. The rules of its steps are in the crate `shardstore`.
+
+use std::collections::BTreeMap;
+
+use layers::{LayerId, Manifest, ShardGeneration};
+use pgtypes::{BranchId, ClusterId, LogId};
+use shardstore::{BranchList, BranchStep, BranchStepError};
+use thiserror::Error;
+
+use crate::{
+    branch_json::{decode, encode},
+    cluster::{ClusterDescription, ClusterError},
+    error::StorageError,
+    keys,
+    shard_maps::ShardMaps,
+    shard_store::{ShardError, ShardStore},
+    storage::{PutNew, RemoteStorage},
+};
+
+/// Versions that stay at least, for troubleshooting and for readers between their listing and their read. Older ones are removed
+/// after every so many steps.
+const VERSIONS_KEPT: u64 = 16;
+
+/// How often the newest version may vanish between listing and reading.
+const READS_MAX: u32 = 10;
+
+/// How often other steps may come first. Each page server takes one step at a time.
+const ATTEMPTS_MAX: u32 = 200;
+
+/// Why the branch list cannot be read or changed.
+#[derive(Debug, Error)]
+pub enum BranchError {
+    #[error(transparent)]
+    Unfit(#[from] BranchStepError),
+    /// The step may succeed later.
+    #[error("other changes of the branches came first {ATTEMPTS_MAX} times: try again")]
+    Contended,
+    /// Not `transparent`, here and below: code that walks the causes of an error has to find the [`StorageError`].
+    #[error("{0}")]
+    Store(#[from] ShardError),
+    #[error("{0}")]
+    Cluster(#[from] ClusterError),
+}
+
+/// The branch lists of a lakebase.
+#[derive(Clone, Debug)]
+pub struct BranchLists {
+    storage: RemoteStorage,
+    cluster: ClusterId,
+}
+
+impl BranchLists {
+    /// Reads nothing from the store yet.
+    pub fn new(storage: RemoteStorage, cluster: ClusterId) -> BranchLists {
+        BranchLists { storage, cluster }
+    }
+
+    /// The newest version; `None` until the first step.
+    ///
+    /// # Errors
+    /// It is damaged, or has another format: an older one is never used instead. Or see [`StorageError`].
+    pub async fn newest(&self) -> Result<Option<BranchList>, ShardError> {
+        let mut reads = 1;
+        loop {
+            let Some(version) = self.versions().await?.pop() else { return Ok(None) };
+            let key = keys::branch_list(self.cluster, version);
+            match self.storage.get(&key).await {
+                Err(error) if error.is_not_found() && reads < READS_MAX => reads += 1,
+                bytes => return decode(&bytes?, version).map(Some).map_err(|cause| ShardError::Map { key, cause }),
+            }
+        }
+    }
+
+    /// The newest version, or version 0 with the first branch.
+    ///
+    /// # Errors
+    /// As [`BranchLists::newest`], or there is neither a list nor a valid `cluster.json`.
+    pub async fn current(&self) -> Result<BranchList, BranchError> {
+        match self.newest().await? {
+            Some(list) => Ok(list),
+            None => Ok(BranchList::imported(ClusterDescription::get(&self.storage, self.cluster).await?.as_branch())),
+        }
+    }
+
+    /// What `cluster.json` would say if the import had made `branch`; `None` stands for the main branch.
+    ///
+    /// # Errors
+    /// `Unfit` if the branch is removed or not made. Else as [`BranchLists::current`].
+    pub async fn description(&self, branch: Option<BranchId>) -> Result<ClusterDescription, BranchError> {
+        let first = ClusterDescription::get(&self.storage, self.cluster).await?;
+        let list = self.newest().await?.unwrap_or_else(|| BranchList::imported(first.as_branch()));
+        Ok(first.of_branch(list.made(branch.unwrap_or(list.main))?))
+    }
+
+    /// Takes `step` unless the newest version has its result; returns a version that has it.
+    ///
+    /// # Errors
+    /// [`BranchError`]. After an error of the store the step may have been taken nevertheless.
+    pub async fn take_step(&self, step: &BranchStep) -> Result<BranchList, BranchError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let list = self.current().await?;
+            let Some(next) = list.after(step)? else { return Ok(list) };
+            let key = keys::branch_list(self.cluster, next.version);
+            let put = self.storage.put_new(&key, encode(&next)).await.map_err(ShardError::from)?;
+            // A slow writer may have created a version again that was removed long ago. So a step counts only if its version is the
+            // newest afterwards, or the newest has its result.
+            let versions = self.versions().await.map_err(ShardError::from)?;
+            if next.version.is_multiple_of(VERSIONS_KEPT) {
+                self.remove_old(&versions, next.version).await;
+            }
+            if put != (PutNew::AlreadyThere { same: false }) && versions.last() == Some(&next.version) {
+                return Ok(next);
+            }
+        }
+        Err(BranchError::Contended)
+    }
+
+    /// The branches that have any object, listed or not.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn stored(&self) -> Result<Vec<BranchId>, StorageError> {
+        let directories = self.storage.list_directories(&keys::lakebase(self.cluster)).await?;
+        Ok(directories.iter().filter_map(|name| name.parse().ok()).collect())
+    }
+
+    /// For each branch of `list`, the bytes of the layer files that it names and no other branch does. Reads the newest manifest
+    /// of every live shard, one at a time.
+    ///
+    /// # Errors
+    /// A manifest or shard map is damaged, or see [`StorageError`].
+    pub async fn alone_bytes(&self, list: &BranchList) -> Result<BTreeMap<BranchId, u64>, ShardError> {
+        // The bytes of each layer, and the branch that names it if there is only one.
+        let mut layers: BTreeMap<LayerId, (u64, Option<BranchId>)> = BTreeMap::new();
+        for branch in &list.branches {
+            let log = LogId { cluster: self.cluster, branch: branch.id };
+            let map = ShardMaps::new(self.storage.clone(), log).newest().await?.unwrap_or_else(|| branch.first_map());
+            for span in map.live() {
+                let manifest = ShardStore::new(self.storage.clone(), log, span.shard).newest_manifest().await?;
+                for layer in manifest.iter().flat_map(|manifest| &manifest.layers) {
+                    let (_, only) = layers.entry(layer.id).or_insert((layer.file_bytes, Some(branch.id)));
+                    *only = only.filter(|only| *only == branch.id);
+                }
+            }
+        }
+        let mut alone: BTreeMap<BranchId, u64> = list.branches.iter().map(|branch| (branch.id, 0)).collect();
+        for (bytes, branch) in layers.into_values().filter_map(|(bytes, only)| Some((bytes, only?))) {
+            *alone.entry(branch).or_default() += bytes;
+        }
+        Ok(alone)
+    }
+
+    /// Creates the only layer that a new shard has of its own, and then its first manifest. That needs no claim: generation 0
+    /// ranks below every owner. A manifest that an earlier attempt has left stays, and is as good.
+    ///
+    /// # Errors
+    /// Another layer has this name, the manifest breaks a rule of its format, or see [`StorageError`].
+    pub async fn put_first(&self, manifest: &Manifest, bridge: LayerId, file: Vec<u8>) -> Result<(), ShardError> {
+        assert_eq!(ShardGeneration(0), manifest.generation, "every other generation has to be claimed");
+        let key = keys::layer(self.cluster, bridge);
+        if self.storage.put_new(&key, file).await? == (PutNew::AlreadyThere { same: false }) {
+            return Err(ShardError::LayerDiffers { key });
+        }
+        let version = keys::ManifestVersion { generation: manifest.generation, sequence: manifest.sequence };
+        let key = keys::manifest(manifest.log, manifest.shard, version);
+        let bytes = manifest.encode().map_err(|source| ShardError::Manifest { key: key.clone(), source })?;
+        self.storage.put_new(&key, bytes).await?;
+        Ok(())
+    }
+
+    async fn versions(&self) -> Result<Vec<u64>, StorageError> {
+        let objects = self.storage.list(&keys::branch_lists(self.cluster)).await?;
+        let mut versions: Vec<u64> =
+            objects.iter().filter_map(|object| keys::number(keys::name(&object.key))).collect();
+        versions.sort_unstable();
+        Ok(versions)
+    }
+
+    async fn remove_old(&self, versions: &[u64], written: u64) {
+        let old = versions.iter().filter(|version| *version + VERSIONS_KEPT <= written);
+        let old = old.map(|version| keys::branch_list(self.cluster, *version)).collect();
+        if let Err(error) = self.storage.delete(old).await {
+            tracing::warn!(%error, "old branch lists stay for now");
+        }
+    }
+}

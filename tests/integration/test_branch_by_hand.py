@@ -1,0 +1,122 @@
+"""Branches without an operator: `lakebase branch create`, a log, page servers and real PostgreSQL."""
+
+import copy
+import json
+from dataclasses import replace
+from typing import cast
+
+from lakebase_testing.admin import Json
+from lakebase_testing.cluster import LocalCluster, Writer
+from lakebase_testing.page_service import PageServer, PageServiceSettings
+from lakebase_testing.postgres import amcheck, number, value
+from lakebase_testing.replicas import followed
+
+SETTINGS = PageServiceSettings(shards=2, stripe_blocks=16)
+PARAMETERS = {"max_prepared_transactions": "2", "track_commit_timestamp": "on"}
+SYSTEM = "select system_identifier from pg_control_system()"
+TIMELINE = "select ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int"
+# The exit status of `lakebase inspect` for a lakebase or branch that does not exist.
+NO_LAKEBASE = 66
+
+
+def start_branch(parent: LocalCluster, name: str, shards: int, *options: str) -> LocalCluster:
+    """Makes a branch with its log and page servers. It shares safekeepers and object storage with `parent`, and ends with it."""
+    servers = [f"--pageserver={server.admin.url}" for server in parent.page_servers]
+    made = parent.command("branch", "create", *servers, f"--name={name}", f"--shards={shards}", *options)
+    branch = copy.copy(parent)
+    branch.branch, branch.term = made.stdout.strip(), 0
+    branch.page_service = replace(SETTINGS, shards=shards)
+    branch.page_servers = [PageServer(branch, name, shard, branch.page_service) for shard in range(shards)]
+    branch.create_log()
+    for server in branch.page_servers:
+        parent.add_process(server.process)
+        server.start()
+    for server in branch.page_servers:
+        server.wait_ready()
+    return branch
+
+
+def notes(compute: Writer) -> object:
+    """The rows of the table `notes`, in one line."""
+    with compute.connect() as connection:
+        return value(connection, "select string_agg(note, ' ' order by id) from notes")
+
+
+def write(compute: Writer, note: str) -> str:
+    """Commits a note; returns the position behind it."""
+    with compute.connect() as connection:
+        connection.execute("insert into notes (note) values (%s)", [note])
+        return str(value(connection, "select pg_current_wal_flush_lsn()::text"))
+
+
+def ask(compute: Writer, statement: str) -> int:
+    """The number that a statement returns."""
+    with compute.connect() as connection:
+        return number(connection, statement)
+
+
+def listed(cluster: LocalCluster) -> dict[str, Json]:
+    """The entries of the branch list, by name."""
+    store = ["--object-storage", cluster.object_storage, "--cluster", cluster.id]
+    entries = cast(
+        "list[Json]", json.loads(cluster.command("inspect", "branches", *store, tls=False).stdout)["branches"]
+    )
+    return {str(entry["name"]): entry for entry in entries}
+
+
+def test_branches_have_their_parents_rows_up_to_a_position_and_go_their_own_way() -> None:
+    """The parent is on its second timeline, whose history file no branch has, and has transactions open and prepared."""
+    with LocalCluster(members=1, page_service=SETTINGS) as cluster:
+        first = cluster.start_writer(PARAMETERS)
+        with first.connect() as connection:
+            connection.execute("create table notes (id serial primary key, note text)")
+            connection.execute("create table numbers as select generate_series(1, 20000) as n")
+        parent = cluster.start_replica(PARAMETERS)
+        first.stop_cleanly()
+        cluster.promote(parent, predecessor_ended=True)
+        parent.wait_role("primary")
+        assert ask(parent, TIMELINE) == 2
+        early = write(parent, "early")
+        with parent.connect() as unfinished, parent.connect() as connection:
+            unfinished.execute("begin; insert into notes (note) values ('unfinished')")
+            connection.execute("begin; insert into notes (note) values ('prepared'); prepare transaction 'p'")
+            connection.execute("create subscription s connection '' publication p with (connect = false)")
+            at = write(parent, "shared")
+            unfinished.execute("commit")
+        write(parent, "parent")
+
+        branch = start_branch(cluster, "one", 1, f"--at={at}", "--keep-history")
+        writer = branch.start_writer(PARAMETERS)
+        replica = branch.start_replica(PARAMETERS)
+        assert notes(writer) == "early shared"
+        with writer.connect() as connection:
+            connection.execute("commit prepared 'p'")
+        write(writer, "branch")
+        followed(writer, replica)
+        assert notes(replica) == "early prepared shared branch"
+        assert notes(parent) == "early unfinished shared parent"
+        assert ask(replica, SYSTEM) == ask(writer, SYSTEM) != ask(parent, SYSTEM)
+        writer.stop_cleanly()
+        branch.promote(replica, predecessor_ended=True)
+        replica.wait_role("primary")
+        write(replica, "promoted")
+        assert notes(replica) == "early prepared shared branch promoted"
+
+        # A position from before the branch's own beginning, and more shards than its parent has.
+        second = start_branch(branch, "two", 3, f"--at={early}")
+        entries = listed(cluster)
+        assert (entries["one"]["has_subscriptions"], entries["two"]["has_subscriptions"]) == (True, False)
+        assert entries["two"]["parent"] == branch.branch
+        replica.stop_cleanly()
+        branch.page_servers[0].process.stop()
+        asked = cluster.page_servers[0].admin
+        cluster.command("branch", "remove", "--pageserver", asked.url, "--branch", branch.branch)
+        for server in cluster.page_servers:
+            assert server.admin.call("POST", "/v1/compact").status == 200
+        assert not branch.objects.exists()
+        inspect = ["inspect", "lakebase", "--object-storage", cluster.object_storage, *branch.log_arguments()]
+        assert cluster.command(*inspect, tls=False, check=False).returncode == NO_LAKEBASE
+        last = second.start_writer(PARAMETERS)
+        assert notes(last) == "early"
+        assert ask(last, "select sum(n) from numbers") == 20000 * 20001 // 2
+        amcheck(last.port, ["postgres"])
