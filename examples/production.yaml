@@ -30,4 +30,5 @@ spec:
     url: s3://shop-lakebase/production
     credentials: {secretName: shop-bucket}
   retention:
-    historySize: 20Gi # WAL that is kept, which limits how far back an export can go
+    history: 7d # how far back branches, restores and exports reach
+    historySize: 20Gi # so much recent WAL is kept in any case

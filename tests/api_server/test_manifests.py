@@ -50,7 +50,7 @@ def example(**changes: object) -> Document:
         ("metadata.name", "a" * 41, "1 to 40 characters a-z, 0-9 and '-'"),
         ("metadata.name", "shop-sk", "ends like the names of members do"),
         ("spec.computes", 3, 'unknown field "spec.computes"'),
-        ("spec.retention.history", "24h", 'unknown field "spec.retention.history"'),
+        ("spec.retention.history", "0s", "write 1s to 3650d"),
         ("spec.postgres.majorVersion", 16, "Unsupported value: 16"),
         ("spec.postgres.parameters", {"fsync": "off"}, "a setting that Lakebase makes itself"),
         ("spec.postgres.parameters", {"max_connections": 200}, "must be of type string"),

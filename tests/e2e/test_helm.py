@@ -114,7 +114,10 @@ def test_a_removed_release_can_be_installed_in_another_namespace() -> None:
     elsewhere = "e2e-helm-again"
     resources = [
         "crd",
-        *(f"{plural}.lakebase.dev" for plural in ("lakebaseclusters", "safekeepers", "pageservershards", "computes")),
+        *(
+            f"{plural}.lakebase.dev"
+            for plural in ("lakebaseclusters", "branches", "safekeepers", "pageservershards", "computes")
+        ),
     ]
     # Make the CRDs look as if a removed release had left them behind.
     left = [f"meta.helm.sh/release-name={RELEASE}", f"meta.helm.sh/release-namespace={NAMESPACE}"]

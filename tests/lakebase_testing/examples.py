@@ -13,8 +13,13 @@ def lakebase_examples() -> list[str]:
     return [path.name for path in sorted(EXAMPLES.glob("*.yaml")) if "\nkind: LakebaseCluster\n" in path.read_text()]
 
 
+def branch_examples() -> list[str]:
+    """Returns the names of the example files that declare a Branch."""
+    return [path.name for path in sorted(EXAMPLES.glob("*.yaml")) if "\nkind: Branch\n" in path.read_text()]
+
+
 def example_manifest(file: str) -> dict[str, object]:
-    """Returns the LakebaseCluster in an example file."""
+    """Returns the LakebaseCluster or the Branch in an example file."""
     return cast("dict[str, object]", yaml.safe_load((EXAMPLES / file).read_text()))
 
 

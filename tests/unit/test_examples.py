@@ -6,6 +6,7 @@ from typing import cast
 import pytest
 
 from control_plane.scenes import look, ready
+from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.manifest import read_cluster
 from lakebase_operator.plan.cluster import plan
@@ -14,7 +15,7 @@ from lakebase_operator.plugin.render import ENGINE_IMAGE, objects_of
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_testing.documents import TOP
-from lakebase_testing.examples import EXAMPLES, lakebase_examples
+from lakebase_testing.examples import EXAMPLES, branch_examples, example_manifest, lakebase_examples
 
 FILES = sorted(path.name for path in EXAMPLES.glob("*.yaml"))
 
@@ -30,9 +31,35 @@ def pods(file: str) -> dict[str, Object]:
     return {str(metadata(found)["name"]): found for found in made if found["kind"] == "Pod"}
 
 
-def test_only_the_object_store_is_not_a_lakebase() -> None:
-    """An example that `lakebase_examples` overlooked would be validated by no test."""
-    assert set(FILES) - set(lakebase_examples()) == {"objectstore.yaml"}
+def test_only_the_object_store_is_neither_a_lakebase_nor_a_branch() -> None:
+    """An example that both lists overlooked would be validated by no test."""
+    assert set(FILES) - {*lakebase_examples(), *branch_examples()} == {"objectstore.yaml"}
+
+
+@pytest.mark.parametrize("file", branch_examples())
+def test_branch_example_belongs_to_the_first_example_and_expires(file: str) -> None:
+    """Users try these files after `cluster.yaml`, and may forget them."""
+    branch = Branch.model_validate(example_manifest(file))
+
+    assert branch.spec.cluster == read("cluster.yaml").metadata.name
+    assert branch.spec.expires_after is not None
+
+
+def test_branch_examples_differ_in_their_statements() -> None:
+    """Each file shows one feature."""
+    plain = Branch.model_validate(example_manifest("branch.yaml"))
+    anonymous = Branch.model_validate(example_manifest("branch-anonymous.yaml"))
+
+    assert (len(plain.spec.on_create_sql), len(anonymous.spec.on_create_sql)) == (0, 2)
+
+
+def test_history_example_changes_only_the_retention_of_the_first_example() -> None:
+    """Any other difference would restart members of `demo`, or be refused, when a user applies the file."""
+    longer, first = read("history.yaml"), read("cluster.yaml")
+
+    assert longer.metadata.name == first.metadata.name
+    assert longer.spec == first.spec.model_copy(update={"retention": longer.spec.retention})
+    assert longer.spec.retention.history == 7 * 86_400_000
 
 
 @pytest.mark.parametrize("file", lakebase_examples())

@@ -39,6 +39,11 @@ spec:
         # Sets `cluster` to the lakebase's name, as in the operator's metrics. The safekeepers' own label, a UUID, becomes
         # exported_cluster.
         - {sourceLabels: [__meta_kubernetes_pod_label_lakebase_dev_cluster], targetLabel: cluster}
+        # For the members of a branch it is LAKEBASE/BRANCH.
+        - sourceLabels: [__meta_kubernetes_pod_label_lakebase_dev_branch_of, __meta_kubernetes_pod_label_lakebase_dev_branch]
+          separator: /
+          regex: (.+/.+)
+          targetLabel: cluster
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -9,8 +9,13 @@ permission to delete the object, so `delete` is granted even for kinds that the 
   resources: [lakebaseclusters]
   verbs: [get, list, watch]
 - apiGroups: [lakebase.dev]
-  resources: [lakebaseclusters/status]
+  resources: [lakebaseclusters/status, branches/status]
   verbs: [update]
+# The operator creates no Branch. Before it removes a deleted branch's data, a dry run of `create` tells it whether the whole
+# namespace or the resource's definition is being deleted.
+- apiGroups: [lakebase.dev]
+  resources: [branches]
+  verbs: [get, list, watch, create]
 # One resource per member, for users to read.
 - apiGroups: [lakebase.dev]
   resources: [safekeepers, pageservershards, computes]

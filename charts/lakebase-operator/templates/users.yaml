@@ -1,6 +1,6 @@
 {{- if not .Values.namespaces }}
 # Kubernetes aggregates these rules into its roles view, edit and admin: viewers of a namespace can see its lakebases, and editors
-# can create lakebases.
+# can create lakebases and branches. A branch hands out all data of its lakebase, which editors can reach already through Secrets.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -12,7 +12,7 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [lakebase.dev]
-    resources: [lakebaseclusters, safekeepers, pageservershards, computes]
+    resources: [lakebaseclusters, branches, safekeepers, pageservershards, computes]
     verbs: [get, list, watch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -25,10 +25,25 @@ metadata:
     rbac.authorization.k8s.io/aggregate-to-admin: "true"
 rules:
   - apiGroups: [lakebase.dev]
-    resources: [lakebaseclusters]
+    resources: [lakebaseclusters, branches]
     verbs: [create, update, patch, delete, deletecollection]
   # For `kubectl scale`, which sets the number of replicas.
   - apiGroups: [lakebase.dev]
-    resources: [lakebaseclusters/scale]
+    resources: [lakebaseclusters/scale, branches/scale]
     verbs: [get, update, patch]
+---
+# For a pipeline that makes branches, and must not change, restore or delete a lakebase. It can still read all data: `onCreateSQL`
+# runs as the superuser. So this role is part of no other, and takes effect only where a RoleBinding names it.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: lakebase-branch
+  labels: {{- include "lakebase-operator.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [lakebase.dev]
+    resources: [lakebaseclusters]
+    verbs: [get, list, watch]
+  - apiGroups: [lakebase.dev]
+    resources: [branches]
+    verbs: [get, list, watch, create, update, patch, delete]
 {{- end }}

@@ -1,6 +1,38 @@
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
+  name: lakebase-branch
+  labels:
+    app.kubernetes.io/name: lakebase-operator
+    app.kubernetes.io/instance: lakebase-operator
+    app.kubernetes.io/version: dev
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: lakebase-operator-0.1.0
+rules:
+- apiGroups:
+  - lakebase.dev
+  resources:
+  - lakebaseclusters
+  verbs:
+  - get
+  - list
+  - watch
+- apiGroups:
+  - lakebase.dev
+  resources:
+  - branches
+  verbs:
+  - get
+  - list
+  - watch
+  - create
+  - update
+  - patch
+  - delete
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
   name: lakebase-edit
   labels:
     app.kubernetes.io/name: lakebase-operator
@@ -15,6 +47,7 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters
+  - branches
   verbs:
   - create
   - update
@@ -25,6 +58,7 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters/scale
+  - branches/scale
   verbs:
   - get
   - update
@@ -53,8 +87,18 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters/status
+  - branches/status
   verbs:
   - update
+- apiGroups:
+  - lakebase.dev
+  resources:
+  - branches
+  verbs:
+  - get
+  - list
+  - watch
+  - create
 - apiGroups:
   - lakebase.dev
   resources:
@@ -194,6 +238,7 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters
+  - branches
   - safekeepers
   - pageservershards
   - computes

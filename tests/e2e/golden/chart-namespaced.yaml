@@ -144,8 +144,18 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters/status
+  - branches/status
   verbs:
   - update
+- apiGroups:
+  - lakebase.dev
+  resources:
+  - branches
+  verbs:
+  - get
+  - list
+  - watch
+  - create
 - apiGroups:
   - lakebase.dev
   resources:
@@ -306,8 +316,18 @@ rules:
   - lakebase.dev
   resources:
   - lakebaseclusters/status
+  - branches/status
   verbs:
   - update
+- apiGroups:
+  - lakebase.dev
+  resources:
+  - branches
+  verbs:
+  - get
+  - list
+  - watch
+  - create
 - apiGroups:
   - lakebase.dev
   resources:

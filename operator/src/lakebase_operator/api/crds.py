@@ -14,6 +14,7 @@ from pydantic import BaseModel
 from pydantic.json_schema import GenerateJsonSchema, JsonSchemaValue
 from pydantic_core import core_schema
 
+from lakebase_operator.api.branch import FIXED, Branch
 from lakebase_operator.api.cluster import CHANGES, LakebaseCluster
 from lakebase_operator.api.compute import Compute
 from lakebase_operator.api.docstrings import field_docstrings
@@ -73,6 +74,46 @@ class Kind:
     columns: tuple[Column, ...]
     replicas: tuple[str, str] | None = None
     """Paths of the declared and the actual number of replicas, for the `scale` subresource."""
+    rules: tuple[Json, ...] = ()
+    """The API server's rules for the whole object. Only the kinds that users write have some."""
+
+
+_NAME_RULES: tuple[Json, ...] = (
+    {
+        "rule": f"self.metadata.name.matches('^{CLUSTER_PATTERN}$')",
+        "message": "metadata.name: 1 to 40 characters a-z, 0-9 and '-', beginning with a letter, not ending with '-'",
+    },
+    {
+        "rule": " && ".join(f"!self.metadata.name.endsWith('{end}')" for end in MEMBER_ENDS),
+        "message": "metadata.name: ends like the names of members do: write one without -sk or -ps there",
+    },
+)
+"""The names of members, Services and certificates are derived from the name of a lakebase or a branch."""
+
+_BRANCH_RULES: tuple[Json, ...] = (
+    {
+        "rule": "self.metadata.name != self.spec.cluster",
+        "message": "metadata.name: the lakebase's members have this name already: write another one",
+    },
+    {
+        "rule": "!has(self.spec.parent) || (self.spec.parent != self.metadata.name && self.spec.parent != self.spec.cluster)",
+        "message": "spec.parent: name another Branch, or leave it out for the lakebase",
+    },
+    {
+        "rule": "!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.isPrepared) && "
+        "self.status.bootstrap.isPrepared) || "
+        + " == ".join(f"(has({of}.spec.onCreateSQL) ? {of}.spec.onCreateSQL : [])" for of in ("self", "oldSelf")),
+        "message": "spec.onCreateSQL: it was carried out when the branch was made: leave it as it was, or make another Branch",
+    },
+    *(
+        {
+            # A rule on the field itself would not be applied when the field is added or removed.
+            "rule": " == ".join(f"(has({of}.spec.{name}) ? {of}.spec.{name} : '')" for of in ("self", "oldSelf")),
+            "message": f"spec.{name}: it says which data the branch has, and cannot change: make another Branch",
+        }
+        for name in FIXED
+    ),
+)
 
 
 _MEMBER_COLUMNS = (
@@ -102,6 +143,27 @@ KINDS = (
             Column("Age", ".metadata.creationTimestamp", "date"),
         ),
         replicas=(".spec.compute.replicas", ".status.replicas"),
+        rules=(*_NAME_RULES, *cast("list[Json]", CHANGES["x-kubernetes-validations"])),
+    ),
+    Kind(
+        Branch,
+        "branches",
+        ("lbb",),
+        (
+            Column("Cluster", ".spec.cluster"),
+            Column("Parent", ".status.origin.parent"),
+            Column("At", ".status.origin.at"),
+            Column("Position", ".status.origin.lsn", priority=1),
+            Column("Phase", ".status.phase"),
+            Column("Holds alone", ".status.origin.holdsAlone"),
+            # Not of the kind `date`, which shows a time in the future as `<invalid>`.
+            Column("Expires", ".status.origin.expires"),
+            Column("Primary", ".status.primary", priority=1),
+            Column("Reason", ".status.summary", priority=1),
+            Column("Age", ".metadata.creationTimestamp", "date"),
+        ),
+        replicas=(".spec.compute.replicas", ".status.replicas"),
+        rules=(*_NAME_RULES, *_BRANCH_RULES),
     ),
     Kind(
         Safekeeper,
@@ -213,7 +275,7 @@ def _root(kind: Kind) -> Schema:
     properties: Schema = {"spec": _structural(fields["spec"], models)}
     if "status" in fields:
         status = _without_constraints(_structural(fields["status"], models))
-        if kind.model is LakebaseCluster:
+        if kind.model in (LakebaseCluster, Branch):
             cast("Schema", status["properties"])["conditions"] = _CONDITIONS
         properties["status"] = status
     root: Schema = {
@@ -222,19 +284,8 @@ def _root(kind: Kind) -> Schema:
         "required": ["spec"],
         "properties": properties,
     }
-    if kind.model is LakebaseCluster:
-        # The names of members, Services and certificates are derived from the cluster's name.
-        root["x-kubernetes-validations"] = [
-            {
-                "rule": f"self.metadata.name.matches('^{CLUSTER_PATTERN}$')",
-                "message": "metadata.name: 1 to 40 characters a-z, 0-9 and '-', beginning with a letter, not ending with '-'",
-            },
-            {
-                "rule": " && ".join(f"!self.metadata.name.endsWith('{end}')" for end in MEMBER_ENDS),
-                "message": "metadata.name: ends like the names of members do: write one without -sk or -ps there",
-            },
-            *cast("list[Json]", CHANGES["x-kubernetes-validations"]),
-        ]
+    if kind.rules:
+        root["x-kubernetes-validations"] = list(kind.rules)
     return root
 
 

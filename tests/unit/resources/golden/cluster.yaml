@@ -317,3 +317,36 @@ spec:
   - ports:
     - protocol: TCP
       port: 5432
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: demo-branches
+  namespace: shop
+  labels:
+    app.kubernetes.io/name: lakebase
+    app.kubernetes.io/managed-by: lakebase-operator
+    lakebase.dev/cluster: demo
+  ownerReferences:
+  - apiVersion: lakebase.dev/v1alpha1
+    kind: LakebaseCluster
+    name: demo
+    uid: 44444444-4444-4444-4444-444444444444
+    controller: true
+spec:
+  podSelector:
+    matchLabels:
+      lakebase.dev/cluster: demo
+      app.kubernetes.io/component: safekeeper
+  policyTypes:
+  - Ingress
+  ingress:
+  - from:
+    - podSelector:
+        matchLabels:
+          lakebase.dev/branch-of: demo
+    ports:
+    - protocol: TCP
+      port: 7001
+    - protocol: TCP
+      port: 7002

@@ -59,6 +59,7 @@ class Kind:
 _OWN = f"{naming.API_GROUP}/{naming.API_VERSION}"
 KINDS: Mapping[str, Kind] = {
     "LakebaseCluster": Kind(_OWN, "lakebaseclusters"),
+    "Branch": Kind(_OWN, "branches"),
     "Safekeeper": Kind(_OWN, "safekeepers"),
     "PageServerShard": Kind(_OWN, "pageservershards"),
     "Compute": Kind(_OWN, "computes"),

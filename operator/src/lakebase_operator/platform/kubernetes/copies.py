@@ -9,7 +9,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.objects import annotations, metadata
-from lakebase_operator.resources.kubernetes.meta import OWNER_KIND, Object
+from lakebase_operator.resources.kubernetes.meta import Object, is_owner_reference
 
 
 def is_restored(secret: Object) -> bool:
@@ -28,9 +28,9 @@ async def mark(api: Api, secret: Object) -> Object:
 
 
 def is_stray(pod: Object) -> bool:
-    """Whether a pod came from a backup: the operator's pods have a lakebase as their owner, and restored pods do not."""
+    """Whether a pod came from a backup: the operator's pods have an owner, and restored pods do not."""
     references = cast("list[Object]", metadata(pod).get("ownerReferences") or [])
-    return all(reference["kind"] != OWNER_KIND for reference in references)
+    return not any(is_owner_reference(reference) for reference in references)
 
 
 def advice(secret: Object) -> str:

@@ -16,7 +16,7 @@ from lakebase_operator.plan.conditions import manifest_refused
 from lakebase_operator.plan.model import Event, Request, RequestKind, Stored
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.objects import annotations, metadata
-from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
 from lakebase_operator.resources.manifest import digest
 
 _READ = ("name", "namespace", "generation", "uid")
@@ -28,9 +28,10 @@ _MISTAKE_CHARACTERS = 300
 
 
 def owner_of(found: Object) -> Owner:
-    """Returns the LakebaseCluster as the owner of its objects."""
+    """Returns a LakebaseCluster or a Branch as the owner of its objects."""
     meta = metadata(found)
-    return Owner(str(meta["name"]), str(meta["namespace"]), str(meta["uid"]))
+    host = str(cast("Object", found["spec"])["cluster"]) if found["kind"] == BRANCH else ""
+    return Owner(str(meta["name"]), str(meta["namespace"]), str(meta["uid"]), host)
 
 
 def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluster:

@@ -16,7 +16,7 @@ import aiohttp
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.resources.kubernetes.applied import is_as_applied
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import Object, owner_key
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -97,9 +97,9 @@ class Objects:
             return key in self._cache
         return time.monotonic() - self._written_at.get(key, -math.inf) < _CORRECTION_SECONDS
 
-    def of(self, kind: str, namespace: str, cluster: str) -> list[Object]:
-        """Returns all objects of a kind that belong to a cluster."""
-        return list(self._by_lakebase.get((kind, namespace, cluster), {}).values())
+    def of(self, kind: str, namespace: str, owner: str) -> list[Object]:
+        """Returns all objects of a kind that belong to a lakebase or a branch; owner: its `Owner.key`."""
+        return list(self._by_lakebase.get((kind, namespace, owner), {}).values())
 
     def all(self, kind: str) -> list[Object]:
         """Returns all objects of a kind."""
@@ -213,8 +213,8 @@ def _key(found: Object) -> Key:
 
 
 def _owner(found: Object) -> Key:
-    """Returns the index key: kind, namespace and the lakebase's name (empty if the object has no such label)."""
-    return str(found["kind"]), str(metadata(found)["namespace"]), labels(found).get(naming.LABEL_CLUSTER, "")
+    """Returns the index key: kind, namespace and `Owner.key` (empty if the object's labels name no owner)."""
+    return str(found["kind"]), str(metadata(found)["namespace"]), owner_key(labels(found))
 
 
 def metadata(found: Object) -> Object:

@@ -3,16 +3,19 @@
 A lakebase's objects have the LakebaseCluster as their owner, so Kubernetes deletes them with it. With `deletionPolicy: Retain`,
 the volumes and the authority have no owner. The policy may change at any time, and `kubectl delete --cascade=orphan` removes all
 owner references: applying the same lakebase again restores them.
+
+A Branch owns its objects in the same way, and retains none.
 """
 
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy
 from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
-from lakebase_operator.resources.kubernetes.meta import OWNER_KIND, Object, Owner, owned_by
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, is_owner_reference, owned_by, owner_key
 from lakebase_operator.resources.kubernetes.removal import REMOVAL
 
 _NOT_APPLIED_AGAIN = ("Pod", "PersistentVolumeClaim", "Secret")
@@ -26,21 +29,32 @@ def check_ours(found: Object, owner: Owner) -> None:
 
 
 def is_ours(found: Object, owner: Owner) -> bool:
-    """Returns whether an object belongs to a lakebase of this name, by owner reference or else by label.
+    """Returns whether an object belongs to an owner of this kind and name, by owner reference or else by label.
 
     Either is enough, because the other may have been removed.
     """
     owners = _owners(found)
     if owners:
-        return any(reference["name"] == owner.name for reference in owners)
-    return labels(found).get(naming.LABEL_CLUSTER) == owner.name
+        return any((reference["kind"], reference["name"]) == (owner.kind, owner.name) for reference in owners)
+    return owner_key(labels(found)) == owner.key
+
+
+def own(objects: Objects, owner: Owner, kind: str, name: str) -> Object | None:
+    """Returns a cached object, unless it belongs to another owner: a lakebase and a branch of one name want the same names."""
+    found = objects.get(kind, owner.namespace, name)
+    return found if found is not None and is_ours(found, owner) else None
+
+
+def retains(owner: Owner, spec: ClusterSpec) -> bool:
+    """Whether the volumes and the authority outlive their owner."""
+    return not owner.host and spec.deletion_policy is DeletionPolicy.RETAIN
 
 
 def name_taken(found: Object, owner: Owner) -> CallRefused:
     """Returns the error for a foreign object that occupies a needed name: its owner, and what to do."""
     kind, name = found["kind"], metadata(found)["name"]
     text = f"{kind} {name} belongs to {_describe_owner(found)}: remove it, or give one of the two another name"
-    if kind == "PersistentVolumeClaim":
+    if kind == "PersistentVolumeClaim" and not owner.host and not is_controlled(found):
         text += f"; or label it {naming.LABEL_CLUSTER}={owner.name}, to use what is on it"
     return CallRefused(409, NAME_TAKEN, text)
 
@@ -65,7 +79,7 @@ def misplaced(objects: Objects, owner: Owner, *, kept: bool) -> list[Object]:
 
     kept: the policy retains the volumes and the authority.
     """
-    known = (found for kind in _NOT_APPLIED_AGAIN for found in objects.of(kind, owner.namespace, owner.name))
+    known = (found for kind in _NOT_APPLIED_AGAIN for found in objects.of(kind, owner.namespace, owner.key))
     return [
         found
         for found in known
@@ -105,13 +119,15 @@ def _describe_owner(found: Object) -> str:
     noted = labels(found)
     if naming.LABEL_CLUSTER in noted:
         return f"lakebase {noted[naming.LABEL_CLUSTER]}"
+    if naming.LABEL_BRANCH in noted:
+        return f"branch {noted[naming.LABEL_BRANCH]}"
     writers = (entry.get("manager") for entry in cast("list[Object]", metadata(found).get("managedFields") or []))
     return noted.get(naming.LABEL_MANAGER) or str(next(writers, "somebody else"))
 
 
 def _owners(found: Object) -> list[Object]:
-    """Returns the owner references that point to lakebases."""
-    return [reference for reference in _references(found) if reference["kind"] == OWNER_KIND]
+    """Returns the owner references that point to lakebases and branches."""
+    return [reference for reference in _references(found) if is_owner_reference(reference)]
 
 
 def _references(found: Object) -> list[Object]:

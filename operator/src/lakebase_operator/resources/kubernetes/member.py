@@ -27,7 +27,7 @@ def service(manifest: Manifest, owner: Owner) -> Object:
         "kind": "Service",
         "metadata": metadata(owner, manifest.name, role=manifest.role.value, member=manifest.name),
         "spec": {
-            "selector": {naming.LABEL_CLUSTER: owner.name, naming.LABEL_MEMBER: manifest.name},
+            "selector": {**owner.labels, naming.LABEL_MEMBER: manifest.name},
             "publishNotReadyAddresses": True,
             "ports": [
                 {"name": port.value, "port": PORTS[port], "targetPort": PORTS[port], "protocol": "TCP"}

@@ -10,16 +10,50 @@ from lakebase_operator.resources.manifest import digest
 
 Object = dict[str, object]
 """A Kubernetes object."""
-OWNER_KIND = "LakebaseCluster"
+LAKEBASE = "LakebaseCluster"
+BRANCH = "Branch"
+"""The two kinds that own objects."""
 
 
 @dataclass(frozen=True)
 class Owner:
-    """The LakebaseCluster that objects belong to."""
+    """The LakebaseCluster or the Branch that objects belong to."""
 
     name: str
     namespace: str
     uid: str
+    host: str = ""
+    """For a Branch, the name of its LakebaseCluster; otherwise empty."""
+
+    @property
+    def kind(self) -> str:
+        """The owner's kind on Kubernetes."""
+        return BRANCH if self.host else LAKEBASE
+
+    @property
+    def labels(self) -> dict[str, str]:
+        """The labels that select the owner's objects, and none of an owner of the other kind with the same name."""
+        if self.host:
+            return {naming.LABEL_BRANCH: self.name, naming.LABEL_BRANCH_OF: self.host}
+        return {naming.LABEL_CLUSTER: self.name}
+
+    @property
+    def key(self) -> str:
+        """The owner's unique name in its namespace, as in metrics: `demo`, or `demo/pr-1` for a branch."""
+        return owner_key(self.labels)
+
+
+def owner_key(labels: Mapping[str, str]) -> str:
+    """Returns `Owner.key` for an object with these labels; empty if they name no owner."""
+    if naming.LABEL_BRANCH_OF in labels:
+        return f"{labels[naming.LABEL_BRANCH_OF]}/{labels.get(naming.LABEL_BRANCH, '')}"
+    return labels.get(naming.LABEL_CLUSTER, "")
+
+
+def is_owner_reference(reference: Object) -> bool:
+    """Whether an entry of `ownerReferences` names a lakebase or a branch. Other API groups have a kind `Branch`, too."""
+    is_branch = reference["kind"] == BRANCH and str(reference["apiVersion"]).startswith(f"{naming.API_GROUP}/")
+    return is_branch or reference["kind"] == LAKEBASE
 
 
 def metadata(
@@ -31,13 +65,13 @@ def metadata(
     annotations: Mapping[str, str] | None = None,
     owned: bool = True,
 ) -> Object:
-    """Returns `metadata`. With `owned`, the object is deleted with the cluster."""
+    """Returns `metadata`. With `owned`, the object is deleted with its owner."""
     # No label `app.kubernetes.io/instance`: Argo CD claims ownerless objects with that label, and prunes those that are not in
     # git.
     labels = {
         "app.kubernetes.io/name": "lakebase",
         naming.LABEL_MANAGER: naming.MANAGER,
-        naming.LABEL_CLUSTER: owner.name,
+        **owner.labels,
     }
     if role:
         labels[naming.LABEL_ROLE] = role
@@ -52,11 +86,11 @@ def metadata(
 
 
 def owned_by(owner: Owner) -> list[Object]:
-    """Returns the `ownerReferences` of an object that is deleted with the cluster."""
+    """Returns the `ownerReferences` of an object that is deleted with its owner."""
     return [
         {
             "apiVersion": f"{naming.API_GROUP}/{naming.API_VERSION}",
-            "kind": OWNER_KIND,
+            "kind": owner.kind,
             "name": owner.name,
             "uid": owner.uid,
             "controller": True,

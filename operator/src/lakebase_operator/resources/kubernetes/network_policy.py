@@ -13,14 +13,17 @@ _NAMESPACE = "kubernetes.io/metadata.name"
 
 
 def policies(owner: Owner, operator_namespace: str) -> list[Object]:
-    """Returns the policies: members and the operator reach all ports, any pod reaches the metrics, any client PostgreSQL."""
-    members = {naming.LABEL_CLUSTER: owner.name}
+    """Returns the policies: members and the operator reach all ports, any pod reaches the metrics, any client PostgreSQL.
+
+    The members of a lakebase's branches reach its safekeepers, too. For its other members they are like any pod.
+    """
+    members = owner.labels
     operator = {
         "namespaceSelector": {"matchLabels": {_NAMESPACE: operator_namespace}},
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": naming.MANAGER}},
     }
     everybody: Object = {"namespaceSelector": {}}
-    return [
+    found = [
         _policy(
             owner,
             "members",
@@ -38,6 +41,13 @@ def policies(owner: Owner, operator_namespace: str) -> list[Object]:
             [{"ports": [{"protocol": "TCP", "port": PORTS[Port.POSTGRES]}]}],
         ),
     ]
+    if owner.host:
+        return found
+    branches: Object = {
+        "from": [{"podSelector": {"matchLabels": {naming.LABEL_BRANCH_OF: owner.name}}}],
+        "ports": [{"protocol": "TCP", "port": PORTS[port]} for port in (Port.APPEND, Port.REPLICATION)],
+    }
+    return [*found, _policy(owner, "branches", {**members, naming.LABEL_ROLE: Role.SAFEKEEPER.value}, [branches])]
 
 
 def _policy(owner: Owner, name: str, pods: dict[str, str], ingress: list[Object]) -> Object:

@@ -131,6 +131,7 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
         # Without this annotation, the cluster autoscaler never removes a node with a member. It still keeps nodes with a member's
         # local disk.
         "cluster-autoscaler.kubernetes.io/safe-to-evict": "true",
+        **({naming.ANNOTATION_LAKEBASE: manifest.cluster} if owner.host else {}),
     }
     container: Object = {
         "name": role.value,
@@ -353,7 +354,7 @@ def _spread(owner: Owner, role: Role, *, must: bool) -> Object:
     as on the old node. Required anti-affinity would also keep other members off this pod's node: a safekeeper whose pod was
     deleted for a moment could not return to the node that has its disk.
     """
-    selector = {"matchLabels": {naming.LABEL_CLUSTER: owner.name, naming.LABEL_ROLE: role.value}}
+    selector = {"matchLabels": {**owner.labels, naming.LABEL_ROLE: role.value}}
     places = (("kubernetes.io/hostname", 100), ("topology.kubernetes.io/zone", 50))
     others: Object = {
         "preferredDuringSchedulingIgnoredDuringExecution": [

@@ -1,0 +1,1499 @@
+# Generated from operator/src/lakebase_operator/api: edit the models there, and run `make generate`.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  name: branches.lakebase.dev
+spec:
+  group: lakebase.dev
+  names:
+    kind: Branch
+    listKind: BranchList
+    plural: branches
+    singular: branch
+    categories:
+    - lakebases
+    shortNames:
+    - lbb
+  scope: Namespaced
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    schema:
+      openAPIV3Schema:
+        type: object
+        description: A database of its own that begins as a lakebase was at some moment. No data is copied.
+        required:
+        - spec
+        properties:
+          spec:
+            description: What the user declares. What is not here is as in the lakebase.
+            properties:
+              cluster:
+                description: Name of the LakebaseCluster, in the same namespace, whose safekeepers and object storage the branch uses.
+                maxLength: 40
+                pattern: ^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$
+                type: string
+              parent:
+                description: 'Name of the Branch to begin with. Empty: the lakebase itself.'
+                maxLength: 40
+                pattern: ^([a-z]([a-z0-9-]{0,38}[a-z0-9])?)?$
+                type: string
+              at:
+                description: 'A time with its zone, as in `2026-12-22T08:00:00Z`, or a position in WAL, as in `0/3A2F118`. Empty: now.'
+                maxLength: 40
+                pattern: ^([0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9]{2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,9})?)?(Z|[+-][0-9]{2}(:?[0-9]{2})?))?$
+                type: string
+              expiresAfter:
+                maxLength: 15
+                pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                type: string
+                description: 'The branch''s data and members are removed this long after it was declared. It can change until then.
+                  Unset: never.'
+                x-kubernetes-validations:
+                - message: write 1s to 3650d, or leave it out for never
+                  rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
+                    >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
+                    <= 315360000000'
+              onCreateSQL:
+                description: SQL statements that the superuser runs once in the lakebase's declared database, before any client can
+                  connect.
+                items:
+                  type: string
+                maxItems: 100
+                type: array
+              id:
+                description: 'UUID of an unclaimed branch in object storage, to take it up again. Empty: a new branch.'
+                maxLength: 36
+                pattern: ^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$
+                type: string
+              postgres:
+                description: How the PostgreSQL of a branch differs from that of the lakebase.
+                properties:
+                  superuserAccess:
+                    description: Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser.
+                    type: boolean
+                  parameters:
+                    additionalProperties:
+                      type: string
+                    description: Settings that take the place of the lakebase's settings of the same name.
+                    maxProperties: 200
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'a setting that Lakebase makes itself: leave it out (docs/compute.md lists them)'
+                      rule: self.all(name, !(name in ['archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode',
+                        'config_file', 'data_directory', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby',
+                        'ident_file', 'listen_addresses', 'port', 'primary_conninfo', 'primary_slot_name', 'recovery_end_command', 'recovery_prefetch',
+                        'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name',
+                        'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'restart_after_crash', 'restore_command',
+                        'summarize_wal', 'unix_socket_directories', 'wal_init_zero', 'wal_segment_size', 'wal_sync_method']))
+                    - message: 'wal_level must be replica or logical: the log is what everything is made of'
+                      rule: '!(''wal_level'' in self) || self[''wal_level''] != ''minimal'''
+                    - message: 'synchronous_standby_names: leave it out, the safekeepers are the synchronous copies'
+                      rule: '!(''synchronous_standby_names'' in self) || self[''synchronous_standby_names''] == '''''
+                type: object
+              compute:
+                description: 'The computes of a branch: one primary and its read replicas.'
+                properties:
+                  replicas:
+                    maximum: 16
+                    minimum: 0
+                    type: integer
+                    format: int64
+                  resources:
+                    description: 'Unset: those of the lakebase''s computes.'
+                    properties:
+                      requests:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                      limits:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                    type: object
+                type: object
+              pageServers:
+                description: The page servers of a branch.
+                properties:
+                  shards:
+                    description: Need not be the parent's number, and can change.
+                    maximum: 256
+                    minimum: 1
+                    type: integer
+                    format: int64
+                    default: 1
+                  resources:
+                    description: 'Unset: those of the lakebase''s page servers.'
+                    properties:
+                      requests:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                      limits:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                    type: object
+                type: object
+                default: {}
+              services:
+                description: 'The Services that clients connect to: `rw` leads to the primary, `ro` to the read replicas.'
+                properties:
+                  rw:
+                    description: The Kubernetes Service of an endpoint.
+                    properties:
+                      type:
+                        description: Type of the Kubernetes Service.
+                        enum:
+                        - ClusterIP
+                        - NodePort
+                        - LoadBalancer
+                        type: string
+                        default: ClusterIP
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        type: object
+                    type: object
+                    default: {}
+                  ro:
+                    description: The Kubernetes Service of an endpoint.
+                    properties:
+                      type:
+                        description: Type of the Kubernetes Service.
+                        enum:
+                        - ClusterIP
+                        - NodePort
+                        - LoadBalancer
+                        type: string
+                        default: ClusterIP
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        type: object
+                    type: object
+                    default: {}
+                type: object
+                default: {}
+            required:
+            - cluster
+            type: object
+          status:
+            description: What the operator has granted, what it is doing, and what it reports to people.
+            properties:
+              identity:
+                description: The UUIDs by which the engine knows this lakebase.
+                properties:
+                  cluster:
+                    type: string
+                  branch:
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              bootstrap:
+                description: Progress of the creation of the lakebase, as far as it cannot be observed elsewhere.
+                properties:
+                  importAttempts:
+                    description: How often the import was started for the generation of the spec in `importGeneration`.
+                    type: integer
+                    format: int64
+                  importGeneration:
+                    type: integer
+                    format: int64
+                  logCreated:
+                    description: The log was seen on a majority of safekeepers. From then on, an empty safekeeper has lost its data.
+                    type: boolean
+                  declared:
+                    description: The declared user and database exist, and so do the operator's objects in the schema `lakebase`.
+                    type: boolean
+                  isPrepared:
+                    description: 'In a branch or a restored state: the primary runs with the declared settings, and clients may connect.'
+                    type: boolean
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              term:
+                description: The highest term granted. During a failover it is the failover's term.
+                type: integer
+                format: int64
+              fencedTerm:
+                description: The last term that was granted to no writer, because `spec.fenced` was true.
+                type: integer
+                format: int64
+              primary:
+                description: The compute that was granted the current term. During a failover it is the old primary.
+                type: string
+              unproven:
+                description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once the
+                  current writer has a lease, which it gets only after theirs have expired.
+                items:
+                  type: string
+                type: array
+              computes:
+                items:
+                  description: A compute that should exist, and its UUID as a writer, to which terms are granted.
+                  properties:
+                    name:
+                      type: string
+                    writer:
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              safekeepers:
+                items:
+                  description: A safekeeper that should exist. After its disk is lost, its number and name are never reused.
+                  properties:
+                    name:
+                      type: string
+                    member:
+                      type: integer
+                      format: int64
+                    disk:
+                      description: Identity of the disk, as reported by the safekeeper; empty until the first report.
+                      type: string
+                    restarts:
+                      description: How often the safekeeper was restarted because its disk had failed.
+                      type: integer
+                      format: int64
+                    isOnTrial:
+                      description: The safekeeper was recently restarted after a disk failure. If the disk fails again, it counts as
+                        lost.
+                      type: boolean
+                    isStandIn:
+                      description: The safekeeper replaces an absent one that may come back, so it waits for a node without another
+                        safekeeper.
+                      type: boolean
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              membership:
+                description: A membership configuration of the log (`docs/admin-api.md`). It is joint while `newMembers` is set.
+                properties:
+                  generation:
+                    type: integer
+                    format: int64
+                  members:
+                    items:
+                      description: A safekeeper in a membership configuration.
+                      properties:
+                        member:
+                          type: integer
+                          format: int64
+                        disk:
+                          type: string
+                        address:
+                          type: string
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  newMembers:
+                    items:
+                      description: A safekeeper in a membership configuration.
+                      properties:
+                        member:
+                          type: integer
+                          format: int64
+                        disk:
+                          type: string
+                        address:
+                          type: string
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              shards:
+                description: The shards that computes read from, in the order of their ranges.
+                items:
+                  description: A shard and the generation of its owner.
+                  properties:
+                    shard:
+                      type: integer
+                      format: int64
+                    begin:
+                      type: integer
+                      format: int64
+                    end:
+                      type: integer
+                      format: int64
+                    generation:
+                      type: integer
+                      format: int64
+                    disk:
+                      description: The volume on which this generation began; empty until the operator has seen it.
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              shardMapVersion:
+                description: Version of the map that computes get. It rises with each change of `shards`, new generations included.
+                type: integer
+                format: int64
+              storedMapVersion:
+                description: Version of the shard map in object storage that this status follows; 0 until the shards first change.
+                type: integer
+                format: int64
+              nextShard:
+                description: The first shard number that the stored map has not used; 0 until the shards first change.
+                type: integer
+                format: int64
+              resharding:
+                description: A change of the shards in progress.
+                properties:
+                  phase:
+                    description: The current phase of a change of the shards, in which new shards (heirs) take the place of others (their
+                      parents).
+                    type: string
+                  cause:
+                    description: Why the shards change.
+                    type: string
+                  fromShards:
+                    type: integer
+                    format: int64
+                  toShards:
+                    description: The number of shards after the change.
+                    type: integer
+                    format: int64
+                  joining:
+                    description: The heirs, until computes are given them.
+                    items:
+                      description: A shard and the generation of its owner.
+                      properties:
+                        shard:
+                          type: integer
+                          format: int64
+                        begin:
+                          type: integer
+                          format: int64
+                        end:
+                          type: integer
+                          format: int64
+                        generation:
+                          type: integer
+                          format: int64
+                        disk:
+                          description: The volume on which this generation began; empty until the operator has seen it.
+                          type: string
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  leaving:
+                    description: The parents after the switch, or the heirs of a change that was given up.
+                    items:
+                      type: integer
+                      format: int64
+                    type: array
+                  problem:
+                    description: Why the change is given up; empty if it is not, or is merely not wanted any more.
+                    type: string
+                  generation:
+                    description: The generation of the spec when the change began or failed.
+                    type: integer
+                    format: int64
+                  startedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                  storedMs:
+                    description: When the operator learned that the heirs are stored; their time to get ready counts from here.
+                    type: integer
+                    format: int64
+                  switchedMs:
+                    type: integer
+                    description: When the operator learned of the switch; absent before the switch, and in a change that was given up.
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              lastResharding:
+                description: A change of the shards that has ended.
+                properties:
+                  cause:
+                    description: Why the shards change.
+                    type: string
+                  fromShards:
+                    type: integer
+                    format: int64
+                  toShards:
+                    type: integer
+                    format: int64
+                  isDone:
+                    description: 'False: the change was given up.'
+                    type: boolean
+                  problem:
+                    description: Why the change failed; empty if it is done, or was not wanted any more.
+                    type: string
+                  generation:
+                    description: The generation of the spec when the change began or failed.
+                    type: integer
+                    format: int64
+                  milliseconds:
+                    type: integer
+                    format: int64
+                  finishedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              stripeBlocks:
+                description: Blocks per stripe, as in `cluster.json`. It never changes in a lakebase.
+                type: integer
+                format: int64
+              failover:
+                description: A change of the writer in progress. Storing this record grants its term to its target.
+                properties:
+                  phase:
+                    description: The current phase of a change of the writer. The change begins when it is recorded here, and ends with
+                      `switch`.
+                    type: string
+                  cause:
+                    description: Why the writer changes.
+                    type: string
+                  signals:
+                    items:
+                      description: A sign that the primary is gone. Several signals from the same source count as one.
+                      type: string
+                    type: array
+                  fromPrimary:
+                    type: string
+                  fromTerm:
+                    type: integer
+                    format: int64
+                  predecessors:
+                    description: Computes that may have been the writer before; each must be proven to have ended. `?` stands for an
+                      unknown writer.
+                    items:
+                      type: string
+                    type: array
+                  target:
+                    type: string
+                  writer:
+                    description: The target's UUID as a writer.
+                    type: string
+                  term:
+                    type: integer
+                    format: int64
+                  request:
+                    description: Identifier of the request that caused the change, if any.
+                    type: string
+                  startedMs:
+                    description: 'When the change was recorded, as Unix time in milliseconds. For information only: no decision depends
+                      on it.'
+                    type: integer
+                    format: int64
+                  phaseStartedMs:
+                    type: integer
+                    format: int64
+                  detectMs:
+                    description: Milliseconds from the first sign that the primary was gone until the change was recorded.
+                    type: integer
+                    format: int64
+                  milliseconds:
+                    additionalProperties:
+                      type: integer
+                      format: int64
+                    description: How long each finished phase took.
+                    type: object
+                  fenced:
+                    description: The answers of a majority of safekeepers to the fence; set from the phase `promote` on.
+                    items:
+                      description: What one safekeeper answered to the fence.
+                      properties:
+                        member:
+                          type: integer
+                          format: int64
+                        flushLsn:
+                          type: string
+                        lastTerm:
+                          type: integer
+                          format: int64
+                        lastAttempt:
+                          type: integer
+                          format: int64
+                        generation:
+                          type: integer
+                          format: int64
+                        promiseRemainingMs:
+                          type: integer
+                          format: int64
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    type: array
+                  endOfLog:
+                    description: The highest WAL position among the fenced majority. No commit lies beyond it.
+                    type: string
+                  highestCommitLsnSeen:
+                    type: string
+                  predecessorEnded:
+                    description: The grant told the target that all predecessors have ended, so it need not wait for their read leases.
+                    type: boolean
+                  acceptLostCommits:
+                    description: A person has allowed the change to go on although the log ends below a reported commit.
+                    type: boolean
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              commitLsn:
+                description: The committed WAL position when this status was last written. A new position alone causes no write.
+                type: string
+              failovers:
+                description: The last five changes of the writer, newest first.
+                items:
+                  description: A finished change of the writer.
+                  properties:
+                    cause:
+                      description: Why the writer changes.
+                      type: string
+                    signals:
+                      items:
+                        description: A sign that the primary is gone. Several signals from the same source count as one.
+                        type: string
+                      type: array
+                    from:
+                      description: The primary and the term before or after a finished change of the writer.
+                      properties:
+                        primary:
+                          type: string
+                        term:
+                          type: integer
+                          format: int64
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    to:
+                      description: The primary and the term before or after a finished change of the writer.
+                      properties:
+                        primary:
+                          type: string
+                        term:
+                          type: integer
+                          format: int64
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
+                    endOfLog:
+                      type: string
+                    milliseconds:
+                      additionalProperties:
+                        type: integer
+                        format: int64
+                      type: object
+                    highestCommitLsnSeen:
+                      type: string
+                    acknowledgedCommitsLost:
+                      type: integer
+                      description: '0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise: the
+                        number is unknown.'
+                      format: int64
+                    finishedMs:
+                      description: When the change finished, as Unix time in milliseconds.
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              observedGeneration:
+                type: integer
+                format: int64
+              acceptedSpec:
+                type: object
+                description: 'On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator,
+                  while a later spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.'
+                x-kubernetes-preserve-unknown-fields: true
+              previousSpec:
+                type: object
+                description: 'On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the
+                  API server refuses the new pod of a lost member, the member starts as this spec says.'
+                x-kubernetes-preserve-unknown-fields: true
+              refusedGeneration:
+                description: 'The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy:
+                  Retain` apply all the same.'
+                type: integer
+                format: int64
+              phase:
+                type: string
+              declaredShards:
+                description: '`spec.pageServers.shards` as the operator last saw it.'
+                type: integer
+                format: int64
+              ignoresDeclaredShards:
+                description: An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards`
+                  changes.
+                type: boolean
+              splits:
+                items:
+                  description: The range and the load of a shard just before `autoscale` halved it, to tell later whether that has helped.
+                  properties:
+                    begin:
+                      type: integer
+                      format: int64
+                    end:
+                      type: integer
+                      format: int64
+                    busyPermille:
+                      type: integer
+                      format: int64
+                    layerBytes:
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              shardsNote:
+                description: Why `autoscale` does or does not change the shards, or why the declared number is ignored.
+                type: string
+              lastRequest:
+                description: Identifier of the last request that was accepted or refused.
+                type: string
+              endOfLog:
+                description: The end of the log, set while page servers are ahead of it (`PagesAheadOfLog`). An export as of this position
+                  has every commit.
+                type: string
+              conditions:
+                description: Answers to questions; for `kubectl wait`.
+                type: array
+                x-kubernetes-list-type: map
+                x-kubernetes-list-map-keys:
+                - type
+                items:
+                  type: object
+                  required:
+                  - type
+                  - status
+                  - lastTransitionTime
+                  - reason
+                  - message
+                  properties:
+                    type:
+                      type: string
+                    status:
+                      type: string
+                      enum:
+                      - 'True'
+                      - 'False'
+                      - Unknown
+                    observedGeneration:
+                      type: integer
+                      format: int64
+                    lastTransitionTime:
+                      type: string
+                      format: date-time
+                    reason:
+                      type: string
+                    message:
+                      type: string
+              summary:
+                description: The most important problem, in one line. Empty if all is well.
+                type: string
+              members:
+                description: How many members of each role are healthy, as `ready/wanted`.
+                properties:
+                  safekeepers:
+                    type: string
+                  pageServers:
+                    type: string
+                  replicas:
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              replicas:
+                description: Number of read replicas that serve queries; for the `scale` subresource.
+                type: integer
+                format: int64
+              waiting:
+                items:
+                  type: string
+                type: array
+              notInForce:
+                items:
+                  type: string
+                type: array
+                description: 'Declared changes that are not in force yet; each line names its member. Empty: all are in force. Absent:
+                  the status was written by an older operator, which does not track this.'
+              volumes:
+                description: 'On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can
+                  be corrected.'
+                properties:
+                  safekeepers:
+                    type: string
+                  pageServers:
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              history:
+                description: Only with `spec.retention.history`.
+                properties:
+                  beginsMs:
+                    description: 0 if the page servers do not know the time.
+                    type: integer
+                    format: int64
+                  sizeBytes:
+                    description: Layers in object storage that only the history needs.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              origin:
+                description: Only in a Branch.
+                properties:
+                  parent:
+                    description: Name of the lakebase or the branch that it was made of.
+                    type: string
+                  lsn:
+                    type: string
+                  at:
+                    description: The time that belongs to `lsn`, in UTC.
+                    type: string
+                  expires:
+                    description: 'When the branch is removed, in UTC; empty: never.'
+                    type: string
+                  holdsAlone:
+                    description: What removing this branch frees in object storage, as in `12Mi`.
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              branches:
+                description: In a LakebaseCluster all its branches; in a Branch those that are being made of it.
+                items:
+                  description: A named branch, as the lakebase and the branch's parent know it.
+                  properties:
+                    name:
+                      type: string
+                    branch:
+                      type: string
+                    state:
+                      description: How far a branch is in storage.
+                      type: string
+                    parent:
+                      description: Name of the branch that it was made of; empty for the lakebase itself.
+                      type: string
+                    parentBranch:
+                      description: The branch whose log has `lsn`.
+                      type: string
+                    lsn:
+                      description: The branch began with all that its parent had committed up to this position.
+                      type: string
+                    atMs:
+                      description: The time that belongs to `lsn`; 0 if it is unknown.
+                      type: integer
+                      format: int64
+                    expiresMs:
+                      description: '0: never.'
+                      type: integer
+                      format: int64
+                    hasSubscriptions:
+                      description: The parent may have had subscriptions at `lsn`.
+                      type: boolean
+                    aloneBytes:
+                      type: integer
+                      description: 'Layers that no other branch needs: what removing this branch frees. Absent until they are counted.'
+                      format: int64
+                    problem:
+                      description: Why the branch is refused, or what it waits for.
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              branchListVersion:
+                description: Version of the branch list in object storage that this status follows; 0 until the first branch or restore.
+                type: integer
+                format: int64
+              removing:
+                description: UUIDs of the branches and states whose data is being removed.
+                items:
+                  type: string
+                type: array
+              firstFreeShard:
+                description: No state of this lakebase has a shard with this or a higher number; 0 until the first restore.
+                type: integer
+                format: int64
+              restore:
+                description: A restore or an undo in progress.
+                properties:
+                  kind:
+                    description: Where a restore leads.
+                    type: string
+                  phase:
+                    description: The current phase of a restore or an undo. Clients go on with the old state until `fence`.
+                    type: string
+                  request:
+                    type: string
+                  fromBranch:
+                    type: string
+                  branch:
+                    description: UUID of the state that is to serve.
+                    type: string
+                  lsn:
+                    type: string
+                  atMs:
+                    type: integer
+                    format: int64
+                  hasSubscriptions:
+                    type: boolean
+                  firstShard:
+                    description: The number of the restored state's first shard.
+                    type: integer
+                    format: int64
+                  successor:
+                    description: The grants of the state that is to serve, in the phases `start` and `commit`.
+                    properties:
+                      identity:
+                        description: The UUIDs by which the engine knows this lakebase.
+                        properties:
+                          cluster:
+                            type: string
+                          branch:
+                            type: string
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      bootstrap:
+                        description: Progress of the creation of the lakebase, as far as it cannot be observed elsewhere.
+                        properties:
+                          importAttempts:
+                            description: How often the import was started for the generation of the spec in `importGeneration`.
+                            type: integer
+                            format: int64
+                          importGeneration:
+                            type: integer
+                            format: int64
+                          logCreated:
+                            description: The log was seen on a majority of safekeepers. From then on, an empty safekeeper has lost its
+                              data.
+                            type: boolean
+                          declared:
+                            description: The declared user and database exist, and so do the operator's objects in the schema `lakebase`.
+                            type: boolean
+                          isPrepared:
+                            description: 'In a branch or a restored state: the primary runs with the declared settings, and clients
+                              may connect.'
+                            type: boolean
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      term:
+                        description: The highest term granted. During a failover it is the failover's term.
+                        type: integer
+                        format: int64
+                      fencedTerm:
+                        description: The last term that was granted to no writer, because `spec.fenced` was true.
+                        type: integer
+                        format: int64
+                      primary:
+                        description: The compute that was granted the current term. During a failover it is the old primary.
+                        type: string
+                      unproven:
+                        description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once
+                          the current writer has a lease, which it gets only after theirs have expired.
+                        items:
+                          type: string
+                        type: array
+                      computes:
+                        items:
+                          description: A compute that should exist, and its UUID as a writer, to which terms are granted.
+                          properties:
+                            name:
+                              type: string
+                            writer:
+                              type: string
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                      safekeepers:
+                        items:
+                          description: A safekeeper that should exist. After its disk is lost, its number and name are never reused.
+                          properties:
+                            name:
+                              type: string
+                            member:
+                              type: integer
+                              format: int64
+                            disk:
+                              description: Identity of the disk, as reported by the safekeeper; empty until the first report.
+                              type: string
+                            restarts:
+                              description: How often the safekeeper was restarted because its disk had failed.
+                              type: integer
+                              format: int64
+                            isOnTrial:
+                              description: The safekeeper was recently restarted after a disk failure. If the disk fails again, it counts
+                                as lost.
+                              type: boolean
+                            isStandIn:
+                              description: The safekeeper replaces an absent one that may come back, so it waits for a node without
+                                another safekeeper.
+                              type: boolean
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                      membership:
+                        description: A membership configuration of the log (`docs/admin-api.md`). It is joint while `newMembers` is
+                          set.
+                        properties:
+                          generation:
+                            type: integer
+                            format: int64
+                          members:
+                            items:
+                              description: A safekeeper in a membership configuration.
+                              properties:
+                                member:
+                                  type: integer
+                                  format: int64
+                                disk:
+                                  type: string
+                                address:
+                                  type: string
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            type: array
+                          newMembers:
+                            items:
+                              description: A safekeeper in a membership configuration.
+                              properties:
+                                member:
+                                  type: integer
+                                  format: int64
+                                disk:
+                                  type: string
+                                address:
+                                  type: string
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            type: array
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      shards:
+                        description: The shards that computes read from, in the order of their ranges.
+                        items:
+                          description: A shard and the generation of its owner.
+                          properties:
+                            shard:
+                              type: integer
+                              format: int64
+                            begin:
+                              type: integer
+                              format: int64
+                            end:
+                              type: integer
+                              format: int64
+                            generation:
+                              type: integer
+                              format: int64
+                            disk:
+                              description: The volume on which this generation began; empty until the operator has seen it.
+                              type: string
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                      shardMapVersion:
+                        description: Version of the map that computes get. It rises with each change of `shards`, new generations included.
+                        type: integer
+                        format: int64
+                      storedMapVersion:
+                        description: Version of the shard map in object storage that this status follows; 0 until the shards first change.
+                        type: integer
+                        format: int64
+                      nextShard:
+                        description: The first shard number that the stored map has not used; 0 until the shards first change.
+                        type: integer
+                        format: int64
+                      resharding:
+                        description: A change of the shards in progress.
+                        properties:
+                          phase:
+                            description: The current phase of a change of the shards, in which new shards (heirs) take the place of
+                              others (their parents).
+                            type: string
+                          cause:
+                            description: Why the shards change.
+                            type: string
+                          fromShards:
+                            type: integer
+                            format: int64
+                          toShards:
+                            description: The number of shards after the change.
+                            type: integer
+                            format: int64
+                          joining:
+                            description: The heirs, until computes are given them.
+                            items:
+                              description: A shard and the generation of its owner.
+                              properties:
+                                shard:
+                                  type: integer
+                                  format: int64
+                                begin:
+                                  type: integer
+                                  format: int64
+                                end:
+                                  type: integer
+                                  format: int64
+                                generation:
+                                  type: integer
+                                  format: int64
+                                disk:
+                                  description: The volume on which this generation began; empty until the operator has seen it.
+                                  type: string
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            type: array
+                          leaving:
+                            description: The parents after the switch, or the heirs of a change that was given up.
+                            items:
+                              type: integer
+                              format: int64
+                            type: array
+                          problem:
+                            description: Why the change is given up; empty if it is not, or is merely not wanted any more.
+                            type: string
+                          generation:
+                            description: The generation of the spec when the change began or failed.
+                            type: integer
+                            format: int64
+                          startedMs:
+                            description: Unix time in milliseconds.
+                            type: integer
+                            format: int64
+                          storedMs:
+                            description: When the operator learned that the heirs are stored; their time to get ready counts from here.
+                            type: integer
+                            format: int64
+                          switchedMs:
+                            type: integer
+                            description: When the operator learned of the switch; absent before the switch, and in a change that was
+                              given up.
+                            format: int64
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      lastResharding:
+                        description: A change of the shards that has ended.
+                        properties:
+                          cause:
+                            description: Why the shards change.
+                            type: string
+                          fromShards:
+                            type: integer
+                            format: int64
+                          toShards:
+                            type: integer
+                            format: int64
+                          isDone:
+                            description: 'False: the change was given up.'
+                            type: boolean
+                          problem:
+                            description: Why the change failed; empty if it is done, or was not wanted any more.
+                            type: string
+                          generation:
+                            description: The generation of the spec when the change began or failed.
+                            type: integer
+                            format: int64
+                          milliseconds:
+                            type: integer
+                            format: int64
+                          finishedMs:
+                            description: Unix time in milliseconds.
+                            type: integer
+                            format: int64
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      stripeBlocks:
+                        description: Blocks per stripe, as in `cluster.json`. It never changes in a lakebase.
+                        type: integer
+                        format: int64
+                      failover:
+                        description: A change of the writer in progress. Storing this record grants its term to its target.
+                        properties:
+                          phase:
+                            description: The current phase of a change of the writer. The change begins when it is recorded here, and
+                              ends with `switch`.
+                            type: string
+                          cause:
+                            description: Why the writer changes.
+                            type: string
+                          signals:
+                            items:
+                              description: A sign that the primary is gone. Several signals from the same source count as one.
+                              type: string
+                            type: array
+                          fromPrimary:
+                            type: string
+                          fromTerm:
+                            type: integer
+                            format: int64
+                          predecessors:
+                            description: Computes that may have been the writer before; each must be proven to have ended. `?` stands
+                              for an unknown writer.
+                            items:
+                              type: string
+                            type: array
+                          target:
+                            type: string
+                          writer:
+                            description: The target's UUID as a writer.
+                            type: string
+                          term:
+                            type: integer
+                            format: int64
+                          request:
+                            description: Identifier of the request that caused the change, if any.
+                            type: string
+                          startedMs:
+                            description: 'When the change was recorded, as Unix time in milliseconds. For information only: no decision
+                              depends on it.'
+                            type: integer
+                            format: int64
+                          phaseStartedMs:
+                            type: integer
+                            format: int64
+                          detectMs:
+                            description: Milliseconds from the first sign that the primary was gone until the change was recorded.
+                            type: integer
+                            format: int64
+                          milliseconds:
+                            additionalProperties:
+                              type: integer
+                              format: int64
+                            description: How long each finished phase took.
+                            type: object
+                          fenced:
+                            description: The answers of a majority of safekeepers to the fence; set from the phase `promote` on.
+                            items:
+                              description: What one safekeeper answered to the fence.
+                              properties:
+                                member:
+                                  type: integer
+                                  format: int64
+                                flushLsn:
+                                  type: string
+                                lastTerm:
+                                  type: integer
+                                  format: int64
+                                lastAttempt:
+                                  type: integer
+                                  format: int64
+                                generation:
+                                  type: integer
+                                  format: int64
+                                promiseRemainingMs:
+                                  type: integer
+                                  format: int64
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            type: array
+                          endOfLog:
+                            description: The highest WAL position among the fenced majority. No commit lies beyond it.
+                            type: string
+                          highestCommitLsnSeen:
+                            type: string
+                          predecessorEnded:
+                            description: The grant told the target that all predecessors have ended, so it need not wait for their read
+                              leases.
+                            type: boolean
+                          acceptLostCommits:
+                            description: A person has allowed the change to go on although the log ends below a reported commit.
+                            type: boolean
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      commitLsn:
+                        description: The committed WAL position when this status was last written. A new position alone causes no write.
+                        type: string
+                      failovers:
+                        description: The last five changes of the writer, newest first.
+                        items:
+                          description: A finished change of the writer.
+                          properties:
+                            cause:
+                              description: Why the writer changes.
+                              type: string
+                            signals:
+                              items:
+                                description: A sign that the primary is gone. Several signals from the same source count as one.
+                                type: string
+                              type: array
+                            from:
+                              description: The primary and the term before or after a finished change of the writer.
+                              properties:
+                                primary:
+                                  type: string
+                                term:
+                                  type: integer
+                                  format: int64
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            to:
+                              description: The primary and the term before or after a finished change of the writer.
+                              properties:
+                                primary:
+                                  type: string
+                                term:
+                                  type: integer
+                                  format: int64
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
+                            endOfLog:
+                              type: string
+                            milliseconds:
+                              additionalProperties:
+                                type: integer
+                                format: int64
+                              type: object
+                            highestCommitLsnSeen:
+                              type: string
+                            acknowledgedCommitsLost:
+                              type: integer
+                              description: '0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise:
+                                the number is unknown.'
+                              format: int64
+                            finishedMs:
+                              description: When the change finished, as Unix time in milliseconds.
+                              type: integer
+                              format: int64
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  startedMs:
+                    type: integer
+                    format: int64
+                  phaseStartedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              restoreAnswer:
+                description: The answer to the last request for a preview, or to the last request for a restore or an undo that was
+                  refused.
+                properties:
+                  request:
+                    type: string
+                  problem:
+                    description: Why the request is refused; then the other fields mean nothing.
+                    type: string
+                  branch:
+                    description: The state that serves now.
+                    type: string
+                  lsn:
+                    description: The position that a restore would lead to.
+                    type: string
+                  commitMs:
+                    description: The last commit that would stay; 0 if its time is unknown.
+                    type: integer
+                    format: int64
+                  newestLsn:
+                    type: string
+                  newestCommitMs:
+                    type: integer
+                    format: int64
+                  commitsAfter:
+                    description: About this many transactions have ended after `lsn`.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              restores:
+                description: The last restores and undos, newest first.
+                items:
+                  description: A restore or an undo that has ended.
+                  properties:
+                    kind:
+                      description: Where a restore leads.
+                      type: string
+                    request:
+                      type: string
+                    problem:
+                      description: Why it failed; then the database is as it was. Empty if it is done.
+                      type: string
+                    fromBranch:
+                      description: The state that was left.
+                      type: string
+                    branch:
+                      description: The state that serves since.
+                      type: string
+                    lsn:
+                      description: The database has every commit of `branch` up to this position.
+                      type: string
+                    atMs:
+                      description: The database is as of this time; 0 if it is unknown.
+                      type: integer
+                      format: int64
+                    lostAfterLsn:
+                      type: string
+                    endOfLog:
+                      description: The commits of `fromBranch` after `lostAfterLsn`, up to this position, are not in the database. They
+                        are in the kept state.
+                      type: string
+                    standstillMs:
+                      description: From the decision to fence the old log until the endpoints were told to lead to the new primary.
+                      type: integer
+                      format: int64
+                    milliseconds:
+                      type: integer
+                      format: int64
+                    finishedMs:
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+              kept:
+                description: The states that an undo can return to, the most recently left first.
+                items:
+                  description: A state of the database that a restore or an undo has left. Its log is fenced, and an undo can return
+                    to it.
+                  properties:
+                    branch:
+                      type: string
+                    term:
+                      description: The term, granted to no writer, that fences the log.
+                      type: integer
+                      format: int64
+                    endOfLog:
+                      description: No commit of this state lies beyond this position; empty until a majority of the safekeepers is fenced.
+                      type: string
+                    leftMs:
+                      type: integer
+                      format: int64
+                    untilMs:
+                      description: When the state is removed.
+                      type: integer
+                      format: int64
+                    aloneBytes:
+                      type: integer
+                      description: Layers that only this state needs. Absent until they are counted.
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+            type: object
+            x-kubernetes-preserve-unknown-fields: true
+        x-kubernetes-validations:
+        - rule: self.metadata.name.matches('^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$')
+          message: 'metadata.name: 1 to 40 characters a-z, 0-9 and ''-'', beginning with a letter, not ending with ''-'''
+        - rule: '!self.metadata.name.endsWith(''-sk'') && !self.metadata.name.endsWith(''-ps'')'
+          message: 'metadata.name: ends like the names of members do: write one without -sk or -ps there'
+        - rule: self.metadata.name != self.spec.cluster
+          message: 'metadata.name: the lakebase''s members have this name already: write another one'
+        - rule: '!has(self.spec.parent) || (self.spec.parent != self.metadata.name && self.spec.parent != self.spec.cluster)'
+          message: 'spec.parent: name another Branch, or leave it out for the lakebase'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.isPrepared) && self.status.bootstrap.isPrepared)
+            || (has(self.spec.onCreateSQL) ? self.spec.onCreateSQL : []) == (has(oldSelf.spec.onCreateSQL) ? oldSelf.spec.onCreateSQL
+            : [])'
+          message: 'spec.onCreateSQL: it was carried out when the branch was made: leave it as it was, or make another Branch'
+        - rule: '(has(self.spec.cluster) ? self.spec.cluster : '''') == (has(oldSelf.spec.cluster) ? oldSelf.spec.cluster : '''')'
+          message: 'spec.cluster: it says which data the branch has, and cannot change: make another Branch'
+        - rule: '(has(self.spec.parent) ? self.spec.parent : '''') == (has(oldSelf.spec.parent) ? oldSelf.spec.parent : '''')'
+          message: 'spec.parent: it says which data the branch has, and cannot change: make another Branch'
+        - rule: '(has(self.spec.at) ? self.spec.at : '''') == (has(oldSelf.spec.at) ? oldSelf.spec.at : '''')'
+          message: 'spec.at: it says which data the branch has, and cannot change: make another Branch'
+        - rule: '(has(self.spec.id) ? self.spec.id : '''') == (has(oldSelf.spec.id) ? oldSelf.spec.id : '''')'
+          message: 'spec.id: it says which data the branch has, and cannot change: make another Branch'
+    additionalPrinterColumns:
+    - name: Cluster
+      type: string
+      jsonPath: .spec.cluster
+    - name: Parent
+      type: string
+      jsonPath: .status.origin.parent
+    - name: At
+      type: string
+      jsonPath: .status.origin.at
+    - name: Position
+      type: string
+      jsonPath: .status.origin.lsn
+      priority: 1
+    - name: Phase
+      type: string
+      jsonPath: .status.phase
+    - name: Holds alone
+      type: string
+      jsonPath: .status.origin.holdsAlone
+    - name: Expires
+      type: string
+      jsonPath: .status.origin.expires
+    - name: Primary
+      type: string
+      jsonPath: .status.primary
+      priority: 1
+    - name: Reason
+      type: string
+      jsonPath: .status.summary
+      priority: 1
+    - name: Age
+      type: date
+      jsonPath: .metadata.creationTimestamp
+    subresources:
+      status: {}
+      scale:
+        specReplicasPath: .spec.compute.replicas
+        statusReplicasPath: .status.replicas
