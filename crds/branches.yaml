@@ -1390,8 +1390,7 @@ spec:
                     lostAfterLsn:
                       type: string
                     endOfLog:
-                      description: The commits of `fromBranch` after `lostAfterLsn`, up to this position, are not in the database. They
-                        are in the kept state.
+                      description: The commits of `fromBranch` after `lostAfterLsn`, up to this position, are only in the kept state.
                       type: string
                     standstillMs:
                       description: From the decision to fence the old log until the endpoints were told to lead to the new primary.

@@ -60,7 +60,7 @@ class Listener:
 def test_no_observation_waits_for_object_storage_that_is_away() -> None:
     """A starting operator may have a failover to do. Regression: each round waited 10 s, so the failover took a minute."""
 
-    async def away(_: LakebaseCluster, __: str, ___: bool) -> Description:
+    async def away(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
         await asyncio.Event().wait()
         raise AssertionError("nobody sets it")
 
@@ -80,7 +80,7 @@ def test_cached_store_answer_is_dropped_when_identity_or_contents_change(identit
     async def whole() -> None:
         answering = asyncio.Event()
 
-        async def late(_: LakebaseCluster, __: str, ___: bool) -> Description:
+        async def late(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
             await answering.wait()
             return StoreAnswer.ABSENT, None, None
 
@@ -102,7 +102,7 @@ def test_shard_map_is_read_again_while_no_page_server_answers(monkeypatch: pytes
     """A restored status may name only retired shards, and then no page server can tell the operator which shards serve."""
     answers = [StoreAnswer.FOUND]
 
-    async def describe(_: LakebaseCluster, __: str, ___: bool) -> Description:
+    async def describe(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
         return answers.pop(), None, None
 
     async def whole() -> None:
@@ -120,7 +120,7 @@ def test_shard_map_is_read_again_while_no_page_server_answers(monkeypatch: pytes
 def test_glance_polls_a_single_compute() -> None:
     """A failed glance counts like a failed poll of an observation, and does not affect the other computes."""
 
-    async def nothing(_: LakebaseCluster, __: str, ___: bool) -> Description:
+    async def nothing(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
         return StoreAnswer.UNKNOWN, None, None
 
     async def whole() -> None:

@@ -11,13 +11,16 @@ from asyncio.sslproto import SSLProtocol
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Annotated, TypeVar
+from urllib.parse import quote, urlencode
 
 import aiohttp
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 from pydantic_core import from_json
 
+from lakebase_operator.api.moments import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import Configuration, ConfigurationMember, Identity
+from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch, SetMain
 from lakebase_operator.plan.model import ChangeShardMap, CreateLog, DemoteReply, FenceReply, ShardAddress
 from lakebase_operator.plan.reports import (
     CallProblem,
@@ -37,8 +40,8 @@ from lakebase_operator.platform.shard_map_json import ShardMapJson
 CALL_SECONDS = 2.0
 # Timeout of calls that wait for a disk or for processes to exit.
 LONG_CALL_SECONDS = 30.0
-# Connections to one member.
-_CONNECTIONS_MAX = 4
+# Connections to one member: more than a plan has slow calls for it, so that a poll never waits behind them.
+_CONNECTIONS_MAX = 10
 # Members close a connection after 30 idle seconds. With aiohttp's 15 s, an operator of 300 lakebases would reconnect to every
 # member in half of its rounds.
 _IDLE_SECONDS = 25.0
@@ -157,9 +160,10 @@ class Safekeeper(AdminClient):
 
     role = "safekeeper"
 
-    async def status(self) -> SafekeeperReport:
-        """`GET /v1/status`. Raises: CallFailed."""
-        return (await self._call("GET", "/v1/status", _SafekeeperStatus)).parsed()
+    async def status(self, branch: str = "") -> SafekeeperReport:
+        """`GET /v1/status`. branch: the UUID of the only log to list; an older engine lists all. Raises: CallFailed."""
+        path = f"/v1/status?{urlencode({'branch': branch})}" if branch else "/v1/status"
+        return (await self._call("GET", path, _SafekeeperStatus)).parsed()
 
     async def create_log(self, step: CreateLog) -> None:
         """`PUT /v1/logs/{cluster}/{branch}`. Raises: CallFailed."""
@@ -187,6 +191,14 @@ class Safekeeper(AdminClient):
         """`DELETE .../shards/{shard}`. Raises: CallFailed."""
         await self._call("DELETE", f"{_log(identity)}/shards/{shard}", _Ignored)
 
+    async def set_default_log(self, identity: Identity) -> None:
+        """`PUT .../default`. Raises: CallFailed."""
+        await self._call("PUT", f"{_log(identity)}/default", _Ignored)
+
+    async def delete_log(self, identity: Identity) -> None:
+        """`DELETE /v1/logs/{cluster}/{branch}`. Raises: CallFailed."""
+        await self._call("DELETE", _log(identity), _Ignored, seconds=LONG_CALL_SECONDS)
+
 
 class PageServer(AdminClient):
     """The admin port of a page server."""
@@ -203,6 +215,43 @@ class PageServer(AdminClient):
         if step.heirs:
             body["heirs"] = [asdict(heir) for heir in step.heirs]
         await self._call("POST", "/v1/shard-map", _Ignored, body, LONG_CALL_SECONDS)
+
+    async def find_moment(self, moment: Moment) -> FoundMoment:
+        """`GET /v1/moment`. Raises: CallFailed."""
+        query = {"time_us": str(moment.unix_us)} if isinstance(moment, Time) else {"lsn": format_lsn(moment)}
+        return (await self._call("GET", f"/v1/moment?{urlencode(query)}", _Moment, seconds=LONG_CALL_SECONDS)).parsed()
+
+    async def share(self, lsn: Lsn) -> None:
+        """`POST /v1/share`. Raises: CallFailed."""
+        await self._call("POST", "/v1/share", _Ignored, {"lsn": format_lsn(lsn)}, LONG_CALL_SECONDS)
+
+    async def branches(self) -> BranchList:
+        """`GET /v1/branches`. Raises: CallFailed."""
+        return await self._call_list("GET", "")
+
+    async def make_branch(self, step: MakeBranch) -> BranchList:
+        """`PUT /v1/branches/{branch}`. Raises: CallFailed."""
+        body = {
+            "name": step.name,
+            "lsn": format_lsn(step.lsn),
+            "commit_ms": step.at_ms,
+            "shards": [asdict(shard) for shard in step.shards],
+            "keeps_history": step.keeps_history,
+            "expires_ms": step.expires_ms,
+        }
+        return await self._call_list("PUT", f"/{quote(step.branch, safe='')}", body)
+
+    async def remove_branch(self, branch: str) -> BranchList:
+        """`DELETE /v1/branches/{branch}`. Raises: CallFailed."""
+        return await self._call_list("DELETE", f"/{quote(branch, safe='')}")
+
+    async def set_main(self, step: SetMain) -> BranchList:
+        """`POST /v1/branches/{branch}/main`. Raises: CallFailed."""
+        body = {"from": step.previous, "previous_expires_ms": step.previous_expires_ms}
+        return await self._call_list("POST", f"/{quote(step.branch, safe='')}/main", body)
+
+    async def _call_list(self, method: str, path: str, body: object = None) -> BranchList:
+        return (await self._call(method, f"/v1/branches{path}", _BranchList, body, LONG_CALL_SECONDS)).parsed()
 
 
 class ComputeAgent(AdminClient):
@@ -393,6 +442,8 @@ class _SafekeeperStatus(_Wire):
     disk_full: bool
     logs: tuple[_LogStatus, ...] = Field(fail_fast=True)
     damaged: tuple[_DamagedLog, ...] = Field(fail_fast=True)
+    checks_branches: bool = False
+    default_branch: str | None = None
 
     def parsed(self) -> SafekeeperReport:
         return SafekeeperReport(
@@ -401,6 +452,8 @@ class _SafekeeperStatus(_Wire):
             driver=self.driver,
             logs=tuple(log.parsed() for log in self.logs),
             damaged=tuple((Identity(cluster=log.cluster, branch=log.branch), log.message) for log in self.damaged),
+            checks_branches=self.checks_branches,
+            default_branch=self.default_branch or "",
             disk_full=self.disk_full,
         )
 
@@ -430,6 +483,10 @@ class _PageServerStatus(_Wire):
     readers: int = 0
     busy_permille: int = 0
     layer_bytes: int = 0
+    history_begins_ms: int = 0
+    history_bytes: int = 0
+    branch_list_version: int | None = None
+    main_branch: str | None = None
 
     def parsed(self) -> PageServerReport:
         return PageServerReport(
@@ -448,6 +505,10 @@ class _PageServerStatus(_Wire):
             readers=self.readers,
             busy_permille=self.busy_permille,
             layer_bytes=self.layer_bytes,
+            history_begins_ms=self.history_begins_ms,
+            history_bytes=self.history_bytes,
+            branch_list_version=self.branch_list_version,
+            main_branch=self.main_branch or "",
         )
 
     def _storage_trouble(self) -> StorageTrouble | None:
@@ -457,6 +518,52 @@ class _PageServerStatus(_Wire):
         found = (str(why) for what, why in sorted(self.troubles.items()) if what.startswith(_STORAGE_TROUBLE_PREFIX))
         why = next(found, None)
         return None if why is None else StorageTrouble(why, is_denied="check credentials" in why)
+
+
+class _Moment(_Wire):
+    lsn: _Position
+    commit_ms: int
+    newest_lsn: _Position
+    newest_commit_ms: int
+    commits_after: int
+
+    def parsed(self) -> FoundMoment:
+        return FoundMoment(self.lsn, self.commit_ms, self.newest_lsn, self.newest_commit_ms, self.commits_after)
+
+
+class _ListedBranch(_Wire):
+    branch: str
+    parent: str | None = None
+    name: str
+    lsn: _Position
+    commit_ms: int
+    expires_ms: int
+    is_made: bool
+    has_subscriptions: bool
+    alone_bytes: int | None = None
+
+    def parsed(self) -> ListedBranch:
+        return ListedBranch(
+            branch=self.branch,
+            parent=self.parent or "",
+            name=self.name,
+            lsn=self.lsn,
+            at_ms=self.commit_ms,
+            expires_ms=self.expires_ms,
+            is_made=self.is_made,
+            has_subscriptions=self.has_subscriptions,
+            alone_bytes=self.alone_bytes,
+        )
+
+
+class _BranchList(_Wire):
+    version: int
+    main: str
+    branches: tuple[_ListedBranch, ...] = Field(fail_fast=True)
+    removed: tuple[str, ...] = Field(fail_fast=True)
+
+    def parsed(self) -> BranchList:
+        return BranchList(self.version, self.main, tuple(each.parsed() for each in self.branches), self.removed)
 
 
 class _MappedShard(_Wire):

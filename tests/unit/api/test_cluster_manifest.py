@@ -140,7 +140,8 @@ def test_a_manifest_survives_being_written_and_read() -> None:
             {"import": {"from": {"path": "/srv"}, "owner": "shop"}},
             "spec.bootstrap.import: write database and owner, or neither",
         ),
-        ("retention", {"history": "24h"}, "spec.retention.history: '24h': history is counted in bytes of WAL so far"),
+        ("retention", {"history": "7 days"}, "spec.retention.history: '7 days' is no duration"),
+        ("retention", {"undoFor": "0s"}, "spec.retention.undoFor: write 1s to 3650d"),
         ("deletionPolicy", "Keep", "spec.deletionPolicy: 'Keep': write 'Retain' or 'Delete'"),
     ],
 )

@@ -219,8 +219,8 @@ def test_the_status_says_what_is_missing_to_use_old_disks() -> None:
 
 
 @pytest.mark.parametrize("branch", ["b1", "b2"])
-def test_two_logs_are_not_chosen_between(branch: str) -> None:
-    """Only a person knows which log is the right one."""
+def test_only_object_storage_chooses_between_two_logs(branch: str) -> None:
+    """The other log may be that of a branch, or of a state that a restore has left."""
     world = ready()
     observed = emptied(world)
     heard = observed.safekeepers["demo-sk-0"]
@@ -229,10 +229,15 @@ def test_two_logs_are_not_chosen_between(branch: str) -> None:
     other = replace(heard.report.logs[0], identity=Identity(cluster=world.imported.cluster, branch=branch))
     two = replace(heard, report=replace(heard.report, logs=(*heard.report.logs, other)))
 
-    decided = plan(cluster(), replace(observed, safekeepers={**observed.safekeepers, "demo-sk-0": two}))
+    observed = replace(observed, safekeepers={**observed.safekeepers, "demo-sk-0": two})
 
-    assert decided.status.identity is None
-    assert "several logs" in decided.waiting[0]
+    silent = plan(cluster(), replace(observed, store=StoreAnswer.UNKNOWN, description=None))
+    empty = plan(cluster(), replace(observed, store=StoreAnswer.ABSENT, description=None))
+
+    assert (silent.status.identity, empty.status.identity) == (None, None)
+    assert "waits for object storage" in silent.waiting[0]
+    assert "several logs" in empty.waiting[0]
+    assert plan(cluster(), observed).status.identity == world.imported
 
 
 def test_one_safekeeper_alone_does_not_say_who_the_members_are() -> None:

@@ -26,7 +26,7 @@ class BranchState(StrEnum):
     EXPIRED = "Expired"
     """The branch's data is removed."""
     UNCLAIMED = "Unclaimed"
-    """Object storage has the branch, but this operator has seen no manifest of it. It stays until it expires."""
+    """Object storage has the branch, and no manifest claims it. It stays until a Branch with `spec.id` takes it up."""
 
 
 class BranchEntry(OperatorModel):
@@ -108,7 +108,7 @@ class RestoreRecord(OperatorModel):
     """The database is as of this time; 0 if it is unknown."""
     lost_after_lsn: str = ""
     end_of_log: str = ""
-    """The commits of `fromBranch` after `lostAfterLsn`, up to this position, are not in the database. They are in the kept state."""
+    """The commits of `fromBranch` after `lostAfterLsn`, up to this position, are only in the kept state."""
     standstill_ms: int = 0
     """From the decision to fence the old log until the endpoints were told to lead to the new primary."""
     milliseconds: int = 0

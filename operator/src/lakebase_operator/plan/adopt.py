@@ -6,7 +6,6 @@ granted. An existing lakebase is adopted, never initialised again.
 
 import re
 
-from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import (
     Bootstrap,
     ComputeGrant,
@@ -16,7 +15,7 @@ from lakebase_operator.api.status import (
     ShardGrant,
 )
 from lakebase_operator.naming import authority, compute, page_server, safekeeper
-from lakebase_operator.plan.computes import UNKNOWN_PREDECESSOR
+from lakebase_operator.plan.computes import UNKNOWN_PREDECESSOR, next_compute
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.model import ObservedMember, StoreAnswer
 from lakebase_operator.plan.quorum import NOBODY, Log, all_members
@@ -34,6 +33,13 @@ def find_identity(draft: Draft) -> None:
     if hint:
         logs = [identity for identity in logs if identity.cluster == hint]
     found = {(identity.cluster, identity.branch) for identity in logs}
+    main = observed.description.identity if observed.description is not None else None
+    if main is not None and main in logs:
+        _begin(draft, main, adopted=True)
+        return
+    if len(found) > 1 and hint and observed.store is StoreAnswer.UNKNOWN:
+        draft.wait("bootstrap: waits for object storage to say which of the safekeepers' logs is the main one")
+        return
     if len(found) > 1:
         names = ", ".join(sorted(f"{cluster}/{branch}" for cluster, branch in found))
         draft.wait(f"bootstrap: the safekeepers have several logs ({names}); remove what does not belong here")
@@ -82,13 +88,13 @@ def _old_safekeepers_are_empty(draft: Draft, hint: str) -> bool:
 def _begin(draft: Draft, identity: Identity, *, adopted: bool, log_created: bool = False) -> None:
     """Grants the identity and the first members. For an adopted lakebase, later plans correct the members from the log."""
     ids = iter(draft.observed.fresh_ids[2:])
-    known = _observed_computes(draft) if adopted else ()
+    known = _observed_computes(draft, identity.branch) if adopted else ()
     draft.grant(
         identity=identity,
         safekeepers=_observed_safekeepers(draft) if adopted else _new_safekeepers(draft),
-        computes=known or _new_computes(draft.name, draft.spec, list(ids)),
+        computes=known or _new_computes(draft, list(ids)),
         bootstrap=Bootstrap(log_created=log_created),
-        last_request=_request_to_skip(draft) if adopted else "",
+        last_request=request_to_skip(draft) if adopted else "",
     )
     if adopted:
         draft.event("Adopted", f"lakebase {identity.cluster} exists: it is taken over as it is", warning=True)
@@ -129,10 +135,11 @@ def _safekeepers_of(draft: Draft, configuration: Configuration) -> tuple[Safekee
         for member in _observed_members(draft, Role.SAFEKEEPER)
         if "member" in member.labels
     }
+    lakebase = draft.observed.host.name if draft.observed.host is not None else draft.name
     grants: list[SafekeeperGrant] = []
     for member in all_members(configuration):
         known = by_member.get(member.member)
-        name = names.get(member.member, safekeeper(draft.name, member.member - 1))
+        name = names.get(member.member, safekeeper(lakebase, member.member - 1))
         grant = known or SafekeeperGrant(name=name, member=member.member)
         grants.append(grant.model_copy(update={"disk": member.disk}))
     return tuple(grants)
@@ -144,7 +151,10 @@ def _adopt_term(draft: Draft, log: Log) -> bool:
         return False
     writers = {acceptor.log.writer for acceptor in log.acceptors.values() if acceptor.log.term == log.term}
     writer = sorted(writers)[0]
-    known = {grant.writer: grant for grant in (*_observed_computes(draft), *stored.computes)}
+    known = {
+        grant.writer: grant
+        for grant in (*_observed_computes(draft, stored.identity.branch if stored.identity else ""), *stored.computes)
+    }
     grant = known.get(writer)
     computes = stored.computes
     if grant is not None and grant.name not in {other.name for other in computes}:
@@ -158,7 +168,7 @@ def _adopt_term(draft: Draft, log: Log) -> bool:
         failover=None,
         computes=computes,
         unproven=unproven,
-        last_request=_request_to_skip(draft),
+        last_request=request_to_skip(draft),
     )
     who = grant.name if grant else f"writer {writer}, which is none of the computes"
     draft.event(
@@ -169,7 +179,7 @@ def _adopt_term(draft: Draft, log: Log) -> bool:
     return True
 
 
-def _request_to_skip(draft: Draft) -> str:
+def request_to_skip(draft: Draft) -> str:
     """The request to mark as handled. It may have been carried out before the status was lost, and must not be repeated."""
     return draft.observed.request.id if draft.observed.request else draft.stored.last_request
 
@@ -242,12 +252,18 @@ def ordinal_of(name: str) -> int:
 
 
 def _observed_members(draft: Draft, role: Role) -> list[ObservedMember]:
-    members = [member for member in draft.observed.members.values() if member.role is role]
+    members = [member for member in draft.whole.members.values() if member.role is role]
     return sorted(members, key=lambda member: ordinal_of(member.name))
 
 
-def _observed_computes(draft: Draft) -> tuple[ComputeGrant, ...]:
-    members = [member for member in _observed_members(draft, Role.COMPUTE) if member.labels.get("writer")]
+def computes_of(draft: Draft, branch: str) -> tuple[ComputeGrant, ...]:
+    """The computes that were started for a branch, or a new one if there are none."""
+    return _observed_computes(draft, branch) or (next_compute(draft),)
+
+
+def _observed_computes(draft: Draft, branch: str) -> tuple[ComputeGrant, ...]:
+    computes = _observed_members(draft, Role.COMPUTE)
+    members = [it for it in computes if it.labels.get("writer") and it.labels.get("branch", branch) == branch]
     return tuple(ComputeGrant(name=member.name, writer=member.labels["writer"]) for member in members)
 
 
@@ -265,6 +281,6 @@ def _new_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:
     return tuple(SafekeeperGrant(name=safekeeper(draft.name, n), member=n + 1) for n in range(count))
 
 
-def _new_computes(name: str, spec: ClusterSpec, ids: list[str]) -> tuple[ComputeGrant, ...]:
-    count = 1 + spec.compute.replicas
-    return tuple(ComputeGrant(name=compute(name, n), writer=ids[n]) for n in range(min(count, len(ids))))
+def _new_computes(draft: Draft, ids: list[str]) -> tuple[ComputeGrant, ...]:
+    count = 1 + draft.spec.compute.replicas
+    return tuple(ComputeGrant(name=compute(draft.name, n), writer=ids[n]) for n in range(min(count, len(ids))))

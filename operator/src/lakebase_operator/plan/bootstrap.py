@@ -1,5 +1,6 @@
 """Creates a new lakebase: import, membership, log, shards, user and database. Can resume after every step.
 
+A branch and the successor of a restore take the same steps, but find their pages in object storage, and borrow the safekeepers.
 Each part leaves alone what already exists, and says what it waits for.
 """
 
@@ -7,7 +8,7 @@ from lakebase_operator.api.status import Configuration, SafekeeperGrant
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.membership import as_member
+from lakebase_operator.plan.membership import as_member, lent_safekeepers
 from lakebase_operator.plan.model import (
     Applied,
     CreateLog,
@@ -19,6 +20,7 @@ from lakebase_operator.plan.model import (
     Result,
     StoreAnswer,
 )
+from lakebase_operator.plan.preparation import first_start
 from lakebase_operator.plan.quorum import Log
 from lakebase_operator.plan.reports import StoredShardMap
 from lakebase_operator.plan.shard_maps import grant_map, newest_map
@@ -40,8 +42,11 @@ def bootstrap(draft: Draft, log: Log) -> None:
     """Plans the next steps of the bootstrap. On a complete lakebase, only restores a missing login."""
     stored, job = draft.stored, draft.observed.jobs.get(IMPORT_JOB)
     if not stored.bootstrap.log_created:
-        _import(draft, job)
-        if not draft.granted:
+        if draft.borrows:
+            _borrowed_membership(draft)
+        else:
+            _import(draft, job)
+        if not draft.granted and not draft.borrows:
             _first_membership(draft)
         if not draft.granted:
             _create_log(draft, log)
@@ -153,15 +158,25 @@ def _first_membership(draft: Draft) -> None:
     draft.grant(safekeepers=tuple(grants), membership=Configuration(generation=1, members=members))
 
 
+def _borrowed_membership(draft: Draft) -> None:
+    """Grants membership generation 1 with the safekeepers of the lakebase. If the log exists, `adopt.py` has been first."""
+    grants = lent_safekeepers(draft)
+    if draft.stored.membership is None and grants:
+        members = tuple(as_member(draft, grant) for grant in grants)
+        draft.grant(safekeepers=grants, membership=Configuration(generation=1, members=members))
+
+
 def _create_log(draft: Draft, log: Log) -> None:
     """Creates the log on each safekeeper, at the start position in `cluster.json`."""
     stored, description = draft.stored, draft.observed.description
     if stored.identity is None or stored.membership is None or description is None:
         return
     missing = [grant for grant in stored.safekeepers if grant.disk not in log.acceptors]
-    if not missing:
+    # A branch or a restore does not wait for a safekeeper that is away: that one gets the log later, or is replaced.
+    is_enough = draft.borrows and log.majority_answers() and all(_is_away(draft, grant) for grant in missing)
+    if not missing or is_enough:
         draft.grant(bootstrap=stored.bootstrap.model_copy(update={"log_created": True}))
-        draft.event("LogCreated", f"the log begins on {len(stored.safekeepers)} safekeepers")
+        draft.event("LogCreated", f"the log begins on {len(stored.safekeepers) - len(missing)} safekeepers")
         return
     for grant in missing:
         report = draft.safekeeper(grant.name)
@@ -182,6 +197,13 @@ def _create_log(draft: Draft, log: Log) -> None:
                 shards=tuple(shard.shard for shard in description.shards),
             )
         )
+
+
+def _is_away(draft: Draft, grant: SafekeeperGrant) -> bool:
+    last = draft.observed.safekeepers.get(grant.name)
+    if last is not None and last.now is not None:
+        return last.now.disk != grant.disk
+    return last is None or last.silent_ms >= draft.spec.failover.detection
 
 
 def _grant_shards(draft: Draft, log: Log) -> None:
@@ -225,13 +247,19 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
     if failed:
         draft.wait(f"bootstrap: the declared database: {failed[-1]}")
     database, owner = draft.spec.bootstrap.login or ("", "")
-    draft.do(DeclareDatabase(stored.primary, database, owner, _statements(draft), lacks_operator(draft)))
+    draft.do(
+        DeclareDatabase(stored.primary, database, owner, _statements(draft), lacks_operator(draft), first_start(draft))
+    )
 
 
 def _statements(draft: Draft) -> tuple[str, ...]:
-    """The `postInitSQL` statements until bootstrap is complete, then none.
+    """The `postInitSQL` statements, or the `onCreateSQL` of a branch, until bootstrap is complete, then none.
 
     Restoring a login must not run them again: the database that records which ones have run may have been dropped and recreated.
     """
-    initdb = draft.spec.bootstrap.initdb
-    return () if initdb is None or draft.stored.bootstrap.declared else initdb.post_init_sql
+    initdb, host = draft.spec.bootstrap.initdb, draft.observed.host
+    if draft.stored.bootstrap.declared or draft.is_successor:
+        return ()
+    if host is not None:
+        return host.declared.on_create_sql
+    return () if initdb is None else initdb.post_init_sql

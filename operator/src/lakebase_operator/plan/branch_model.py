@@ -74,8 +74,11 @@ class Host:
     def entry(self) -> BranchEntry | None:
         """What the lakebase knows of the branch; until it knows more than the declaration, what the parent knows."""
         known = (*self.status.branches, *(self.parent.branches if self.parent else ()))
-        found = [entry for entry in known if entry.branch == self.declared.branch]
-        return next((entry for entry in found if entry.state is not BranchState.WAITING), found[-1] if found else None)
+        found = [entry for entry in known if (entry.name, entry.branch) == (self.declared.name, self.declared.branch)]
+        return next(
+            (entry for entry in found if entry.state is not BranchState.WAITING),
+            max(found, key=lambda it: it.problem, default=None),
+        )
 
 
 @dataclass(frozen=True)
@@ -181,7 +184,15 @@ class DeleteLog:
     identity: Identity
 
 
-BranchStep = FindMoment | ShareLayers | MakeBranch | RemoveBranch | SetMain | DeleteLog
+@dataclass(frozen=True)
+class SetDefaultLog:
+    """`PUT /v1/logs/{cluster}/{branch}/default` on one safekeeper: followers that name no log get this one."""
+
+    member: str
+    identity: Identity
+
+
+BranchStep = FindMoment | ShareLayers | MakeBranch | RemoveBranch | SetMain | DeleteLog | SetDefaultLog
 
 
 class StartKind(StrEnum):

@@ -5,7 +5,9 @@ A plan that fails here shows a bug in the planner. It is not carried out, and th
 
 from collections.abc import Iterable
 
-from lakebase_operator.api.status import ClusterStatus, FailoverPhase, ReshardPhase
+from lakebase_operator.api.status import ClusterStatus, FailoverPhase, ReshardPhase, RestorePhase
+from lakebase_operator.plan.branch_model import DeleteLog, RemoveBranch, SetMain
+from lakebase_operator.plan.branches import granted_in
 from lakebase_operator.plan.model import (
     ChangeShardMap,
     CreateLog,
@@ -52,8 +54,14 @@ def check(observed: Observed, plan: Plan) -> Plan:
 
 def grants_of(status: ClusterStatus) -> tuple[object, ...]:
     """The parts of a status that permit steps. A plan that changes one of them may do nothing else."""
-    failover = status.failover
+    failover, restore = status.failover, status.restore
+    # The end of the phase `fence` permits nothing: the proof that the old log is fenced comes from the safekeepers.
+    is_restoring = restore is not None and restore.phase is not RestorePhase.FENCE
     return (
+        (restore.branch, restore.phase) if restore is not None and is_restoring else None,
+        tuple((state.branch, state.term) for state in status.kept),
+        granted_in(status.branches),
+        status.removing,
         status.identity,
         status.term,
         status.primary,
@@ -91,6 +99,8 @@ def _numbers_rise(observed: Observed, plan: Plan) -> str:
     before = _stored(observed)
     for write in _writes(plan.steps):
         after = write.status
+        if before.identity != after.identity and before.bootstrap.log_created:
+            continue  # Another state has another log, with numbers of its own.
         if after.term < before.term:
             return f"the term falls from {before.term} to {after.term}"
         if before.membership and (
@@ -112,6 +122,20 @@ def _acts_on_what_is_stored(observed: Observed, plan: Plan) -> str:
     failover = stored.failover
     for step in plan.steps:
         match step:
+            case Fence() if step.identity != stored.identity:
+                kept = {(state.branch, state.term, NOBODY) for state in stored.kept}
+                if (step.identity.branch, step.term, step.writer) not in kept:
+                    return f"{step.member} is told to fence the log of a state that is not kept with this term"
+            case RemoveBranch():
+                if step.branch not in stored.removing:
+                    return f"{step.member} is told to remove a branch whose removal was not granted"
+            case DeleteLog():
+                if step.identity == stored.identity:
+                    return f"{step.member} is told to delete the log that serves"
+            case SetMain():
+                restore = stored.restore
+                if restore is None or (restore.phase, restore.branch) != (RestorePhase.COMMIT, step.branch):
+                    return f"{step.member} is told of a main branch that was not granted"
             case Fence():
                 granted = (failover.term, failover.writer) if failover else (stored.fenced_term, NOBODY)
                 if (step.term, step.writer) != granted:

@@ -2,22 +2,28 @@
 
 A *recipe* is a function that adds its decisions to the `Draft`. The order:
 
-1. Identify the lakebase, and adopt what the safekeepers (`adopt.py`) and the stored shard map (`shard_maps.py`) know better
-   than the status.
+1. Identify the lakebase, and adopt what the branch list (`branch_list.py`), the safekeepers (`adopt.py`) and the stored shard map
+   (`shard_maps.py`) know better than the status.
 2. Correct the safekeepers' addresses in the log's configuration (`addresses.py`).
 3. The writer: fence it (`fence.py`), continue a change (`failover.py`), or begin one (`writer.py`).
-4. Failed disks, owners of shards, membership, the number of computes, the number of shards (`resharding.py`); then bootstrap.
-5. Start and restart members (`rollout.py`).
-6. Shard maps, endpoints, the certificate authority.
-7. Conditions and the other parts of the status that people read (`conditions.py`).
+4. Failed disks, owners of shards, membership, the number of computes, the number of shards (`resharding.py`).
+5. A restore (`restore.py`); then bootstrap.
+6. Start and restart members (`rollout.py`).
+7. Shard maps, endpoints, the certificate authority; then branches (`branches.py`).
+8. During a restore: the same for its successor, as far as that applies.
+9. Conditions and the other parts of the status that people read (`conditions.py`).
 """
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.status import Grants, RestorePhase
 from lakebase_operator.plan.addresses import keep_addresses
 from lakebase_operator.plan.adopt import adopt, find_identity
 from lakebase_operator.plan.bootstrap import bootstrap
+from lakebase_operator.plan.branch_list import adopt_main
+from lakebase_operator.plan.branches import ENDED, keep_branches
 from lakebase_operator.plan.certificates import renew_authority
 from lakebase_operator.plan.checks import check
 from lakebase_operator.plan.conditions import describe
@@ -26,13 +32,18 @@ from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.endpoints import keep_endpoints
 from lakebase_operator.plan.failover import drive_failover
 from lakebase_operator.plan.fence import keep_fenced
+from lakebase_operator.plan.guest import begin_branch, end_branch, note_origin
 from lakebase_operator.plan.membership import reconcile_membership
-from lakebase_operator.plan.model import Observed, Plan, RemoveMember
+from lakebase_operator.plan.model import Observed, Plan, RemoveMember, Step, WriteStatus
+from lakebase_operator.plan.preparation import note_prepared
 from lakebase_operator.plan.quorum import Log, observe_log
 from lakebase_operator.plan.resharding import note_declared_shards, reshard
+from lakebase_operator.plan.restore import drive_restore, has_name_conflict
 from lakebase_operator.plan.rollout import roll_out, scale_computes
 from lakebase_operator.plan.shard_maps import adopt_stored_map
 from lakebase_operator.plan.shards import push_shard_map, reconcile_shards
+from lakebase_operator.plan.sizes import note_history
+from lakebase_operator.plan.states import grants_in, own_view, successor_view
 from lakebase_operator.plan.writer import decide_writer, refuse
 
 Recipe = Callable[[Draft, Log], None]
@@ -46,30 +57,66 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
 
     Raises: PlanRefused, which is a bug in the planner.
     """
-    draft = Draft(cluster, observed)
-    log = observe_log(observed, draft.stored.identity, draft.stored.membership)
+    draft = Draft(cluster, own_view(observed), observed)
+    host, steps_of_successor = observed.host, ()
+    if host is not None:
+        note_origin(draft, host)
+    if host is not None and host.entry is not None and host.entry.state in ENDED and not observed.copy:
+        end_branch(draft, host.entry)
+        return check(draft.observed, draft.finish())
     note_declared_shards(draft)
     if draft.spec.paused and not observed.copy:
         request = observed.request
         if request is not None and request.id != draft.stored.last_request and draft.stored.failover is None:
             # Refuse rather than postpone: the requester waits for an answer, and a failover after the pause would be a surprise.
             refuse(draft, request, "the lakebase is paused: set spec.paused to false first")
-        describe(draft)
-        return check(observed, draft.finish())
-    recipes: tuple[Recipe, ...]
-    if observed.copy:
-        recipes = (_remove_strays,)
+    elif observed.copy:
+        _follow(draft, _remove_strays)
+    elif draft.stored.identity is None and host is not None:
+        begin_branch(draft, host)
     elif draft.stored.identity is None:
         find_identity(draft)
-        recipes = ()
     else:
-        recipes = (adopt, adopt_stored_map, _keep_log, bootstrap, roll_out, _route)
-    for recipe in recipes:
-        if draft.granted:
-            break
-        recipe(draft, log)
+        _follow(
+            draft, adopt_main, adopt, adopt_stored_map, _keep_log, drive_restore, bootstrap, roll_out, note_prepared
+        )
+        _follow(draft, _route, keep_branches)
+        steps_of_successor = _plan_successor(draft)
+    note_history(draft)
     describe(draft)
-    return check(observed, draft.finish())
+    own = check(draft.observed, draft.finish())
+    return own if draft.granted else replace(own, steps=(*steps_of_successor, *own.steps))
+
+
+def _follow(draft: Draft, *recipes: Recipe) -> None:
+    """Calls the recipes in turn, until one of them grants something."""
+    log = observe_log(draft.observed, draft.stored.identity, draft.stored.membership)
+    for recipe in recipes:
+        if not draft.granted:
+            recipe(draft, log)
+
+
+def _plan_successor(draft: Draft) -> tuple[Step, ...]:
+    """Plans the state that a restore is starting, and puts its grants into the draft's status. Returns its steps."""
+    restore = draft.stored.restore
+    if (
+        draft.granted
+        or restore is None
+        or restore.successor is None
+        or has_name_conflict(draft.stored, restore.successor)
+    ):
+        return ()
+    # A fence that is declared now applies to the successor once it serves.
+    cluster = draft.cluster.model_copy(update={"spec": draft.spec.model_copy(update={"fenced": False})})
+    inner = Draft(cluster, successor_view(draft.whole, restore.successor), draft.whole, is_successor=True)
+    _follow(inner, adopt, adopt_stored_map, _keep_log, bootstrap, roll_out, note_prepared, _route)
+    steps = check(inner.observed, inner.finish()).steps
+    changed = restore.model_copy(update={"successor": Grants.model_construct(None, **grants_in(inner.status))})
+    (draft.grant if inner.granted else draft.note)(restore=changed)
+    if restore.phase is RestorePhase.START:
+        for line in inner.waiting:
+            draft.wait(f"restore: {line}")
+    return tuple(step for step in steps if not isinstance(step, WriteStatus))
 
 
 def _remove_strays(draft: Draft, log: Log) -> None:
@@ -99,14 +146,15 @@ def _writer(draft: Draft, log: Log) -> None:
 
 
 def _reconcile_members(draft: Draft, log: Log) -> None:
-    judge_disks(draft, log)
+    if not draft.borrows:
+        judge_disks(draft, log)
     if not draft.granted:
         reconcile_shards(draft, log)
     if not draft.granted:
         reconcile_membership(draft, log)
     if not draft.granted:
         scale_computes(draft)
-    if not draft.granted:
+    if not draft.granted and draft.has_clients and draft.stored.restore is None:
         reshard(draft, log)
 
 

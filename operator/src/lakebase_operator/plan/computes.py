@@ -158,9 +158,13 @@ def next_compute(draft: Draft) -> ComputeGrant:
     The name of a writer whose end is unproven is not reused: the new compute's report would be mistaken for that proof.
     """
     stored = draft.stored
-    taken = {grant.name for grant in stored.computes} | set(draft.observed.members) | set(stored.unproven)
-    if stored.failover is not None:
-        taken |= set(stored.failover.predecessors)
+    taken = set(draft.whole.members)
+    # During a restore, two states choose from the same names.
+    outer = draft.whole.stored.status if draft.whole.stored else stored
+    for state in (outer, outer.restore.successor if outer.restore else None):
+        if state is not None:
+            taken |= {*(grant.name for grant in state.computes), *state.unproven}
+            taken |= set(state.failover.predecessors if state.failover else ())
     name = next(name for n in range(len(taken) + 1) if (name := compute(draft.name, n)) not in taken)
     return ComputeGrant(name=name, writer=draft.observed.fresh_ids[0])
 

@@ -100,7 +100,8 @@ def describe(draft: Draft) -> None:
         "end_of_log": format_lsn(ahead.end_of_log) if ahead else "",
     }
     draft.note(**changes)
-    if draft.status != draft.stored and draft.status.commit_lsn == draft.stored.commit_lsn:
+    is_same_log = draft.status.identity == stored.identity or stored.identity is None
+    if draft.status != draft.stored and draft.status.commit_lsn == draft.stored.commit_lsn and is_same_log:
         # The commit position moves all the time, so it is updated only when the status is written anyway.
         draft.note(commit_lsn=format_lsn(highest_commit_lsn_seen(draft, log)))
 
@@ -280,8 +281,12 @@ def _io_uring(draft: Draft) -> Condition:
 def _progressing(draft: Draft, differences: tuple[str, ...]) -> Condition:
     if draft.stored.failover is not None:
         return _condition("Progressing", True, "Failover", f"phase {draft.stored.failover.phase.value}")
-    if not draft.stored.bootstrap.declared:
+    if _is_bootstrapping(draft):
         return _condition("Progressing", True, "Bootstrap", draft.waiting[0] if draft.waiting else "")
+    if draft.status.restore is not None:
+        return _condition(
+            "Progressing", True, draft.status.restore.kind.value, f"phase {draft.status.restore.phase.value}"
+        )
     if draft.stored.membership is not None and draft.stored.membership.new_members is not None:
         return _condition("Progressing", True, "Membership", "a safekeeper is being replaced")
     change = draft.status.resharding
@@ -572,7 +577,7 @@ def _ready(draft: Draft, conditions: dict[str, Condition]) -> Condition:
     for kind in ("Available", "WriteQuorum", "PageService", "FencingArmed"):
         if conditions[kind].status != "True":
             return _condition("Ready", False, conditions[kind].reason, conditions[kind].message)
-    if not draft.stored.bootstrap.declared:
+    if _is_bootstrapping(draft):
         return _condition("Ready", False, "Bootstrap", "the declared database is not there yet")
     return _condition("Ready", True, "Ready")
 
@@ -585,13 +590,20 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
         return "Stopped"
     if conditions["Fenced"].status == "True":
         return "Fenced"
-    if not stored.bootstrap.declared:
+    if _is_bootstrapping(draft):
         return "Bootstrapping"
+    if not draft.has_clients:
+        return "Restoring"
     if stored.failover is not None:
         return "FailingOver"
     if conditions["Ready"].status != "True":
         return "Unavailable" if conditions["Available"].status != "True" else "Degraded"
     return "Degraded" if conditions["Degraded"].status == "True" else "Ready"
+
+
+def _is_bootstrapping(draft: Draft) -> bool:
+    bootstrap = draft.stored.bootstrap
+    return not bootstrap.declared or (draft.observed.host is not None and not bootstrap.is_prepared)
 
 
 def _counts(draft: Draft, log: Log) -> MemberCounts:

@@ -33,9 +33,10 @@ def judge_disks(draft: Draft, log: Log) -> None:
 
 
 def has_failed(draft: Draft, name: str) -> bool:
-    """Whether the safekeeper reports that its log is read-only because a disk operation failed."""
-    report = draft.safekeeper(name)
-    return report is not None and any(log.failed and log.identity == draft.stored.identity for log in report.logs)
+    """Whether the safekeeper reports that a log of this lakebase is read-only because a disk operation failed."""
+    report, identity = draft.safekeeper(name), draft.stored.identity
+    logs = report.logs if report is not None else ()
+    return identity is not None and any(log.failed and log.identity.cluster == identity.cluster for log in logs)
 
 
 def is_given_up(draft: Draft, grant: SafekeeperGrant) -> bool:

@@ -4,7 +4,7 @@ A recipe derives steps from the *stored* status only. What this plan grants is a
 """
 
 from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
-from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.status import ClusterStatus, RestorePhase
 from lakebase_operator.plan.model import Applied, EnsureMember, Event, Observed, Plan, Step, WriteStatus
 from lakebase_operator.plan.reports import SafekeeperReport
 from lakebase_operator.resources.manifest import Manifest
@@ -14,10 +14,15 @@ from lakebase_operator.resources.site import Site
 class Draft:
     """The inputs of one call of the planner, and the decisions made so far."""
 
-    def __init__(self, cluster: LakebaseCluster, observed: Observed) -> None:
-        """Starts with no steps and an unchanged status."""
+    def __init__(
+        self, cluster: LakebaseCluster, observed: Observed, whole: Observed | None = None, *, is_successor: bool = False
+    ) -> None:
+        """Starts with no steps and an unchanged status. observed: the view of one state (`states.py`), out of `whole`."""
         self.cluster = cluster
         self.observed = observed
+        self.whole = whole or observed
+        self.is_successor = is_successor
+        """This is the plan of the state that a restore is starting."""
         self.stored = observed.stored.status if observed.stored else ClusterStatus()
         self.status = self.stored
         self.steps: list[Step] = []
@@ -45,6 +50,25 @@ class Draft:
     def name(self) -> str:
         """The cluster's name."""
         return self.observed.name
+
+    @property
+    def borrows(self) -> bool:
+        """Whether this log is on safekeepers that another plan manages: it is that of a branch, or of a successor."""
+        return self.is_successor or self.observed.host is not None
+
+    @property
+    def lender(self) -> ClusterStatus:
+        """The stored status that grants the safekeepers: that of the lakebase."""
+        if self.observed.host is not None:
+            return self.observed.host.status
+        return self.whole.stored.status if self.whole.stored else self.stored
+
+    @property
+    def has_clients(self) -> bool:
+        """Whether the endpoints may lead to this state. A restore closes them while it fences the old log."""
+        if self.borrows:
+            return not self.is_successor and self.stored.bootstrap.is_prepared
+        return self.status.restore is None or self.status.restore.phase is not RestorePhase.FENCE
 
     def safekeeper(self, name: str) -> SafekeeperReport | None:
         """A safekeeper's report from this observation; None if it did not answer."""

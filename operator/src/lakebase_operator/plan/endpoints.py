@@ -15,6 +15,8 @@ def keep_endpoints(draft: Draft) -> None:
     primary = draft.stored.primary
     served = "" if primary and has_ended(draft, primary) else primary
     wanted = Endpoints(served, read_only_members(draft, served))
+    if not draft.has_clients:
+        wanted = Endpoints()
     if (primary or draft.stored.is_fenced) and draft.observed.endpoints != wanted:
         draft.do(PointEndpoints(wanted))
 

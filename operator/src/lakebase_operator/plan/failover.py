@@ -195,7 +195,8 @@ def _promote(draft: Draft, failover: FailoverState) -> None:
     report = current_report(draft, failover.target)
     if is_primary(report, failover.term):
         _next_phase(draft, failover, FailoverPhase.SWITCH, is_grant=False)
-        draft.do(PointEndpoints(Endpoints(failover.target, read_only_members(draft, failover.target))))
+        if draft.has_clients:
+            draft.do(PointEndpoints(Endpoints(failover.target, read_only_members(draft, failover.target))))
         return
     _close_read_write(draft, failover)
     if report is None:
@@ -241,7 +242,7 @@ def _is_proof(applied: Applied, failover: FailoverState) -> bool:
 
 def _switch(draft: Draft, failover: FailoverState) -> None:
     """Points the endpoints at the target, then records the change as finished."""
-    if draft.observed.endpoints.read_write != failover.target:
+    if draft.has_clients and draft.observed.endpoints.read_write != failover.target:
         draft.do(PointEndpoints(Endpoints(failover.target, read_only_members(draft, failover.target))))
         return
     milliseconds = _with_phase(draft, failover)

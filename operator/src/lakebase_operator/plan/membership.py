@@ -6,10 +6,12 @@ set the final configuration; remove the member that left.
 
 A safekeeper that stays silent is replaced in the same way, by a *stand-in*. The silent one's node may come back, so the stand-in
 must have a node of its own: otherwise two safekeepers would share a node from then on, and fail together.
+
+The log of a branch takes the same steps towards the members of the lakebase's log, after that one has changed.
 """
 
 from lakebase_operator.api.quantities import format_duration
-from lakebase_operator.api.status import Configuration, ConfigurationMember, SafekeeperGrant
+from lakebase_operator.api.status import Configuration, ConfigurationMember, Grants, SafekeeperGrant
 from lakebase_operator.naming import safekeeper
 from lakebase_operator.plan.adopt import ordinal_of, registered_generations
 from lakebase_operator.plan.disks import is_given_up
@@ -43,6 +45,9 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
         # Safekeepers accept generations only in order, so they would refuse a further one that was granted now.
         draft.wait("safekeepers: the configuration is being set")
         return
+    if draft.borrows:
+        _follow_lender(draft, log, present)
+        return
     _remove_former_members(draft, log, present)
     members = [grant for grant in stored.safekeepers if _is_in(present.members, grant)]
     lost = [grant for grant in members if _is_lost(draft, grant)]
@@ -57,6 +62,46 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
         _begin_replacement(draft, log, stored.membership, lost[0])
     else:
         _scale(draft, log, stored.membership)
+
+
+def lent_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:
+    """The safekeepers on which a new log begins: the members of the lakebase's log, the old ones while those change."""
+    lender = draft.lender
+    members = lender.membership.members if lender.membership is not None else ()
+    grants = (grant for grant in lender.safekeepers if _is_in(members, grant))
+    return tuple(SafekeeperGrant(name=grant.name, member=grant.member, disk=grant.disk) for grant in grants)
+
+
+def has_lenders_members(state: Grants, lender: Grants) -> bool:
+    """Whether a log has the members of the lakebase's log, and is not changing them."""
+    own, lent = state.membership, lender.membership
+    if own is None or lent is None or own.new_members is not None:
+        return False
+    return {member.disk for member in own.members} == {member.disk for member in lent.members}
+
+
+def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
+    """Grants a joint configuration one member closer to the lakebase's, and gives the log to members that never had it."""
+    stored, lent = draft.stored, lent_safekeepers(draft)
+    for grant in lent:
+        report = draft.safekeeper(grant.name)
+        if _is_in(present.members, grant) and report is not None and _has_lost_log(draft, report):
+            # The safekeeper was away when the log was created. One that had the log and lost it refuses this step.
+            _create_joining(draft, log, grant, present)
+    if not lent or has_lenders_members(stored, draft.lender):
+        return
+    joining = [grant for grant in lent if not _is_in(present.members, grant)][:1]
+    disks = {grant.disk for grant in lent}
+    leaving = [grant for grant in stored.safekeepers if grant.disk not in disks][:1]
+    if any(draft.safekeeper(grant.name) is None for grant in joining):
+        draft.wait(f"safekeepers: waits for {joining[0].name} to answer")
+    elif any(not _is_quorum_without(log, present, grant) for grant in leaving):
+        draft.wait(f"safekeepers: {leaving[0].name} is left out when the others are a quorum without it")
+    else:
+        staying = [member for member in present.members if all(member.disk != grant.disk for grant in leaving)]
+        new_members = (*staying, *(as_member(draft, grant) for grant in joining))
+        joint = Configuration(generation=present.generation + 1, members=present.members, new_members=new_members)
+        draft.grant(membership=joint, safekeepers=(*stored.safekeepers, *joining))
 
 
 def _old_set(configuration: Configuration) -> Configuration:
@@ -254,12 +299,20 @@ def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> No
     granted = {grant.name for grant in draft.stored.safekeepers}
     members = [*all_members(present), *(all_members(log.configuration) if log.configuration else ())]
     numbers, disks = {str(member.member) for member in members}, {member.disk for member in members}
+    # Only present members are asked: a former one may never hear that it has left a log.
+    reports = [last.report for name, last in draft.observed.safekeepers.items() if name in granted and last.report]
+    others = [it for report in reports for it in report.logs if it.identity != draft.stored.identity]
+    voters = {str(member.member) for other in others for member in all_members(other.configuration)}
     for name, member in sorted(draft.observed.members.items()):
         last = draft.observed.safekeepers.get(name)
         is_member = member.labels.get("member") in numbers or (
             last is not None and last.report is not None and last.report.disk in disks
         )
-        if member.role is Role.SAFEKEEPER and name not in granted and not is_member:
+        if member.role is not Role.SAFEKEEPER or name in granted or is_member:
+            continue
+        if member.disk and member.labels.get("member") in voters:
+            draft.wait(f"safekeepers: {name} stays while the log of a branch or of a kept state has it as a member")
+        else:
             draft.do(RemoveMember(name, volume=True))
 
 

@@ -229,6 +229,9 @@ class RequestKind(StrEnum):
     UNDO = "undo"
 
 
+RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO)
+
+
 @dataclass(frozen=True)
 class Request:
     """A person's request, stored beside the status. The plan records the request's `id` when it has handled it."""
@@ -304,8 +307,6 @@ class Observed:
     """The last list that a page server answered with; None in a branch, and in a lakebase that has no list."""
     successor_description: ClusterDescription | None = None
     """The description of the state that a restore or an undo is starting."""
-    other_members: frozenset[str] = frozenset()
-    """Set by the planner: the names of members that belong to other states of this lakebase (`states.py`)."""
     outcomes: tuple["Applied", ...] = ()
     """The outcomes of this operator's steps since its last observation."""
     fresh_ids: tuple[str, ...] = ()

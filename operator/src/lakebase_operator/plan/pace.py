@@ -16,7 +16,9 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport
 STEP_SECONDS = 0.01
 """The pause after a round with new steps: members need a moment to act on them."""
 CHANGE_SECONDS = 0.05
-"""The pause between rounds that wait for the next writer, without which clients cannot write, or for a change of the shards."""
+"""The pause between rounds that wait for the next writer, without which clients cannot write, or for a change of the shards,
+a new branch or a restore.
+"""
 CHANGES_PER_SECOND = 1000
 """The limit on such rounds for all lakebases together, if all changed their writer at once; never slower than the usual pace."""
 CHANGE_PATIENCE_SECONDS = 5.0
@@ -54,7 +56,11 @@ def round_seconds(
     """
     if plan.steps and still_seconds == 0:
         return STEP_SECONDS
-    is_urgent = plan.status.failover is not None or plan.status.resharding is not None
+    status = plan.status
+    is_new_branch = observed.host is not None and status.phase == "Bootstrapping"
+    is_urgent = is_new_branch or any(
+        change is not None for change in (status.failover, status.resharding, status.restore)
+    )
     if is_urgent and not plan.steps and still_seconds < CHANGE_PATIENCE_SECONDS:
         return min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND))
     if _is_changing(observed, plan) and still_seconds < PATIENCE_SECONDS:
@@ -82,7 +88,7 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
     is_served = (
         report is not None and is_primary(report, status.term) and report.quorum and report.lease_remaining_ms > 0
     )
-    is_as_wanted = is_served or status.is_fenced
+    is_as_wanted = is_served or status.is_fenced or status.phase in ("Expired", "Refused")
     return bool(plan.steps or plan.waiting) or status.holds("Progressing") or not is_as_wanted
 
 

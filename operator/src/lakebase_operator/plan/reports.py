@@ -105,6 +105,8 @@ class SafekeeperReport:
     disk_full: bool = False
     checks_branches: bool = False
     """False from an older engine, which would admit a branch's members to every log."""
+    default_branch: str = ""
+    """The log of followers that name none, if the safekeeper has several."""
 
 
 @dataclass(frozen=True)

@@ -160,7 +160,7 @@ def _obstacle(draft: Draft, log: Log) -> str:
         return f"{RETRY_MS // 60_000} minutes after the last attempt"
     if not log.majority_answers():
         return "a majority of the safekeepers"
-    if any(shard >= _next_shard(stored) for shard in registered_generations(log)):
+    if any(shard >= next_free_shard(stored) for shard in registered_generations(log)):
         return "the stored shard map: the safekeepers know of later shards than the status"
     for grant in stored.shards:
         name, report = page_server(draft.name, grant.shard), _report(draft, grant)
@@ -181,7 +181,7 @@ def _grant(draft: Draft, proposal: Proposal) -> None:
     new = [bounds for bounds in proposal.ranges if bounds not in present]
     heirs = tuple(
         ShardGrant(shard=number, begin=begin, end=end, generation=generation)
-        for number, (begin, end) in enumerate(new, _next_shard(stored))
+        for number, (begin, end) in enumerate(new, next_free_shard(stored))
     )
     change = ReshardState(
         phase=ReshardPhase.BEGIN,
@@ -197,8 +197,9 @@ def _grant(draft: Draft, proposal: Proposal) -> None:
     draft.event("ReshardingStarted", text[:_MESSAGE_CHARACTERS])
 
 
-def _next_shard(status: ClusterStatus) -> int:
-    return max(status.next_shard, *(grant.shard + 1 for grant in status.shards))
+def next_free_shard(status: ClusterStatus) -> int:
+    """The first number that no shard of any state of the lakebase has had, as far as the status knows."""
+    return max(status.next_shard, status.first_free_shard, *(grant.shard + 1 for grant in status.shards))
 
 
 # ---- before the switch ----

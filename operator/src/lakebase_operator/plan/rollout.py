@@ -4,6 +4,8 @@ One member restarts at a time: a safekeeper only if the others are a quorum with
 before it has caught up, and the primary last, by a switchover if there is a replica.
 """
 
+from dataclasses import replace
+
 from lakebase_operator.api.status import FailoverCause, FailoverPhase
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.addresses import has_wrong_addresses
@@ -27,6 +29,7 @@ from lakebase_operator.plan.disks import has_failed
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.membership import is_disk_lost
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
+from lakebase_operator.plan.preparation import is_sealed
 from lakebase_operator.plan.quorum import Log, is_majority
 from lakebase_operator.plan.writer import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.resources.compute import compute
@@ -72,7 +75,7 @@ def roll_out(draft: Draft, log: Log) -> None:
 def _safekeepers(draft: Draft) -> list[Manifest]:
     identity = draft.stored.identity
     outdated: list[Manifest] = []
-    for grant in draft.stored.safekeepers:
+    for grant in () if draft.borrows else draft.stored.safekeepers:
         if identity is None or is_disk_lost(draft, grant):
             continue
         outdated += _ensure(draft, safekeeper(draft.name, identity, grant, draft.site))
@@ -88,6 +91,7 @@ def _page_servers(draft: Draft) -> list[Manifest]:
         name = page_server(draft.name, shard.shard)
         members = [grant for grant in stored.safekeepers if grant.disk]
         manifest = page_server_manifest(draft.cluster, stored.identity, shard, members, draft.site)
+        manifest = _confined(draft, manifest)
         member = draft.observed.members.get(name)
         if member is not None and member.labels.get("generation") != str(shard.generation):
             # The process does not have the granted generation, so it need not wait for its turn to restart.
@@ -138,9 +142,16 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             places,
             draft.site,
             lacks_operator=lacks_operator(draft),
+            is_sealed=is_sealed(draft),
         )
-        outdated += _ensure(draft, manifest)
+        outdated += _ensure(draft, _confined(draft, manifest))
     return outdated
+
+
+def _confined(draft: Draft, manifest: Manifest) -> Manifest:
+    """The manifest; for a member of a branch with a certificate that is good for that branch only."""
+    host = draft.observed.host
+    return manifest if host is None else replace(manifest, branch=host.declared.branch)
 
 
 def _is_failover_better(draft: Draft, log: Log, name: str) -> bool:
@@ -198,7 +209,8 @@ def _is_due_to_start(member: ObservedMember) -> bool:
 
 def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
     """Restarts the first outdated member if nothing is in the way, and says what the others wait for."""
-    unhealthy = _first_unhealthy(draft, log)
+    # A database that no client has seen yet has nothing to lose by a restart.
+    unhealthy = "" if draft.borrows and not draft.has_clients else _first_unhealthy(draft, log)
     first, *others = _in_order(draft, outdated, unhealthy)
     for manifest in others:
         draft.wait(f"{manifest.name}: restart waits for {first.name}")
@@ -288,7 +300,8 @@ def scale_computes(draft: Draft) -> None:
     """
     stored = draft.stored
     # Bootstrap does not hold up an adopted lakebase without a primary: all its computes may be lost, so it needs a new one.
-    is_beginning = not stored.bootstrap.declared and (stored.primary != "" or stored.term == 0)
+    is_ready = stored.bootstrap.declared and draft.has_clients
+    is_beginning = not is_ready and (stored.primary != "" or stored.term == 0)
     if stored.failover is not None or is_beginning:
         return
     wanted = 1 + draft.spec.compute.replicas

@@ -3,6 +3,7 @@
 `failover.py` carries the change out. Every decision here needs answers from a majority of the safekeepers.
 """
 
+from lakebase_operator.api.branch_status import RestoreAnswer
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import ComputeGrant, FailoverCause, FailoverPhase, FailoverState, Signal
 from lakebase_operator.plan.computes import (
@@ -24,7 +25,7 @@ from lakebase_operator.plan.computes import (
 )
 from lakebase_operator.plan.detection import STARTING, agree, cannot_start, fails_to_start, noticed_ms, signals_of
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.plan.model import RESTORE_REQUESTS, Request, RequestKind
 from lakebase_operator.plan.quorum import Log
 from lakebase_operator.plan.reports import ComputeRole
 
@@ -129,6 +130,10 @@ def known_term(stored_term: int, acceptors_term: int) -> int:
 
 def _first_writer(draft: Draft, log: Log) -> None:
     """Chooses a writer when there is none: at bootstrap, after a fence, or if the safekeepers' writer is not a known compute."""
+    if not draft.borrows and draft.observed.description is None and _has_other_logs(draft):
+        # A status from a backup may name a state that a restore has fenced since. It must not get a writer again.
+        draft.wait("a term is granted when object storage confirms that this state is the main one")
+        return
     is_new = draft.stored.term == 0 and log.term == 0
     cause = FailoverCause.FENCE_RELEASED if draft.stored.is_fenced else FailoverCause.TERM_UNKNOWN
     found = candidates(draft)
@@ -137,6 +142,11 @@ def _first_writer(draft: Draft, log: Log) -> None:
     else:
         ends = [f"{member.name}: {member.exit}" for member in draft.observed.members.values() if member.exit]
         draft.wait("a term is granted when a compute answers" + (f" ({'; '.join(sorted(ends))})" if ends else ""))
+
+
+def _has_other_logs(draft: Draft) -> bool:
+    reports = [last.report for last in draft.observed.safekeepers.values() if last.report is not None]
+    return any(log.identity != draft.stored.identity for report in reports for log in report.logs)
 
 
 def _hand_over(draft: Draft, log: Log) -> None:
@@ -226,6 +236,8 @@ def _take_up_request(draft: Draft, log: Log) -> None:
 def refuse(draft: Draft, request: Request, why: str) -> None:
     """Marks a request as handled without carrying it out, and gives the reason in an event."""
     draft.note(last_request=request.id)
+    if request.kind in RESTORE_REQUESTS:
+        draft.note(restore_answer=RestoreAnswer(request=request.id, problem=why))
     draft.event(REFUSED, f"{request.kind.value}: {why}", warning=True)
 
 

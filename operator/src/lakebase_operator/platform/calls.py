@@ -5,6 +5,18 @@ from collections.abc import Awaitable
 import psycopg
 
 from lakebase_operator.plan.bootstrap import STATEMENT_FAILED
+from lakebase_operator.plan.branch_model import (
+    BranchList,
+    BranchStep,
+    DeleteLog,
+    FindMoment,
+    FoundMoment,
+    MakeBranch,
+    RemoveBranch,
+    SetDefaultLog,
+    SetMain,
+    ShareLayers,
+)
 from lakebase_operator.plan.model import (
     ChangeShardMap,
     CreateLog,
@@ -26,8 +38,8 @@ from lakebase_operator.platform.database import DeclarationFailed
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.statements import StatementFailed
 
-Answer = FenceReply | DemoteReply | None
-Call = CreateLog | Fence | SetMembership | Grant | Demote | PushShardMap | ChangeShardMap | ForgetShard
+Answer = FenceReply | DemoteReply | FoundMoment | BranchList | None
+Call = CreateLog | Fence | SetMembership | Grant | Demote | PushShardMap | ChangeShardMap | ForgetShard | BranchStep
 
 
 async def call(clients: Clients, step: Call) -> Answer:
@@ -35,7 +47,7 @@ async def call(clients: Clients, step: Call) -> Answer:
     match step:
         case CreateLog(member, disk):
             client = clients.safekeeper(member)
-            status = await client.status()
+            status = await client.status(step.identity.branch)
             if status.disk != disk:
                 raise CallRefused(409, "other_disk", f"{member}: its disk is {status.disk}, not {disk}")
             await client.create_log(step)
@@ -53,6 +65,20 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.page_server(member).change_shard_map(step)
         case ForgetShard(member, identity, shard):
             await clients.safekeeper(member).forget_shard(identity, shard)
+        case DeleteLog(member, identity):
+            await clients.safekeeper(member).delete_log(identity)
+        case SetDefaultLog(member, identity):
+            await clients.safekeeper(member).set_default_log(identity)
+        case FindMoment(member, moment):
+            return await clients.page_server(member).find_moment(moment)
+        case ShareLayers(member, lsn):
+            await clients.page_server(member).share(lsn)
+        case MakeBranch(member):
+            return await clients.page_server(member).make_branch(step)
+        case RemoveBranch(member, branch):
+            return await clients.page_server(member).remove_branch(branch)
+        case SetMain(member):
+            return await clients.page_server(member).set_main(step)
     return None
 
 

@@ -7,6 +7,7 @@ The operator passes its settings as connection options. These override settings 
 `ALTER SYSTEM`, `ALTER ROLE` or `ALTER DATABASE`.
 """
 
+import logging
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -15,8 +16,12 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.plan.branch_model import FirstStart, StartKind
+from lakebase_operator.platform import first_start
 from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.statements import carry_out
+from lakebase_operator.platform.statements import ON_CREATE_FIELD, POST_INIT_FIELD, StatementFailed, carry_out
+
+_log = logging.getLogger("lakebase.operator")
 
 _Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -111,6 +116,9 @@ class Declaration:
     superuser_password: str | None = None
     # The login's password was set before. It is not set again, so that a later ALTER ROLE stays in effect.
     knows_login: bool = False
+    first_start: FirstStart | None = None
+    # libpq's connection string of a superuser on the primary that `first_start` takes the passwords from; empty if there is none.
+    previous: str = ""
 
 
 def declare(where: str, declaration: Declaration) -> None:
@@ -120,19 +128,32 @@ def declare(where: str, declaration: Declaration) -> None:
 
     Raises: DeclarationFailed.
     """
+    start, login = declaration.first_start, declaration.login
     try:
+        passwords = _present_passwords(declaration.previous) if start is not None else None
         with _connect(where, "postgres") as connection:
-            if declaration.login is not None:
-                _declare_user(connection, declaration.login, is_known=declaration.knows_login)
-                _declare_database(connection, declaration.login)
+            if login is not None:
+                # The password in another state's pages may be any earlier one.
+                _declare_user(connection, login, is_known=declaration.knows_login and start is None)
+                _declare_database(connection, login)
             if declaration.superuser_password is not None:
                 _set_password(connection, "postgres", declaration.superuser_password)
-        database = declaration.login.dbname if declaration.login is not None else "postgres"
+            if passwords is not None:
+                first_start.write_passwords(connection, passwords)
+        database = login.dbname if login is not None else "postgres"
         with _connect(where, database) as connection:
             _declare_schema(connection)
+            if (
+                start is not None
+                and start.kind is not StartKind.UNDO
+                and not first_start.is_prepared(connection, start)
+            ):
+                _prepare(where, connection, start)
         if declaration.post_init_sql:
             with _connect(where, database, _USER_SQL_SETTINGS) as connection:
                 carry_out(connection, declaration.post_init_sql)
+    except StatementFailed as error:
+        raise DeclarationFailed(f"{POST_INIT_FIELD if start is None else ON_CREATE_FIELD}, {error}".strip()) from error
     except psycopg.Error as error:
         raise DeclarationFailed(str(error).strip()) from error
 
@@ -200,6 +221,27 @@ def _options(settings: Mapping[str, str]) -> str:
 def _escaped(value: str) -> str:
     """Escapes spaces and backslashes, as libpq's `options` parameter requires."""
     return re.sub(r"([\\\s])", r"\\\1", value)
+
+
+def _present_passwords(previous: str) -> dict[str, str | None] | None:
+    """The passwords of the state that a restore leaves; None if it cannot be asked, which must not prevent the restore."""
+    if not previous:
+        return None
+    try:
+        with _connect(previous, "postgres") as connection:
+            return first_start.read_passwords(connection)
+    except psycopg.Error as error:
+        _log.warning("restore: only the declared users get their present passwords: %s", str(error).strip())
+        return None
+
+
+def _prepare(where: str, connection: _Connection, start: FirstStart) -> None:
+    first_start.stop_subscriptions(connection, start)
+    jobs = first_start.database_of_jobs(connection) if start.kind is StartKind.BRANCH else None
+    if jobs is not None:
+        with _connect(where, jobs) as of_jobs:
+            first_start.stop_jobs(of_jobs)
+    first_start.mark_prepared(connection, start)
 
 
 def _declare_user(connection: _Connection, login: Login, *, is_known: bool) -> None:

@@ -1,4 +1,4 @@
-"""Reads a lakebase's `cluster.json` and its newest shard map from object storage (`docs/formats/object-store.md`)."""
+"""Reads the description of a lakebase or a branch, and its newest shard map (`docs/formats/object-store.md`)."""
 
 import asyncio
 import re
@@ -25,20 +25,33 @@ _MEMORY_BYTES_MAX = 64 << 20
 
 
 async def read_description(
-    lakebase: str, url: str, cluster: str, environment: Mapping[str, str] | None = None, *, is_known: bool = True
+    lakebase: str,
+    url: str,
+    cluster: str,
+    environment: Mapping[str, str] | None = None,
+    *,
+    is_known: bool = True,
+    branch: str = "",
 ) -> tuple[StoreAnswer, ClusterDescription | None, StorageTrouble | None]:
     """Returns whether object storage has the cluster (a UUID), its description if so, and the error if reading failed.
 
     lakebase: the engine's binary; environment: with storage credentials, None to inherit the operator's; is_known: the status
-    already knows the cluster, which skips the check whether it was ever written to.
+    already knows the cluster, which skips the check whether it was ever written to; branch: the UUID of the branch to
+    describe, empty for the main one.
     """
     if not cluster:
         return StoreAnswer.UNKNOWN, None, None
     try:
-        if url.startswith("file://"):
-            text = await asyncio.to_thread(_read, Path(url.removeprefix("file://")) / cluster / "cluster.json")
+        directory = Path(url.removeprefix("file://")) / cluster
+        if (
+            url.startswith("file://")
+            and not branch
+            and not await asyncio.to_thread((directory / "branch-lists").exists)
+        ):
+            text = await asyncio.to_thread(_read, directory / "cluster.json")
         else:
             command = ["inspect", "lakebase", "--object-storage", url, "--cluster", cluster]
+            command += ["--branch", branch] if branch else []
             text = await run([lakebase, *command], environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
     except FileNotFoundError:
         return StoreAnswer.ABSENT, None, None

@@ -7,12 +7,18 @@ import asyncio
 import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
+from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.branch_model import DeclaredBranch, Host
+from lakebase_operator.plan.branches import ENDED
 from lakebase_operator.plan.load import track
 from lakebase_operator.plan.model import ClusterDescription, Observed, ShardLoad, StoreAnswer, Stored
 from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTrouble
+from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.poll import Poll
 from lakebase_operator.resources.site import Role, Site
@@ -30,8 +36,10 @@ _SHARD_MAP_SECONDS = 10.0
 
 Description = tuple[StoreAnswer, ClusterDescription | None, StorageTrouble | None]
 """Whether object storage has a lakebase, its description if so, and the error if reading failed."""
-Describe = Callable[[LakebaseCluster, str, bool], Awaitable[Description]]
-"""Reads a lakebase's description. Takes the manifest, the UUID, and whether the status already knows the lakebase."""
+Describe = Callable[[LakebaseCluster, str, bool, str], Awaitable[Description]]
+"""Reads a description. Takes the manifest, the lakebase's UUID, whether the status already knows what is asked for, and the UUID
+of a branch, or an empty text for the main one.
+"""
 _NO_ANSWER: Description = (StoreAnswer.UNKNOWN, None, None)
 
 
@@ -64,6 +72,17 @@ class _RolePolls(Generic[Report]):
             await poll.close()
 
 
+@dataclass(frozen=True)
+class _Subject:
+    """What object storage is asked about. Nothing is asked without a cluster."""
+
+    cluster: str = ""
+    branch: str = ""
+    """Empty for the main branch."""
+    expected: str = ""
+    """The main branch according to the status. When it changes, an earlier answer is out of date."""
+
+
 class _StorePoll:
     """Polls object storage. An unreachable store takes seconds to time out, so observations use its last answer instead."""
 
@@ -71,8 +90,8 @@ class _StorePoll:
         self._describe = describe
         self._interval_seconds = interval_seconds
         self._request: asyncio.Task[None] | None = None
-        # The UUID that the request and the answer are about, and whether the status knew that lakebase at the time.
-        self._identity = ""
+        # What the request and the answer are about, and whether the status knew it at the time.
+        self._subject = _Subject()
         self._is_known = False
         self._answer = _NO_ANSWER
         self._ask_at = 0.0
@@ -85,7 +104,7 @@ class _StorePoll:
         return self._answer
 
     def begin(
-        self, cluster: LakebaseCluster, identity: str, now: float, *, is_known: bool, changed: bool, needs_map: bool
+        self, cluster: LakebaseCluster, subject: _Subject, now: float, *, is_known: bool, changed: bool, needs_map: bool
     ) -> dict[asyncio.Task[None], bool]:
         """Sends a request, unless the description is already known or the last request was too recent.
 
@@ -94,9 +113,9 @@ class _StorePoll:
         Returns the request in flight, if any, and whether the store counts as silent.
         """
         # If the status has been lost, read again: adoption needs to know whether the lakebase was written to.
-        if changed or identity != self._identity or (self._is_known and not is_known):
+        if changed or subject != self._subject or (self._is_known and not is_known):
             self._forget()
-            self._identity, self._ask_at = identity, now
+            self._subject, self._ask_at = subject, now
         self._is_known = is_known
         if self._request is not None and not self._request.done():
             return {self._request: True}
@@ -104,11 +123,11 @@ class _StorePoll:
         is_found = answer is StoreAnswer.FOUND
         if not needs_map:
             self._map_at = now
-        if not identity or now < self._ask_at or (is_found and now - self._map_at < _SHARD_MAP_SECONDS):
+        if not subject.cluster or now < self._ask_at or (is_found and now - self._map_at < _SHARD_MAP_SECONDS):
             return {}
         self._map_at = now
         self._ask_at = now + self._interval_seconds
-        self._request = asyncio.ensure_future(self._ask(cluster, identity))
+        self._request = asyncio.ensure_future(self._ask(cluster, subject))
         return {self._request: is_found or bool(trouble)}
 
     async def close(self) -> None:
@@ -123,9 +142,9 @@ class _StorePoll:
             self._request.cancel()
         self._request, self._answer = None, _NO_ANSWER
 
-    async def _ask(self, cluster: LakebaseCluster, identity: str) -> None:
+    async def _ask(self, cluster: LakebaseCluster, subject: _Subject) -> None:
         try:
-            self._answer = await self._describe(cluster, identity, self._is_known)
+            self._answer = await self._describe(cluster, subject.cluster, self._is_known, subject.branch)
         except ValueError as error:
             # Report a file or a credential that is not valid text as trouble with object storage.
             self._answer = StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
@@ -141,13 +160,17 @@ class MemberPoller:
 
         store_seconds: the interval for polling object storage, until the lakebase's description is found.
         """
-        self._safekeepers = _RolePolls(lambda name: _later(lambda: clients.safekeeper(name).status()))
+        self._safekeepers = _RolePolls(lambda name: _later(lambda: clients.safekeeper(name).status(self._only_log)))
         self._page_servers = _RolePolls(lambda name: _later(lambda: clients.page_server(name).status()))
         self._computes = _RolePolls(lambda name: _later(lambda: clients.compute(name).status()))
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
         self._began_at = 0.0
         self._store = _StorePoll(describe, store_seconds)
+        self._successor_store = _StorePoll(describe, store_seconds)
+        self._branch_list = BranchListPoll(clients)
+        # In a branch, the UUID of the only log that safekeepers are asked about.
+        self._only_log = ""
         self._requests: dict[asyncio.Task[None], bool] = {}
         self._clients = clients
         self._loads: dict[str, ShardLoad] = {}
@@ -163,30 +186,50 @@ class MemberPoller:
         began_at: float,
         *,
         store_changed: bool = False,
+        host: Host | None = None,
+        declared: tuple[DeclaredBranch, ...] | None = None,
     ) -> Observed:
         """Returns an observation with the polled reports. began_at: when the stored status was read (monotonic).
 
-        The caller adds what the platform sees itself. store_changed: polls object storage even if that is not due.
+        The caller adds what the platform sees itself. store_changed: polls object storage even if that is not due. host and
+        declared: see `Observed`; the host's safekeepers are polled in addition to `roles`.
         """
         elapsed_ms = round((began_at - self._began_at) * 1000)
+        status = stored.status if stored is not None else ClusterStatus()
+        if host is not None:
+            self._only_log = host.declared.branch
+            roles = {
+                **roles,
+                **{grant.name: Role.SAFEKEEPER for grant in (*host.status.safekeepers, *status.safekeepers)},
+            }
         self._clients.keep_only(roles)
         self._begin(roles, began_at)
-        known = stored.status.identity if stored is not None else None
-        identity = known.cluster if known is not None else hint
         self._requests |= self._store.begin(
             cluster,
-            identity,
+            _subject_of(status, host, hint),
             began_at,
-            is_known=known is not None,
+            is_known=status.identity is not None,
             changed=store_changed,
             needs_map=not self._has_page_server,
+        )
+        successor = status.restore.successor if status.restore is not None else None
+        starting = successor.identity if successor is not None else None
+        subject = _Subject(starting.cluster, starting.branch) if starting is not None else _Subject()
+        self._requests |= self._successor_store.begin(
+            cluster, subject, began_at, is_known=True, changed=False, needs_map=False
         )
         await self._wait()
         store, description, store_trouble = self._store.answer
         page_servers = self._page_servers.last_report(began_at)
         self._has_page_server = any(last.now is not None for last in page_servers.values())
         self._loads = track(self._loads, page_servers, elapsed_ms) if cluster.spec.page_servers.autoscale else {}
+        if host is None:
+            self._branch_list.begin(cluster.metadata.name, status, page_servers, began_at)
         return Observed(
+            host=host,
+            declared_branches=declared,
+            branch_list=self._branch_list.answer,
+            successor_description=self._successor_store.answer[1],
             name=cluster.metadata.name,
             generation=cluster.metadata.generation,
             site=site,
@@ -216,7 +259,9 @@ class MemberPoller:
 
     async def close(self) -> None:
         """Cancels all requests in flight."""
-        for poll in (self._safekeepers, self._page_servers, self._computes, self._endpoint, self._store):
+        for poll in (self._safekeepers, self._page_servers, self._computes, self._endpoint):
+            await poll.close()
+        for poll in (self._store, self._successor_store, self._branch_list):
             await poll.close()
 
     def _begin(self, roles: Mapping[str, Role], began_at: float) -> None:
@@ -245,6 +290,21 @@ class MemberPoller:
             return {}
         self._probed_at = now
         return {self._endpoint.begin(): self._endpoint.is_silent}
+
+
+def _subject_of(status: ClusterStatus, host: Host | None, hint: str) -> _Subject:
+    identity = status.identity
+    if host is None:
+        if identity is None:
+            return _Subject(hint)
+        # Without a branch list the main branch never changes.
+        return _Subject(identity.cluster, expected=identity.branch if status.branch_list_version else "")
+    if identity is not None and not (host.entry is not None and host.entry.state in ENDED):
+        return _Subject(identity.cluster, identity.branch)
+    is_made = host.entry is not None and host.entry.state is BranchState.MADE
+    return (
+        _Subject(host.status.identity.cluster, host.declared.branch) if is_made and host.status.identity else _Subject()
+    )
 
 
 async def _later(ask: Callable[[], Awaitable[Report]]) -> Report:

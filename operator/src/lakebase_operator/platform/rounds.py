@@ -15,6 +15,7 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.plan import pace
+from lakebase_operator.plan.branch_model import BranchStep
 from lakebase_operator.plan.model import (
     Applied,
     ChangeShardMap,
@@ -34,6 +35,9 @@ from lakebase_operator.platform import Platform, StatusUnreadable
 _log = logging.getLogger("lakebase.operator")
 
 Planner = Callable[[LakebaseCluster, Observed], Plan]
+
+# Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
+_Slow = ChangeShardMap | BranchStep
 
 # The pause between rounds or glances. A wake-up, such as a process exit or a request, cuts it short.
 ROUND_SECONDS = 0.15
@@ -196,14 +200,12 @@ class Rounds:
         The plan's events are recorded once its status is written, however long that takes: no later plan repeats them.
         """
         begun: list[tuple[Step, asyncio.Task[Result]]] = []
-        # Steps of the shard map wait for object storage, at most one for each page server. They must not crowd out a failover.
-        has_room = sum(not isinstance(step, ChangeShardMap) for step, _ in self._pending) < _PENDING_MAX
+        has_room = sum(not isinstance(step, _Slow) for step, _ in self._pending) < _PENDING_MAX
         for step in plan.steps:
             if has_room and not any(_is_same(step, other) for other, _ in self._pending):
                 begun.append((step, asyncio.ensure_future(self._run_step(cluster, step))))
-        # Do not wait for a demotion: the successor is elected while the old primary's processes exit. Nor for a
-        # stored shard map: slow object storage must not delay a failover.
-        awaited = [task for step, task in begun if not isinstance(step, Demote | ChangeShardMap)]
+        # Do not wait for a demotion: the successor is elected while the old primary's processes exit.
+        awaited = [task for step, task in begun if not isinstance(step, Demote | _Slow)]
         if awaited:
             await asyncio.wait(awaited, timeout=_APPLY_SECONDS)
         self._pending = [pair for pair in (*self._pending, *begun) if not pair[1].done()]

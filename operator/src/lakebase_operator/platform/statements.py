@@ -1,4 +1,4 @@
-"""Runs the user's `postInitSQL` statements once each, in one transaction as far as PostgreSQL permits.
+"""Runs the user's `postInitSQL` or `onCreateSQL` statements once each, in one transaction as far as PostgreSQL permits.
 
 `CREATE DATABASE` and `VACUUM` cannot run in a transaction, so progress is recorded in the comment of the schema `lakebase`. After
 an error, the user may edit the statements that have not run yet.
@@ -13,7 +13,8 @@ from psycopg.pq import TransactionStatus
 
 from lakebase_operator.resources.manifest import digest
 
-FIELD = "spec.bootstrap.initdb.postInitSQL"
+POST_INIT_FIELD = "spec.bootstrap.initdb.postInitSQL"
+ON_CREATE_FIELD = "spec.onCreateSQL"
 
 Connection = psycopg.Connection[tuple[object, ...]]
 
@@ -36,14 +37,14 @@ _SET = re.compile(r"\s*SET\s[^;]*;?\s*", re.IGNORECASE)
 
 
 class StatementFailed(psycopg.Error):
-    """A `postInitSQL` statement failed; the text gives the field, the statement's number and the reason."""
+    """A user's statement failed; the text gives the statement's number and the reason."""
 
     def __init__(self, number: int, error: psycopg.Error) -> None:
         """number: counted from 1."""
         hint = " (make it an entry of its own)" if isinstance(error, errors.ActiveSqlTransaction) else ""
         # Omit the line that PostgreSQL quotes: it may contain a password, and this text goes to logs and to the status.
         why = error.diag.message_primary or str(error).strip()
-        super().__init__(f"{FIELD}, statement {number}: {why}{hint}")
+        super().__init__(f"statement {number}: {why}{hint}")
 
 
 def carry_out(connection: Connection, statements: Sequence[str]) -> None:

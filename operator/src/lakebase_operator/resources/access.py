@@ -15,26 +15,28 @@ FIRST_DATABASE = "template1"
 _FIRST_MAP = "lakebase_first"
 
 
-def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False) -> str:
+def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False, is_sealed: bool = False) -> str:
     """Returns `pg_hba.conf`: the operator's rules, the declared lines, then passwords for all other connections.
 
-    lacks_operator: the database was imported, and may not have the operator's role yet.
+    lacks_operator: the database was imported, and may not have the operator's role yet. is_sealed: only the operator's rules.
     """
     postgres = cluster.spec.postgres
     everywhere = ("0.0.0.0/0", "::/0")
     local_method = f"peer map={IDENT_MAP}" if site.superusers else "trust"
     superuser = [] if postgres.superuser_access else [f"host all postgres {network} reject" for network in everywhere]
-    lines = [
+    own = [
         # These rules come first, so that a declared line cannot lock the operator out.
         f"local all,replication postgres {local_method}",
         *(_operator(site.operator_role, everywhere) if site.operator_role else ()),
         *(_imported_superuser(everywhere) if site.operator_role and lacks_operator else ()),
+    ]
+    for_clients = [
         *postgres.hba,
         "local all all scram-sha-256",
         *superuser,
         *(f"host all all {network} scram-sha-256" for network in everywhere),
     ]
-    return "".join(f"{line}\n" for line in lines)
+    return "".join(f"{line}\n" for line in (own if is_sealed else own + for_clients))
 
 
 def ident(site: Site) -> str:

@@ -14,6 +14,8 @@ from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
 from lakebase_operator.resources.wal_limits import backpressure, settings
 
+_SEALED = {"max_logical_replication_workers": "0", "cron.launch_active_jobs": "off"}
+
 
 def compute(
     cluster: LakebaseCluster,
@@ -24,10 +26,12 @@ def compute(
     site: Site,
     *,
     lacks_operator: bool = False,
+    is_sealed: bool = False,
 ) -> Manifest:
     """Returns the manifest of a compute. It names no role: every agent is a standby until it is granted a term.
 
     lacks_operator: the database was imported, and may not have the operator's role yet.
+    is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
 
     The shard map, the safekeepers' addresses and the limits derived from the safekeepers' disks are not part of the revision,
     so changing them restarts nothing. Neither are the access rules and the reloadable settings, which PostgreSQL reads again.
@@ -59,6 +63,8 @@ def compute(
         agent["end_with_term"] = True
     disk_size = spec.safekeepers.storage.size if site.has_volumes else None
     parameters = {**spec.postgres.parameters, **site.postgres_parameters}
+    if is_sealed:
+        parameters = {name: value for name, value in parameters.items() if name.lower() not in _SEALED} | _SEALED
     chosen = {name.lower() for name in parameters}
     derived = {name: value for name, value in settings(disk_size).items() if name not in chosen}
     fixed = {name: value for name, value in parameters.items() if needs_restart(name)}
@@ -95,7 +101,10 @@ def compute(
         changing.append(table(limits, "[backpressure]"))
     restarting = [*_restarting("page_service", page_service), *_restarting("backpressure", limits)]
     text = "\n".join([*before, _parameters({**fixed, **derived}), *taken_over, *behind, *changing])
-    access = {"pg_hba.conf": hba(cluster, site, lacks_operator=lacks_operator), "pg_ident.conf": ident(site)}
+    access = {
+        "pg_hba.conf": hba(cluster, site, lacks_operator=lacks_operator, is_sealed=is_sealed),
+        "pg_ident.conf": ident(site),
+    }
     files = {"compute.toml": text, **access}
     return Manifest(
         name=grant.name,
@@ -117,6 +126,12 @@ def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
     """Returns the settings that PostgreSQL reloads without a restart."""
     parameters = {**spec.postgres.parameters, **site.postgres_parameters}
     return {name: value for name, value in parameters.items() if not needs_restart(name)}
+
+
+def has_scheduled_jobs(spec: ClusterSpec) -> bool:
+    """Whether PostgreSQL loads pg_cron."""
+    parameters = spec.postgres.parameters.items()
+    return any(name.lower() == "shared_preload_libraries" and "pg_cron" in value for name, value in parameters)
 
 
 def _restarting(name: str, entries: Mapping[str, Value]) -> list[str]:

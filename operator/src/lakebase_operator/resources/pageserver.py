@@ -24,6 +24,9 @@ def page_server(
     place = site.place(name, Role.PAGE_SERVER)
     # Sizes in manifests are multiples of a MiB in practice; a remainder is cut off.
     cache_mib = max(1, spec.page_servers.cache.size >> 20)
+    retention = {"history_bytes": f"{max(1, spec.retention.history_size >> 20)}MiB"}
+    if spec.retention.history is not None:
+        retention["history"] = f"{-(-spec.retention.history // 1000)}s"
     text = "\n".join(
         [
             table(
@@ -52,7 +55,7 @@ def page_server(
                 "[listen]",
             ),
             tls(place),
-            table({"history_bytes": f"{max(1, spec.retention.history_size >> 20)}MiB"}, "[retention]"),
+            table(retention, "[retention]"),
         ]
     )
     return Manifest(

@@ -1,0 +1,268 @@
+"""Keeps `status.branches` and object storage in line with the declared branches.
+
+A branch's parent makes it. The lakebase, which is the host of all its branches, removes those that are deleted or have expired,
+and lists them all for people. What a branch's own planner does: `guest.py`.
+"""
+
+from collections.abc import Iterable, Iterator
+
+from lakebase_operator.api.branch import BRANCHES_MAX
+from lakebase_operator.api.branch_status import BranchEntry, BranchState
+from lakebase_operator.api.moments import format_time, parse_moment
+from lakebase_operator.api.quantities import format_lsn, parse_lsn
+from lakebase_operator.plan.branch_list import (
+    current_list,
+    keep_default_log,
+    metadata_server,
+    remove_data,
+    remove_remains,
+)
+from lakebase_operator.plan.branch_model import BranchList, DeclaredBranch, ListedBranch, MakeBranch
+from lakebase_operator.plan.branching import (
+    Impossible,
+    NotYet,
+    committed_now,
+    even_shards,
+    find_moment,
+    make,
+    obstacle,
+    time_of,
+)
+from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.sizes import steady_size
+
+ENDED = (BranchState.REFUSED, BranchState.EXPIRED)
+
+
+def keep_branches(draft: Draft, log: Log) -> None:
+    """Removes, lists and makes branches. Nothing is removed or made while the declared branches are unknown."""
+    declared = draft.observed.declared_branches
+    remove_data(draft)
+    if not draft.granted and draft.observed.host is None:
+        remove_remains(draft)
+        keep_default_log(draft)
+    if draft.granted or declared is None:
+        return
+    is_host = draft.observed.host is None
+    entries = _of_host(draft, declared) if is_host else _of_parent(draft, declared)
+    _store(draft, entries)
+    if not draft.granted:
+        _store(draft, _make_children(draft, log, declared))
+
+
+def _store(draft: Draft, found: Iterable[BranchEntry]) -> None:
+    """Puts the entries into the status, and grants the removal of the branches that have ended or are left out."""
+    stored = draft.stored
+    entries = tuple(sorted(found, key=lambda entry: (entry.name, entry.branch)))
+    before = {entry.branch: entry for entry in stored.branches}
+    after = {entry.branch: entry for entry in entries}
+    ended = [
+        it for it in entries if it.state in ENDED and (it.branch not in before or before[it.branch].state not in ENDED)
+    ]
+    # An unclaimed entry is left out when the list has lost it. A parent leaves out what the host has taken over.
+    is_removed = draft.observed.host is None
+    deleted = [
+        entry
+        for entry in stored.branches
+        if is_removed and entry.branch not in after and entry.state not in (*ENDED, BranchState.UNCLAIMED)
+    ]
+    for entry in ended:
+        draft.event(
+            f"Branch{entry.state.value}", f"{entry.name}: {entry.problem}", warning=entry.state is BranchState.REFUSED
+        )
+    for entry in deleted:
+        draft.event("BranchDeleted", f"{entry.name}: its data is removed, but for what other branches need")
+    for entry in entries:
+        if (
+            entry.state is BranchState.MADE
+            and entry.branch in before
+            and before[entry.branch].state is BranchState.MAKING
+        ):
+            draft.event("BranchMade", f"{entry.name} begins at {entry.lsn}")
+    draft.note(branches=entries)
+    if granted_in(entries) != granted_in(stored.branches):
+        draft.grant(removing=tuple(dict.fromkeys([*stored.removing, *(entry.branch for entry in (*ended, *deleted))])))
+
+
+def granted_in(entries: Iterable[BranchEntry]) -> list[tuple[str, BranchState, str]]:
+    """The parts of the entries that permit steps."""
+    return [(entry.branch, entry.state, entry.lsn) for entry in entries]
+
+
+# ---- the host ----
+
+
+def _of_host(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[BranchEntry]:
+    """An entry for each declared branch, and for each named branch in object storage that no manifest claims."""
+    stored, found = draft.stored, current_list(draft)
+    if found is not None:
+        draft.note(branch_list_version=found.version)
+    known = {(entry.name, entry.branch): entry for entry in stored.branches}
+    claimed: set[str] = set()
+    for branch in declared:
+        entry = known.get((branch.name, branch.branch))
+        if branch.mistake:
+            # An unreadable manifest may have a wrong UUID, so it keeps whatever has its name.
+            kept = [each for each in stored.branches if each.name == branch.name]
+            claimed.update(each.branch for each in kept)
+            yield from kept
+        elif (entry := _declared_entry(draft, branch, entry, found, declared)) is not None:
+            claimed.add(entry.branch)
+            yield entry
+    if found is None:
+        yield from (it for it in stored.branches if it.state is BranchState.UNCLAIMED and it.branch not in claimed)
+        return
+    for listed in found.branches:
+        entry = known.get((listed.name, listed.branch))
+        was_claimed = listed.branch in stored.removing or (
+            entry is not None and entry.state is not BranchState.UNCLAIMED
+        )
+        if listed.name and listed.branch not in claimed and not was_claimed:
+            parent = found.get(listed.parent)
+            state, parent_name = BranchState.UNCLAIMED, parent.name if parent else ""
+            new = BranchEntry(name=listed.name, branch=listed.branch, state=state, parent=parent_name)
+            yield _as_listed(entry or new, listed)
+
+
+def _declared_entry(
+    draft: Draft,
+    branch: DeclaredBranch,
+    entry: BranchEntry | None,
+    found: BranchList | None,
+    declared: tuple[DeclaredBranch, ...],
+) -> BranchEntry | None:
+    """The entry of a declared branch; None if its manifest names a UUID that is not known under the branch's name."""
+    listed = found.get(branch.branch) if found is not None else None
+    is_removed = found is not None and branch.branch in found.removed
+    if entry is None and branch.exists and not is_removed and (listed is None or listed.name != branch.name):
+        return None
+    entry = entry or BranchEntry(name=branch.name, branch=branch.branch, state=BranchState.WAITING)
+    if entry.state in ENDED:
+        return entry
+    entry = entry.model_copy(update={"parent": branch.parent, "expires_ms": branch.expires_ms})
+    if 0 < branch.expires_ms <= draft.observed.now_ms:
+        text = f"it expired at {format_time(branch.expires_ms)}, and its data is gone: delete it, or make it anew"
+        return _ended(entry, BranchState.EXPIRED, text)
+    if is_removed and (branch.exists or entry.state is BranchState.MADE):
+        return _ended(
+            entry, BranchState.EXPIRED, "its data was removed from object storage: delete it, or make it anew"
+        )
+    if listed is not None and listed.is_made:
+        return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE, "problem": ""})
+    if entry.state is not BranchState.WAITING or not branch.parent:
+        return entry
+    ended = {each.name for each in draft.stored.branches if each.state in ENDED}
+    has_parent = branch.parent not in ended and any(each.name == branch.parent != branch.name for each in declared)
+    if not has_parent and listed is not None:
+        # Until a listed branch is made or removed, no layer of the lakebase is removed.
+        return _ended(entry, BranchState.REFUSED, f"its parent {branch.parent} went while it was made: choose another")
+    problem = "" if has_parent else f"its parent {branch.parent}: {draft.name} has no such branch, or it has expired"
+    return entry.model_copy(update={"problem": problem})
+
+
+def _as_listed(entry: BranchEntry, listed: ListedBranch) -> BranchEntry:
+    changes = {
+        "parent_branch": listed.parent,
+        "lsn": format_lsn(listed.lsn),
+        "at_ms": listed.at_ms,
+        "has_subscriptions": listed.has_subscriptions,
+        "alone_bytes": steady_size(entry.alone_bytes, listed.alone_bytes),
+    }
+    return entry.model_copy(update=changes)
+
+
+def _ended(entry: BranchEntry, state: BranchState, why: str) -> BranchEntry:
+    return entry.model_copy(update={"state": state, "problem": why, "alone_bytes": None})
+
+
+# ---- the parent ----
+
+
+def _of_parent(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[BranchEntry]:
+    """An entry for each child of a branch that the host lists as waiting. So the host knows whatever is made."""
+    waiting = {entry.branch for entry in draft.lender.branches if entry.state is BranchState.WAITING}
+    known = {entry.branch: entry for entry in draft.stored.branches}
+    for branch in declared:
+        if branch.parent == draft.name != branch.name and branch.branch in waiting:
+            new = BranchEntry(name=branch.name, branch=branch.branch, state=BranchState.WAITING, parent=branch.parent)
+            yield known.get(branch.branch, new)
+
+
+def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...]) -> Iterator[BranchEntry]:
+    """The entries after one step of each child. Page servers get one branch at a time to look up, and one to make."""
+    own = "" if draft.observed.host is None else draft.name
+    children = {it.branch: it for it in declared if it.parent == own and not it.mistake and not it.exists}
+    is_finding = is_making = False
+    for entry in draft.status.branches:
+        branch = children.get(entry.branch)
+        if branch is not None and entry.state is BranchState.WAITING and not (branch.at and is_finding):
+            is_finding = is_finding or bool(branch.at)
+            yield _choose_position(draft, log, branch, entry)
+        elif branch is not None and entry.state is BranchState.MAKING and not is_making:
+            is_making = True
+            yield _make(draft, branch, entry)
+        else:
+            yield entry
+
+
+def _choose_position(draft: Draft, log: Log, branch: DeclaredBranch, entry: BranchEntry) -> BranchEntry:
+    result = _host_obstacle(draft, branch) or obstacle(draft, log) or _position(draft, log, branch)
+    match result:
+        case Impossible(why):
+            return _ended(entry, BranchState.REFUSED, why)
+        case NotYet(why):
+            return entry.model_copy(update={"problem": why})
+        case (lsn, at_ms):
+            parent = draft.stored.identity.branch if draft.stored.identity else ""
+            changes = {"state": BranchState.MAKING, "parent_branch": parent, "lsn": lsn, "at_ms": at_ms, "problem": ""}
+            return entry.model_copy(update=changes)
+
+
+def _host_obstacle(draft: Draft, branch: DeclaredBranch) -> Impossible | NotYet | None:
+    host = draft.lender
+    others = [entry for entry in host.branches if entry.branch != branch.branch]
+    for other in others:
+        if other.name == branch.name and other.state is BranchState.UNCLAIMED:
+            return Impossible(
+                f"object storage has an unclaimed branch {branch.name}: choose another name, or take it up with "
+                f"spec.id: {other.branch}"
+            )
+    if sum(entry.state not in (*ENDED, BranchState.WAITING) for entry in others) >= BRANCHES_MAX:
+        return Impossible(f"a lakebase has at most {BRANCHES_MAX} branches: delete one, and try again")
+    if host.removing:
+        # A branch that is being removed may still hold the name.
+        return NotYet("the removal of another branch")
+    return NotYet("the restore that is under way") if draft.stored.restore is not None else None
+
+
+def _position(draft: Draft, log: Log, branch: DeclaredBranch) -> tuple[str, int] | Impossible | NotYet:
+    """The position at which a branch begins, and its time."""
+    if not branch.at:
+        lsn = committed_now(draft, log)
+        return NotYet(f"a primary of {draft.name}") if lsn is None else (format_lsn(lsn), draft.observed.now_ms)
+    moment = parse_moment(branch.at)
+    found = find_moment(draft, log, moment, branch.branch)
+    return found if isinstance(found, Impossible | NotYet) else (format_lsn(found.lsn), time_of(moment, found))
+
+
+def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEntry:
+    if draft.stored.identity is None or entry.parent_branch != draft.stored.identity.branch:
+        return _ended(entry, BranchState.REFUSED, f"{draft.name} was restored while the branch was made: try again")
+    step = MakeBranch(
+        member=metadata_server(draft),
+        branch=entry.branch,
+        name=entry.name,
+        lsn=parse_lsn(entry.lsn),
+        at_ms=entry.at_ms,
+        shards=even_shards(branch.shards),
+        keeps_history=False,
+        expires_ms=branch.expires_ms,
+    )
+    match make(draft, step):
+        case Impossible(why):
+            return _ended(entry, BranchState.REFUSED, why)
+        case NotYet():
+            return entry
+        case listed:
+            return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE})

@@ -1,0 +1,53 @@
+"""Prepares a branch, or the successor of a restore, for its clients.
+
+If something must not happen before the operator's statements have run, PostgreSQL first starts *sealed*: it admits only the
+operator, and runs neither subscriptions nor scheduled jobs. Leaving that costs a restart, so other databases start as usual.
+"""
+
+from lakebase_operator.api.branch_status import RestoreKind
+from lakebase_operator.plan.branch_model import FirstStart, StartKind
+from lakebase_operator.plan.computes import current_report, is_primary
+from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.quorum import Log
+from lakebase_operator.resources.compute import has_scheduled_jobs
+
+
+def first_start(draft: Draft) -> FirstStart | None:
+    """What DeclareDatabase has to prepare; None in a lakebase that was not made of another state, or is declared already."""
+    identity, lender = draft.stored.identity, draft.lender
+    if not draft.borrows or identity is None or draft.stored.bootstrap.declared:
+        return None
+    if not draft.is_successor or lender.restore is None:
+        return FirstStart(StartKind.BRANCH, identity.branch)
+    last = draft.whole.computes.get(lender.primary)
+    primary = lender.primary if last is not None and is_primary(last.now, lender.term) else ""
+    kind = StartKind.RESTORE if lender.restore.kind is RestoreKind.RESTORE else StartKind.UNDO
+    return FirstStart(kind, identity.branch, primary)
+
+
+def is_sealed(draft: Draft) -> bool:
+    """Whether computes are to run sealed."""
+    host, restore = draft.observed.host, draft.lender.restore
+    if not draft.borrows or draft.stored.bootstrap.declared:
+        return False
+    if host is None:
+        return restore is not None and restore.has_subscriptions
+    has_subscriptions = host.entry is None or host.entry.has_subscriptions
+    return has_subscriptions or bool(host.declared.on_create_sql) or has_scheduled_jobs(draft.spec)
+
+
+def note_prepared(draft: Draft, log: Log) -> None:
+    """Notes that clients may connect, once the statements have run and the primary is not sealed. Call it after `roll_out`."""
+    del log  # The primary's report says that it has a quorum.
+    stored = draft.stored
+    if (
+        not draft.borrows
+        or stored.bootstrap.is_prepared
+        or not stored.bootstrap.declared
+        or stored.failover is not None
+    ):
+        return
+    member = draft.observed.members.get(stored.primary)
+    is_current = member is not None and member.running and not member.leaving and stored.primary not in draft.outdated
+    if is_current and is_primary(current_report(draft, stored.primary), stored.term):
+        draft.note(bootstrap=draft.status.bootstrap.model_copy(update={"is_prepared": True}))

@@ -1,0 +1,213 @@
+"""The phases of a restore or an undo (`docs/design/2026-12-26-branches.md`), from its grant to the record of its result.
+
+The state that is to serve, the *successor*, is planned beside the present one until its primary runs (`cluster.py`). Up to the
+phase `commit` the present state is not touched, so a failure leaves the database as it was.
+"""
+
+from lakebase_operator.api.branch_status import KeptState, RestoreKind, RestoreRecord
+from lakebase_operator.api.quantities import parse_lsn
+from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, RestoreState
+from lakebase_operator.naming import page_server
+from lakebase_operator.plan.branch_list import metadata_server, newest_main
+from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch, SetMain
+from lakebase_operator.plan.branching import Impossible, even_shards, make
+from lakebase_operator.plan.computes import is_primary, next_compute
+from lakebase_operator.plan.detection import fails_to_start
+from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.kept import keep_states
+from lakebase_operator.plan.membership import has_lenders_members, lent_safekeepers
+from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.reports import ComputeReport, ShardRange
+from lakebase_operator.plan.resharding import next_free_shard
+from lakebase_operator.plan.restore_requests import take_up_request
+from lakebase_operator.plan.states import grants_in
+
+PREPARATION_MS_MAX = 600_000
+"""A successor that is not ready by then is given up. It needs seconds; the rest is room for a node that has to be added."""
+RECORDS_MAX = 20
+_NEVER_MAIN = ("other_main", "removed", "not_made")
+"""Error codes after which the successor cannot become main any more."""
+_MESSAGE_CHARACTERS = 600
+
+
+def drive_restore(draft: Draft, log: Log) -> None:
+    """Fences the kept states, takes up a request, and plans the current phase of a restore."""
+    if draft.observed.host is None:
+        keep_states(draft)
+    if not draft.granted:
+        take_up_request(draft, log)
+    restore = draft.stored.restore
+    if draft.granted or restore is None:
+        return
+    match restore.phase:
+        case RestorePhase.BRANCH | RestorePhase.START if why := _why_given_up(draft, restore):
+            _fail(draft, restore, why)
+        case RestorePhase.BRANCH:
+            _branch(draft, restore)
+        case RestorePhase.START:
+            _start(draft, restore)
+        case RestorePhase.COMMIT:
+            _commit(draft, log, restore)
+        case RestorePhase.FENCE:
+            _finish(draft, restore)
+
+
+def has_name_conflict(status: ClusterStatus, successor: Grants) -> bool:
+    """Whether a page server of the successor would have the name of a present one. Only a lost status lets that happen."""
+    theirs = ClusterStatus.model_construct(None, **grants_in(successor)).owned_shards
+    return bool({shard.shard for shard in theirs} & {shard.shard for shard in status.owned_shards})
+
+
+def _why_given_up(draft: Draft, restore: RestoreState) -> str:
+    successor = restore.successor
+    if draft.spec.fenced:
+        return "the lakebase was fenced meanwhile"
+    if draft.observed.now_ms - restore.started_ms > PREPARATION_MS_MAX:
+        waits = [line.removeprefix("restore: ") for line in draft.stored.waiting if line.startswith("restore: ")]
+        return f"the new state was not ready after {PREPARATION_MS_MAX // 60_000} minutes: {'; '.join(waits)}"
+    if successor is None:
+        return ""
+    if has_name_conflict(draft.stored, successor):
+        return "both states have a shard of one number: change spec.pageServers.shards, and ask again"
+    for grant in successor.computes:
+        report = _report(draft, grant.name)
+        if report is not None and fails_to_start(report, successor.term):
+            return f"PostgreSQL does not start on {grant.name}: {report.start_error}"
+    return ""
+
+
+def _branch(draft: Draft, restore: RestoreState) -> None:
+    """Has the restored state made, with the present state's ranges of hashes, and grants its first compute."""
+    stored = draft.stored
+    count = stored.first_free_shard - restore.first_shard
+    same = tuple(ShardRange(n, it.begin, it.end) for n, it in enumerate(stored.shards, restore.first_shard))
+    step = MakeBranch(
+        member=metadata_server(draft),
+        branch=restore.branch,
+        name="",
+        lsn=parse_lsn(restore.lsn),
+        at_ms=restore.at_ms,
+        shards=same if len(same) == count else even_shards(count, restore.first_shard),
+        keeps_history=True,
+        expires_ms=0,
+    )
+    result = make(draft, step)
+    if isinstance(result, Impossible):
+        _fail(draft, restore, result.why)
+    elif isinstance(result, ListedBranch) and stored.identity is not None:
+        successor = Grants(
+            identity=Identity(cluster=stored.identity.cluster, branch=restore.branch),
+            safekeepers=lent_safekeepers(draft),
+            computes=(next_compute(draft),),
+        )
+        _next_phase(draft, restore, RestorePhase.START, successor=successor, has_subscriptions=result.has_subscriptions)
+    else:
+        draft.wait("restore: waits for the page servers to make the new state in object storage")
+
+
+def _start(draft: Draft, restore: RestoreState) -> None:
+    """Moves on when the successor's primary runs with the declared users, on the safekeepers that the present state has."""
+    successor = restore.successor
+    if successor is None or not successor.bootstrap.is_prepared or successor.failover is not None:
+        return
+    if is_primary(_report(draft, successor.primary), successor.term) and has_lenders_members(successor, draft.stored):
+        _next_phase(draft, restore, RestorePhase.COMMIT)
+
+
+def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
+    """Has the successor stored as main. Then it becomes the status' state, and the old one gets the term that fences it."""
+    stored, successor, (version, main) = draft.stored, restore.successor, newest_main(draft)
+    assert successor is not None, "the phase `start` ends only with a successor"
+    until_ms = restore.phase_started_ms + draft.spec.retention.undo_for
+    if main == restore.branch and version > stored.branch_list_version:
+        term = max(stored.term, log.term) + 1
+        left = KeptState(branch=restore.from_branch, term=term, left_ms=draft.observed.now_ms, until_ms=until_ms)
+        # The present grants of the safekeepers stay, since they count restarts.
+        known = {grant.member for grant in stored.safekeepers}
+        safekeepers = (*stored.safekeepers, *(grant for grant in successor.safekeepers if grant.member not in known))
+        draft.grant(
+            **{**grants_in(successor), "safekeepers": safekeepers},
+            kept=(left, *(state for state in stored.kept if state.branch != restore.branch)),
+            branch_list_version=version,
+            first_free_shard=max(next_free_shard(stored), *(shard.shard + 1 for shard in stored.owned_shards)),
+            splits=(),
+        )
+        _next_phase(draft, restore, RestorePhase.FENCE, successor=None)
+        return
+    for applied in draft.whole.outcomes:
+        if (
+            isinstance(applied.step, SetMain)
+            and applied.step.branch == restore.branch
+            and applied.outcome.word in _NEVER_MAIN
+        ):
+            _fail(draft, restore, applied.outcome.message)
+            return
+    server = page_server(draft.name, successor.shards[0].shard)
+    draft.do(SetMain(server, restore.branch, restore.from_branch, until_ms))
+    draft.wait("restore: waits for object storage to take the new state as the main one")
+
+
+def _finish(draft: Draft, restore: RestoreState) -> None:
+    """Records the restore once a majority has fenced the old log. The same plan opens the endpoints."""
+    left = next((state for state in draft.status.kept if state.branch == restore.from_branch), None)
+    if left is not None and not left.end_of_log:
+        draft.wait("restore: waits for a majority of the safekeepers to fence the old log")
+        return
+    end_of_log = left.end_of_log if left is not None else ""
+    changes = {
+        "lost_after_lsn": _parting_position(draft, restore),
+        "end_of_log": end_of_log,
+        "standstill_ms": max(0, draft.observed.now_ms - restore.phase_started_ms),
+    }
+    _record(draft, _as_record(draft, restore).model_copy(update=changes))
+    text = f"{draft.stored.primary} serves the state {restore.branch}; {restore.from_branch} ends at {end_of_log}, and is kept"
+    draft.event(f"{restore.kind.value}Finished", text, warning=True)
+
+
+def _parting_position(draft: Draft, restore: RestoreState) -> str:
+    """The position up to which both states have the same commits; empty if neither was restored from the other."""
+    if restore.kind is RestoreKind.RESTORE:
+        return restore.lsn
+    both = {restore.branch, restore.from_branch}
+    made = (
+        it for it in draft.stored.restores if it.kind is RestoreKind.RESTORE and {it.branch, it.from_branch} == both
+    )
+    return next((record.lsn for record in made), "")
+
+
+def _fail(draft: Draft, restore: RestoreState, why: str) -> None:
+    """Gives the successor up. A restored state is removed; the state of an undo is fenced again, and stays kept."""
+    made = (restore.branch,) if restore.kind is RestoreKind.RESTORE else ()
+    _record(draft, _as_record(draft, restore).model_copy(update={"problem": why[:_MESSAGE_CHARACTERS]}))
+    draft.grant(removing=(*draft.stored.removing, *made))
+    draft.event(f"{restore.kind.value}Failed", f"{why[:_MESSAGE_CHARACTERS]}; the database is as it was", warning=True)
+
+
+def _as_record(draft: Draft, restore: RestoreState) -> RestoreRecord:
+    return RestoreRecord(
+        kind=restore.kind,
+        request=restore.request,
+        from_branch=restore.from_branch,
+        branch=restore.branch,
+        lsn=restore.lsn,
+        at_ms=restore.at_ms,
+        milliseconds=max(0, draft.observed.now_ms - restore.started_ms),
+        finished_ms=draft.observed.now_ms,
+    )
+
+
+def _record(draft: Draft, record: RestoreRecord) -> None:
+    """Ends the restore. Earlier failures make room: the other records say which times the history lacks."""
+    done = (earlier for earlier in draft.stored.restores if not earlier.problem)
+    draft.note(restore=None, restores=(record, *done)[:RECORDS_MAX])
+
+
+def _next_phase(draft: Draft, restore: RestoreState, phase: RestorePhase, **changes: object) -> None:
+    draft.grant(
+        restore=restore.model_copy(update={"phase": phase, "phase_started_ms": draft.observed.now_ms, **changes})
+    )
+
+
+def _report(draft: Draft, compute: str) -> ComputeReport | None:
+    last = draft.whole.computes.get(compute)
+    return last.now if last is not None else None

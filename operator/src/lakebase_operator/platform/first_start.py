@@ -1,0 +1,76 @@
+"""Prepares a database that has started from the pages of another one, before clients may connect to it.
+
+A copy must not act for its original: its subscriptions would take changes away from the original's replication slots, and its
+scheduled jobs would run twice. Connections come from `database.py`.
+"""
+
+import uuid
+
+import psycopg
+from psycopg import sql
+
+from lakebase_operator.plan.branch_model import FirstStart, StartKind
+
+Connection = psycopg.Connection[tuple[object, ...]]
+
+
+def is_prepared(connection: Connection, start: FirstStart) -> bool:
+    """Whether `mark_prepared` has run in this branch, and not only in the one that it was made of."""
+    if connection.execute("SELECT to_regprocedure('lakebase.branch_id()') IS NULL").fetchone() == (True,):
+        return False
+    return connection.execute("SELECT lakebase.branch_id()").fetchone() == (uuid.UUID(start.branch),)
+
+
+def mark_prepared(connection: Connection, start: FirstStart) -> None:
+    """Records the preparation in the schema `lakebase`, so that it is not repeated after the loss of a status."""
+    function = sql.SQL(
+        "CREATE OR REPLACE FUNCTION lakebase.branch_id() RETURNS uuid LANGUAGE sql STABLE RETURN {}::uuid"
+    )
+    with connection.transaction():
+        connection.execute(function.format(sql.Literal(start.branch)))
+        if start.kind is StartKind.BRANCH:
+            # The comment says how many of the parent's statements have run. Those of the branch begin at the first.
+            connection.execute("COMMENT ON SCHEMA lakebase IS NULL")
+
+
+def stop_subscriptions(connection: Connection, start: FirstStart) -> None:
+    """Disables the subscriptions of all databases. Those of a branch forget their slots, which DROP SUBSCRIPTION would drop.
+
+    A restored state would silently skip the changes that the old state has confirmed to the publisher since.
+    """
+    # The catalog is shared, so one statement reaches databases that accept no connections, too.
+    if start.kind is StartKind.BRANCH:
+        connection.execute("UPDATE pg_subscription SET subenabled = false, subslotname = NULL")
+    else:
+        connection.execute("UPDATE pg_subscription SET subenabled = false WHERE subenabled")
+
+
+def database_of_jobs(connection: Connection) -> str | None:
+    """The database in which pg_cron keeps its jobs; None if pg_cron is not loaded, or that database does not exist."""
+    query = (
+        "SELECT datname FROM pg_database WHERE datname = current_setting('cron.database_name', true) AND datallowconn"
+    )
+    row = connection.execute(query).fetchone()
+    return None if row is None else str(row[0])
+
+
+def stop_jobs(connection: Connection) -> None:
+    """Makes the jobs of pg_cron inactive. connection: to `database_of_jobs`."""
+    if connection.execute("SELECT 1 FROM pg_extension WHERE extname = 'pg_cron'").fetchone() is not None:
+        connection.execute("UPDATE cron.job SET active = false WHERE active")
+
+
+def read_passwords(connection: Connection) -> dict[str, str | None]:
+    """The password verifier of each role; None for a role without a password."""
+    rows = connection.execute("SELECT rolname, rolpassword FROM pg_authid").fetchall()
+    return {str(name): None if verifier is None else str(verifier) for name, verifier in rows}
+
+
+def write_passwords(connection: Connection, passwords: dict[str, str | None]) -> None:
+    """Gives the roles that exist here these verifiers, so that a restore brings back no password that was changed since."""
+    with connection.transaction():
+        for name, verifier in read_passwords(connection).items():
+            if passwords.get(name, verifier) != verifier:
+                connection.execute(
+                    sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(name), sql.Literal(passwords[name]))
+                )
