@@ -93,6 +93,26 @@ def test_rows_do_not_move_during_a_failover(page: Page, seen: Seen, pictures: Pa
     assert before == during == (top(old), top(new))
 
 
+def test_branches_and_restores_are_shown_only_where_there_are_any(page: Page, seen: Seen, pictures: Path) -> None:
+    """A child is indented below its parent, and the members of other states are marked but not red."""
+    page.goto(seen.address)
+    news, past = page.get_by_role("status"), page.get_by_role("region", name="History and restores")
+    expect(news).to_contain_text("demo-0 is the primary")
+    expect(past).to_have_count(0)
+    expect(page.get_by_role("table", name="Branches")).to_have_count(0)
+
+    seen.show(observations.restoring())
+
+    expect(news).to_have_text("Restore to position 2/50 is under way: starting the members of the new state.")
+    expect(past).to_contain_text("takes 1.5 GiB in object storage")
+    expect(past).to_contain_text("Kept state 0a1b2c3d")
+    expect(row(page, "Branches", "12 MiB").get_by_role("rowheader")).to_have_css("padding-left", "0px")
+    expect(row(page, "Branches", "audit Made pr-1").get_by_role("rowheader")).to_have_css("padding-left", "20px")
+    expect(row(page, "Computes", "demo-3")).to_contain_text("new state")
+    expect(page.locator("#members .bad")).to_have_count(0)
+    page.screenshot(path=pictures / "restoring.png", full_page=True)
+
+
 def test_markup_in_names_and_messages_is_shown_as_text(page: Page, seen: Seen) -> None:
     """Names, conditions and events come from manifests, members and PostgreSQL's errors: the page must not run markup in them."""
     well = observations.well()
@@ -154,7 +174,11 @@ def test_the_page_says_that_the_operator_does_not_answer(page: Page, seen: Seen)
 @pytest.mark.parametrize("width", [1280, 390])
 def test_the_page_is_accessible(browser: Browser, seen: Seen, pictures: Path, scheme: str, width: int) -> None:
     """axe finds no problem in light and dark colours, on a laptop and on a phone, where the page is not wider than the screen."""
-    seen.show(observations.changing())
+    changing, restoring = observations.changing(), observations.restoring().stored
+    assert changing.stored is not None
+    assert restoring is not None
+    past = {field: getattr(restoring.status, field) for field in ("history", "branches", "kept")}
+    seen.show(replace(changing, stored=replace(changing.stored, status=changing.stored.status.model_copy(update=past))))
     # axe is a script, which the page's own policy would refuse.
     context = browser.new_context(
         bypass_csp=True,

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from control_plane.site import SimulatedSite
+from lakebase_operator.api.branch_status import BranchEntry, BranchState, History, KeptState, RestoreKind
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     ClusterStatus,
@@ -15,6 +16,8 @@ from lakebase_operator.api.status import (
     FailoverState,
     Identity,
     MemberCounts,
+    RestorePhase,
+    RestoreState,
     Signal,
 )
 from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, Stored
@@ -170,6 +173,56 @@ def changed(commit_lsn: int = COMMIT, now_ms: int = NOW_MS, finished_ms: int = N
 def _status(observed: Observed) -> ClusterStatus:
     assert observed.stored is not None
     return observed.stored.status
+
+
+def restoring() -> Observed:
+    """A lakebase with branches and a kept state, whose restore waits for `demo-3`. `demo-ps-9` is left of the kept state."""
+    observed = well()
+    assert observed.stored is not None
+    made, hour_ms = BranchState.MADE, 3_600_000
+    branches = (
+        BranchEntry(name="audit", branch="3", state=made, parent="pr-1", parent_branch="1", lsn="2/10", alone_bytes=0),
+        BranchEntry(name="later", branch="4", state=BranchState.WAITING, parent="audit", problem="audit is not ready"),
+        BranchEntry(name="orphan", branch="5", state=made, parent="pr-1", parent_branch="deleted", lsn="1/10"),
+        BranchEntry(
+            name="pr-1",
+            branch="1",
+            state=made,
+            at_ms=NOW_MS - hour_ms,
+            expires_ms=NOW_MS + hour_ms,
+            alone_bytes=12 << 20,
+        ),
+    )
+    restore = RestoreState(
+        kind=RestoreKind.RESTORE,
+        phase=RestorePhase.START,
+        request="r",
+        from_branch=_IDENTITY.branch,
+        branch="next",
+        lsn="2/50",
+        started_ms=NOW_MS,
+        phase_started_ms=NOW_MS,
+    )
+    changes = {
+        "identity": _IDENTITY,
+        "history": History(begins_ms=NOW_MS - 24 * hour_ms, size_bytes=3 << 29),
+        "branches": branches,
+        "restore": restore,
+        "kept": (KeptState(branch="0a1b2c3d-0000", left_ms=NOW_MS - hour_ms, until_ms=NOW_MS + hour_ms),),
+    }
+    others = (
+        ObservedMember("demo-3", Role.COMPUTE, running=True, labels={"branch": "next"}),
+        ObservedMember("demo-ps-9", Role.PAGE_SERVER, running=False, exit="killed", labels={"branch": "0a1b2c3d-0000"}),
+    )
+    # A branch's log, which is further than the lakebase's.
+    further = replace(_safekeeper(0, 1, 2 * COMMIT).logs[0], identity=_IDENTITY.model_copy(update={"branch": "1"}))
+    own = _safekeeper(0, 1, COMMIT + 88)
+    return replace(
+        observed,
+        stored=Stored(observed.stored.status.model_copy(update=changes), "18"),
+        members={**observed.members, **{member.name: member for member in others}},
+        safekeepers={**observed.safekeepers, "demo-sk-0": LastReport(replace(own, logs=(further, *own.logs)))},
+    )
 
 
 def _replica(replay_lsn: int) -> ComputeReport:

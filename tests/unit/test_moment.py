@@ -7,6 +7,7 @@ from rich.console import Console
 
 from control_plane import observations
 from control_plane.scenes import look, ready
+from lakebase_operator.api.branch_status import BranchEntry, BranchState, RestoreKind, RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, Condition
 from lakebase_operator.moment import Member, Moment, from_observed, from_status
 from lakebase_operator.plan.model import Observed
@@ -125,3 +126,68 @@ def test_a_long_list_of_what_waits_is_cut() -> None:
     )
 
     assert lines(from_status("demo", status))[-2:] == ["waiting  member 7", "waiting  for 12 more"]
+
+
+def test_status_shows_history_restore_kept_states_and_the_tree() -> None:
+    """`orphan` was made of an earlier `pr-1`, so it is no child of the present one."""
+    shown = lines(from_observed(observations.restoring()))
+    begin = next(place for place, line in enumerate(shown) if line.startswith("history"))
+
+    assert shown[begin : begin + 9] == [
+        "history back to 2025-12-31 12:00:00 UTC, 1.5 GiB in object storage",
+        "restore to position 2/50 is under way: starting the members of the new state",
+        "kept state 0a1b2c3d: left at 2026-01-01 11:00:00 UTC, until 2026-01-01 13:00:00 UTC",
+        "branch     state    of     as of                    expires                  holds alone",
+        "orphan     Made     pr-1   1/10                     never                    -",
+        "pr-1       Made     demo   2026-01-01 11:00:00 UTC  2026-01-01 13:00:00 UTC  12 MiB",
+        "  audit    Made     pr-1   2/10                     never                    0 B",
+        "    later  Waiting  audit  -                        never                    -",
+        "later: audit is not ready",
+    ]
+
+
+def test_members_and_logs_of_other_states_do_not_look_like_trouble() -> None:
+    """Their positions belong to other logs, and they start or end as planned."""
+    moment, well = from_observed(observations.restoring()), from_observed(observations.well())
+    others = [member for member in moment.members if member.of_state]
+
+    assert [(each.name, each.of_state, each.state, each.end + each.silence) for each in others] == [
+        ("demo-3", "new", "starts", ""),
+        ("demo-ps-9", "old", "is being removed", ""),
+    ]
+    assert tuple(member for member in moment.members if not member.of_state) == well.members
+    assert moment.commit_lsn == well.commit_lsn
+
+
+def test_branches_that_name_each_other_as_parents_are_shown() -> None:
+    """Two manifests can say so, and their author needs to see them."""
+    pair = [BranchEntry(name=a, branch=a, parent=b, state=BranchState.WAITING) for a, b in ("xy", "yx")]
+
+    tree = from_status("demo", ClusterStatus(branches=tuple(pair))).branches
+
+    assert [(branch.name, branch.depth) for branch in tree] == [("x", 0), ("y", 1)]
+
+
+def test_status_says_what_the_last_restore_left_out_or_why_it_failed() -> None:
+    """Others than the person who asked need to know that rows are gone."""
+    done = RestoreRecord(
+        kind=RestoreKind.RESTORE,
+        request="r",
+        from_branch="a",
+        branch="b",
+        lsn="0/30",
+        lost_after_lsn="0/30",
+        end_of_log="0/90",
+        standstill_ms=120,
+        milliseconds=2100,
+        finished_ms=observations.NOW_MS,
+    )
+    failed = done.model_copy(update={"kind": RestoreKind.UNDO, "problem": "no node"})
+
+    assert lines(from_status("demo", ClusterStatus(restores=(done, failed))))[1:] == [
+        "restore to position 0/30, done at 2026-01-01 12:00:00 UTC",
+        "  2100 ms, writes stood still for 120 ms; without the commits after 0/30, up to 0/90",
+    ]
+    assert lines(from_status("demo", ClusterStatus(restores=(failed, done))))[1:] == [
+        "undo to position 0/30 failed at 2026-01-01 12:00:00 UTC, and changed nothing: no node"
+    ]

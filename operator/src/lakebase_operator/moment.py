@@ -8,9 +8,16 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from lakebase_operator.api.branch_status import BranchEntry, BranchState
+from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, RestoreKind, RestoreRecord
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
-from lakebase_operator.api.status import ClusterStatus, FailoverPhase, FailoverRecord, FailoverState, RestorePhase
+from lakebase_operator.api.status import (
+    ClusterStatus,
+    FailoverPhase,
+    FailoverRecord,
+    FailoverState,
+    RestorePhase,
+    RestoreState,
+)
 from lakebase_operator.api.status import Condition as StoredCondition
 from lakebase_operator.plan.detection import cannot_start
 from lakebase_operator.plan.model import Observed, ObservedMember
@@ -18,6 +25,7 @@ from lakebase_operator.plan.reports import (
     ComputeReport,
     ComputeRole,
     LastReport,
+    LogReport,
     PageServerReport,
     SafekeeperReport,
     Standing,
@@ -36,6 +44,8 @@ RESTORE_PHASES = {
     RestorePhase.FENCE: "fencing the old state; writes wait",
 }
 """What happens in each phase of a restore or an undo."""
+ENDED_PHASES = frozenset({BranchState.EXPIRED.value, BranchState.REFUSED.value})
+"""The phases of a Branch that has no data, and never will again."""
 STATE_CHARACTERS = 8
 """People see and type this much of the UUID of a kept state."""
 
@@ -74,6 +84,8 @@ class Member:
     """Replicas only: the replay lag."""
     note: str = ""
     """An error or warning about the member."""
+    of_state: str = ""
+    """Around a restore: `new` or `old` for a member of a state that does not serve. Such a member has no lag and no `end`."""
 
 
 @dataclass(frozen=True)
@@ -163,6 +175,56 @@ class BranchRow:
 
 
 @dataclass(frozen=True)
+class Origin:
+    """Where a branch comes from. Times and sizes are texts, as in its status."""
+
+    parent: str
+    lsn: str
+    at: str
+    expires: str
+    holds_alone: str
+
+
+@dataclass(frozen=True)
+class History:
+    """How far back branches and restores reach, and what that costs."""
+
+    begins_ms: int
+    """Unix time in milliseconds; 0 if unknown."""
+    size_bytes: int
+
+
+@dataclass(frozen=True)
+class Restore:
+    """A restore or an undo, under way or ended. Times are Unix milliseconds."""
+
+    is_undo: bool
+    lsn: str
+    at_ms: int
+    """The time that the database goes back to; 0 if unknown."""
+    doing: str = ""
+    """What happens in the current phase; empty once it has ended."""
+    problem: str = ""
+    """Why it failed."""
+    lost_after_lsn: str = ""
+    end_of_log: str = ""
+    standstill_ms: int = 0
+    total_ms: int = 0
+    finished_ms: int = 0
+
+
+@dataclass(frozen=True)
+class Kept:
+    """A state that an undo can return to. Times are Unix milliseconds."""
+
+    state: str
+    """The beginning of its UUID, as `restore --undo` takes it."""
+    left_ms: int
+    until_ms: int
+    alone_bytes: int | None
+
+
+@dataclass(frozen=True)
 class Moment:
     """A lakebase at one moment."""
 
@@ -191,10 +253,20 @@ class Moment:
     """Recent events, newest first."""
     branches: tuple[BranchRow, ...] = ()
     """Each branch is followed by the branches that were made of it."""
+    origin: Origin | None = None
+    """Only for a branch."""
+    end: str = ""
+    """Why a branch has no data: it has expired, or was refused."""
+    history: History | None = None
+    restore: Restore | None = None
+    """The restore or undo under way, or else the last one."""
+    kept: tuple[Kept, ...] = ()
+    """The most recently left state first."""
 
 
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
     """Builds a moment from the stored status alone. now_ms: Unix time, to time a failover's current phase (0: not timed)."""
+    origin, history = status.origin, status.history
     return Moment(
         name=name,
         phase=status.phase,
@@ -209,6 +281,11 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         change=None if status.failover is None else _under_way(status.failover, now_ms),
         changes=tuple(finished(record) for record in status.failovers),
         branches=_tree(name, status.branches),
+        origin=origin and Origin(origin.parent, origin.lsn, origin.at, origin.expires, origin.holds_alone),
+        end=status.summary or status.phase if status.phase in ENDED_PHASES else "",
+        history=history and History(history.begins_ms, history.size_bytes),
+        restore=_restoring(status.restore) if status.restore else next(map(_restored, status.restores), None),
+        kept=tuple(map(_kept, status.kept)),
     )
 
 
@@ -264,7 +341,7 @@ def _tree(lakebase: str, entries: tuple[BranchEntry, ...]) -> tuple[BranchRow, .
 
 
 def _branch_row(lakebase: str, entry: BranchEntry, depth: int) -> BranchRow:
-    unclaimed = f"to use or delete it, declare a Branch with spec.id {entry.branch}"
+    unclaimed = f"to use or delete it, declare a Branch of this name with spec.id {entry.branch}"
     return BranchRow(
         name=entry.name,
         depth=depth,
@@ -272,10 +349,32 @@ def _branch_row(lakebase: str, entry: BranchEntry, depth: int) -> BranchRow:
         state=entry.state,
         lsn=entry.lsn,
         at_ms=entry.at_ms,
-        expires_ms=entry.expires_ms,
+        expires_ms=0 if entry.state is BranchState.UNCLAIMED else entry.expires_ms,
         alone_bytes=entry.alone_bytes,
         note=entry.problem or (unclaimed if entry.state is BranchState.UNCLAIMED else ""),
     )
+
+
+def _restoring(state: RestoreState) -> Restore:
+    return Restore(state.kind is RestoreKind.UNDO, state.lsn, state.at_ms, doing=RESTORE_PHASES[state.phase])
+
+
+def _restored(record: RestoreRecord) -> Restore:
+    return Restore(
+        is_undo=record.kind is RestoreKind.UNDO,
+        lsn=record.lsn,
+        at_ms=record.at_ms,
+        problem=record.problem,
+        lost_after_lsn=record.lost_after_lsn,
+        end_of_log=record.end_of_log,
+        standstill_ms=record.standstill_ms,
+        total_ms=record.milliseconds,
+        finished_ms=record.finished_ms,
+    )
+
+
+def _kept(state: KeptState) -> Kept:
+    return Kept(state.branch[:STATE_CHARACTERS], state.left_ms, state.until_ms, state.alone_bytes)
 
 
 def _condition(condition: StoredCondition) -> Condition:
@@ -310,12 +409,48 @@ def _steps(milliseconds: Mapping[str, int]) -> tuple[Step, ...]:
 
 
 def _commit_lsn(observed: Observed, status: ClusterStatus) -> int:
-    computes = [last.report.commit_lsn for last in observed.computes.values() if last.report is not None]
-    logs = [log.commit_lsn for last in observed.safekeepers.values() if last.report for log in last.report.logs]
+    computes = [
+        last.report.commit_lsn
+        for name, last in observed.computes.items()
+        if last.report is not None and not _other_state(status, observed.members.get(name))
+    ]
+    logs = [log.commit_lsn for last in observed.safekeepers.values() if (log := _own_log(status, last.report))]
     return max([parse_lsn(status.commit_lsn), *computes, *logs])
 
 
+def _own_log(status: ClusterStatus, report: SafekeeperReport | None) -> LogReport | None:
+    """Returns the log of the state that serves. A safekeeper also has those of branches and of kept states."""
+    logs = report.logs if report is not None else ()
+    return next((log for log in logs if status.identity in (None, log.identity)), None)
+
+
+def _other_state(status: ClusterStatus, member: ObservedMember | None) -> str:
+    """Returns `Member.of_state`."""
+    if member is None or member.role is Role.SAFEKEEPER or status.identity is None:
+        return ""
+    branch = member.labels.get("branch", status.identity.branch)
+    if branch == status.identity.branch:
+        return ""
+    return "new" if status.restore is not None and branch == status.restore.branch else "old"
+
+
+def _of_other_state(observed: Observed, member: ObservedMember, state: str) -> Member:
+    """Members of a new state are still starting and those of an old one are ending, so neither is a trouble."""
+    role = "compute" if member.role is Role.COMPUTE else "page server"
+    row = Member(member.name, member.role, role, state="is being removed", of_state=state)
+    if state == "old":
+        return row
+    if member.role is Role.COMPUTE:
+        row = _compute(row, observed.computes.get(member.name, LastReport()), 0)
+    else:
+        row = _page_server(row, observed.page_servers.get(member.name, LastReport()), 0)
+    shown = "starts" if row.silence or not member.running else row.state
+    return replace(row, state=shown, silence="", lag_bytes=None, lag_ms=None, note=row.note or member.start_problem)
+
+
 def _member(observed: Observed, status: ClusterStatus, name: str, member: ObservedMember, commit: int) -> Member:
+    if state := _other_state(status, member):
+        return _of_other_state(observed, member, state)
     row = Member(name, member.role, role="", note=member.start_problem)
     if not member.running:
         row = replace(row, end=member.exit or "ended")
@@ -328,7 +463,8 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
                 row = replace(row, clients="read-only")
             return _compute(row, observed.computes.get(name, LastReport()), commit)
         case Role.SAFEKEEPER:
-            return _safekeeper(replace(row, role="safekeeper"), observed.safekeepers.get(name, LastReport()), commit)
+            last = observed.safekeepers.get(name, LastReport[SafekeeperReport]())
+            return _safekeeper(replace(row, role="safekeeper"), last, _own_log(status, last.report), commit)
         case Role.PAGE_SERVER:
             return _page_server(replace(row, role="page server"), observed.page_servers.get(name, LastReport()), commit)
 
@@ -357,13 +493,12 @@ def _compute(row: Member, last: LastReport[ComputeReport], commit: int) -> Membe
     )
 
 
-def _safekeeper(row: Member, last: LastReport[SafekeeperReport], commit: int) -> Member:
+def _safekeeper(row: Member, last: LastReport[SafekeeperReport], log: LogReport | None, commit: int) -> Member:
     row = replace(row, silence=_silence(last))
     if last.report is None:
         return row
-    if not last.report.logs:
+    if log is None:
         return replace(row, state="no log")
-    log = last.report.logs[0]
     state = "disk full" if log.disk_full or last.report.disk_full else "serves" if log.serving else "does not serve"
     return replace(
         row,

@@ -175,6 +175,8 @@ def _what_to_write(problem: ErrorDetails) -> str:
             return f"{problem['input']!r} is too large: write at most {context.get('le')}"
         case "string_type" if isinstance(problem["input"], bool | int | float):
             return f"{problem['input']!r} is no text: write it in quotes"
+        case "tuple_type" if isinstance(problem["input"], str):
+            return f"{problem['input']!r}: write a list, as in [{problem['input']!r}]"
         case _ if problem["input"] is None:
             return "it has no value: write one, or leave the field out"
         case "model_type":

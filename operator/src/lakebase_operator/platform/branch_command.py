@@ -11,8 +11,8 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.moment import from_status
-from lakebase_operator.platform.branch_picture import branch_tree
+from lakebase_operator.moment import ENDED_PHASES, from_status
+from lakebase_operator.platform.branch_picture import branch_tree, origin_text
 from lakebase_operator.platform.conversation import ANSWER_SECONDS, CommandFailed, Person, add_timeout, time_text
 from lakebase_operator.platform.typed_moment import EXAMPLES, read_duration_ms
 
@@ -37,7 +37,7 @@ class FoundBranch:
     @property
     def is_over(self) -> bool:
         """Whether the branch has no data, and never will again."""
-        return self.status is not None and self.status.phase in (BranchState.EXPIRED, BranchState.REFUSED)
+        return self.status is not None and self.status.phase in ENDED_PHASES
 
 
 class Branches(Protocol):
@@ -182,6 +182,10 @@ def _lifetime_ms(text: str) -> int:
 
 
 def _manifest(arguments: argparse.Namespace, lakebase: str, person: Person) -> Branch:
+    if arguments.branch_name == lakebase:
+        raise CommandFailed(f"{lakebase} is the name of the lakebase: choose another name")
+    if arguments.branch_name == arguments.parent:
+        raise CommandFailed(f"--from: {arguments.parent} cannot be made of itself: choose another name")
     lifetime_ms: int = EXPIRES_AFTER_MS if arguments.expires_after is None else arguments.expires_after
     spec = {
         "cluster": lakebase,
@@ -201,8 +205,6 @@ def _manifest(arguments: argparse.Namespace, lakebase: str, person: Person) -> B
 
 def _make(branches: Branches, person: Person, branch: Branch, seconds: float) -> None:
     name, began_at = branch.metadata.name, person.seconds()
-    if name == branches.lakebase:
-        raise CommandFailed(f"{name} is the name of the lakebase: choose another name")
     if branch.spec.parent:
         _living(branches, branch.spec.parent)
     taken = branches.find(name)
@@ -224,18 +226,12 @@ def _make(branches: Branches, person: Person, branch: Branch, seconds: float) ->
         if (found := branches.find(name)) is not None and found.is_over:
             branches.delete(name)
         raise
-    person.tell(f"branch {name} is ready after {person.seconds() - began_at:.1f} s{_origin(status)}")
-    person.tell(branches.how_to_connect(name))
-
-
-def _origin(status: ClusterStatus) -> str:
-    origin = status.origin
-    if origin is None:
-        return ""
-    at = f"{origin.at} (position {origin.lsn})" if origin.at else f"position {origin.lsn}"
-    return (
-        f": {origin.parent} as of {at}; {f'it expires at {origin.expires}' if origin.expires else 'it never expires'}"
+    origin, ready = (
+        from_status(name, status).origin,
+        f"branch {name} is ready after {person.seconds() - began_at:.1f} s",
     )
+    person.tell(ready if origin is None else f"{ready}: {origin_text(origin)}")
+    person.tell(branches.how_to_connect(name))
 
 
 def _extend(branches: Branches, person: Person, name: str, lifetime_ms: int) -> None:
@@ -263,5 +259,7 @@ def _existing(branches: Branches, name: str) -> FoundBranch:
         return found
     for entry in branches.read_status().branches:
         if (entry.name, entry.state) == (name, BranchState.UNCLAIMED):
-            raise CommandFailed(f"branch {name} is unclaimed: first declare a Branch with spec.id {entry.branch}")
+            raise CommandFailed(
+                f"branch {name} is unclaimed: first declare a Branch of that name with spec.id {entry.branch}"
+            )
     raise CommandFailed(f"{branches.lakebase} has no branch {name}: `{branches.command('branch')}` lists its branches")

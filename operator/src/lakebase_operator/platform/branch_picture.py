@@ -4,11 +4,33 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from lakebase_operator.api.branch_status import BranchState
-from lakebase_operator.moment import BranchRow
+from lakebase_operator.moment import BranchRow, History, Kept, Moment, Origin, Restore
 from lakebase_operator.platform.conversation import size_text, time_text
 
 _BUSY = "yellow"
-_STYLES = {BranchState.MADE: "", BranchState.REFUSED: "bold red", BranchState.EXPIRED: "dim"}
+_BAD = "bold red"
+_STYLES = {BranchState.MADE: "", BranchState.REFUSED: _BAD, BranchState.EXPIRED: "dim"}
+
+
+def past(moment: Moment) -> list[RenderableType]:
+    """Renders a branch's origin, the history, the last restore, kept states and branches; nothing for what there is not."""
+    parts: list[RenderableType] = []
+    if moment.origin is not None:
+        parts.append(Text(origin_text(moment.origin)))
+    if moment.history is not None:
+        parts.append(_history(moment.history))
+    if moment.restore is not None:
+        parts.append(_restore(moment.restore))
+    parts += map(_kept, moment.kept)
+    return [*parts, branch_tree(moment.branches)] if moment.branches else parts
+
+
+def origin_text(origin: Origin) -> str:
+    """Says where a branch comes from, and how long it stays."""
+    at = f"{origin.at} (position {origin.lsn})" if origin.at else f"position {origin.lsn}"
+    parts = [f"made of {origin.parent} as of {at}" if origin.lsn else f"made of {origin.parent}"]
+    parts.append(f"expires at {origin.expires}" if origin.expires else "never expires")
+    return ", ".join([*parts, f"holds {origin.holds_alone} alone"] if origin.holds_alone else parts)
 
 
 def branch_tree(branches: tuple[BranchRow, ...]) -> RenderableType:
@@ -30,3 +52,27 @@ def _cells(branch: BranchRow) -> tuple[str, ...]:
         time_text(branch.expires_ms) if branch.expires_ms else "never",
         "-" if branch.alone_bytes is None else size_text(branch.alone_bytes),
     )
+
+
+def _history(history: History) -> Text:
+    reach = f"back to {time_text(history.begins_ms)}" if history.begins_ms else "of unknown age"
+    return Text(f"history {reach}, {size_text(history.size_bytes)} in object storage")
+
+
+def _restore(restore: Restore) -> Text:
+    kind, position = "undo" if restore.is_undo else "restore", f"position {restore.lsn}"
+    target = f" to {time_text(restore.at_ms)} ({position})" if restore.at_ms else f" to {position}"
+    what = kind + (target if restore.lsn else "")
+    if restore.doing:
+        return Text(f"{what} is under way: {restore.doing}", style=_BUSY)
+    when = time_text(restore.finished_ms)
+    if restore.problem:
+        return Text(f"{what} failed at {when}, and changed nothing: {restore.problem}", style=_BUSY)
+    text = f"{what}, done at {when}\n  {restore.total_ms} ms, writes stood still for {restore.standstill_ms} ms"
+    lost = f"; without the commits after {restore.lost_after_lsn}, up to {restore.end_of_log}"
+    return Text(text + lost if restore.lost_after_lsn and restore.end_of_log else text)
+
+
+def _kept(kept: Kept) -> Text:
+    size = "" if kept.alone_bytes is None else f", holds {size_text(kept.alone_bytes)} alone"
+    return Text(f"kept state {kept.state}: left at {time_text(kept.left_ms)}, until {time_text(kept.until_ms)}{size}")

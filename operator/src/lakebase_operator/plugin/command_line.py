@@ -11,10 +11,13 @@ from pathlib import Path
 
 from lakebase_operator.api.quantities import parse_size
 from lakebase_operator.naming import check_cluster_name
-from lakebase_operator.platform import StatusUnreadable
+from lakebase_operator.platform import StatusUnreadable, branch_command, restore_command
+from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.credentials import NoApiServer, find_access
 from lakebase_operator.platform.reshard import HELP, TIMEOUT_SECONDS, parse_count
+from lakebase_operator.plugin.blocking import with_session
+from lakebase_operator.plugin.branch import branch
 from lakebase_operator.plugin.export import export
 from lakebase_operator.plugin.fence import fence
 from lakebase_operator.plugin.lakebase import Lakebase, NotDone
@@ -25,6 +28,7 @@ from lakebase_operator.plugin.render import ENGINE_IMAGE, render
 from lakebase_operator.plugin.report import report
 from lakebase_operator.plugin.requests import failover, switchover
 from lakebase_operator.plugin.reshard import reshard
+from lakebase_operator.plugin.restore import restore
 from lakebase_operator.plugin.status import status
 
 Verb = Callable[[Lakebase, argparse.Namespace], Awaitable[int]]
@@ -39,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         run: Callable[[argparse.Namespace], int] = parsed.run
         return run(parsed)
-    except (NotDone, NoApiServer, ApiFailed, StatusUnreadable) as error:
+    except (NotDone, CommandFailed, NoApiServer, ApiFailed, StatusUnreadable) as error:
         is_silent = isinstance(error, ApiFailed) and error.status == 0
         advice = ": does the cluster run that `kubectl config current-context` names?" if is_silent else ""
         print(f"kubectl lakebase: {error}{advice}", file=sys.stderr)
@@ -57,12 +61,15 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("-n", "--namespace", help="the lakebase's namespace (default: the kubeconfig's)")
     verbs = parser.add_subparsers(required=True, metavar="COMMAND")
 
-    def verb(name: str, run: Verb, text: str) -> argparse.ArgumentParser:
+    def command(name: str, run: Callable[[argparse.Namespace], int], text: str) -> argparse.ArgumentParser:
         added = verbs.add_parser(name, help=text, description=f"{text[0].upper()}{text[1:]}.")
         _take_namespace(added)
         added.add_argument("name", type=_lakebase, metavar="LAKEBASE")
-        added.set_defaults(run=partial(_with_lakebase, run))
+        added.set_defaults(run=run)
         return added
+
+    def verb(name: str, run: Verb, text: str) -> argparse.ArgumentParser:
+        return command(name, partial(_with_lakebase, run), text)
 
     added = verb("status", status, "show the health, the primary, and what needs attention")
     added.add_argument("--watch", action="store_true", help="refresh until Ctrl-C")
@@ -72,6 +79,8 @@ def _parser() -> argparse.ArgumentParser:
     added.add_argument("--since", default="", metavar="TIME", help="only lines newer than this: 30s, 5m, 2h")
     added = verb("psql", psql, "open psql on the primary, as its superuser")
     added.add_argument("arguments", nargs=argparse.REMAINDER, help="arguments for psql, after --")
+    branch_command.add_arguments(command("branch", partial(with_session, branch), branch_command.HELP))
+    restore_command.add_arguments(command("restore", partial(with_session, restore), restore_command.HELP))
     added = verb("switchover", switchover, "make a replica the primary, after stopping the old primary")
     added.add_argument(
         "--to", default="", metavar="COMPUTE", help="the new primary (default: the most advanced replica)"

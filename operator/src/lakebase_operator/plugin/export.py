@@ -6,15 +6,15 @@ import time
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.manifest import ManifestError
+from lakebase_operator.platform.conversation import Person
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.documents import owner_of, read_manifest, read_status
+from lakebase_operator.platform.kubernetes.documents import owner_of
 from lakebase_operator.platform.kubernetes.objects import labels, metadata
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.plugin.kubectl import follow
 from lakebase_operator.plugin.lakebase import Lakebase, NotDone
 from lakebase_operator.resources.kubernetes.export_pod import DIRECTORY, export_pod, new_claim
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import Object, owner_key
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.site import Role
 
@@ -28,7 +28,8 @@ _API_OUTAGE_SECONDS = 120.0
 async def export(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     """Runs the export pod to completion, and always deletes it. An interrupted pod removes its partial output."""
     claim: str = arguments.to
-    wanted = await _pod(lakebase, claim, arguments.at)
+    at = Person(_POLL_SECONDS).moment("--at", arguments.at) if arguments.at else ""
+    wanted = await _pod(lakebase, claim, at)
     name = str(metadata(wanted)["name"])
     if await lakebase.api.get("Pod", lakebase.namespace, name) is not None:
         raise NotDone(f"another export runs, or its command was killed: wait, or `kubectl delete pod {name}`")
@@ -45,15 +46,10 @@ async def export(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
 
 async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
     """Returns the export pod's definition. Raises: NotDone if the lakebase has no data or no page server to read from."""
-    found = await lakebase.find()
-    try:
-        cluster = read_manifest(found, is_accepted=True)
-    except ManifestError as error:
-        raise NotDone(f"its manifest has a mistake, correct that first: {error}") from error
-    stored = read_status(found)
-    if stored is None or stored.status.identity is None or not stored.status.shards:
+    found, cluster, status = await lakebase.find(), await lakebase.manifest(), await lakebase.status()
+    if status.identity is None or not status.shards:
         raise NotDone(f"{lakebase.name} has no data yet")
-    shards = [grant.shard for grant in stored.status.serving_shards]
+    shards = [grant.shard for grant in status.serving_shards]
     server = naming.page_server(lakebase.name, shards[0])
     pod = await lakebase.api.get("Pod", lakebase.namespace, server)
     if pod is None:
@@ -64,7 +60,7 @@ async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
     image = next(each["image"] for each in containers if each["name"] == Role.PAGE_SERVER.value)
     # The copy runs as the same user as the page server: the chart or the cluster may have chosen another one than the default.
     user = cast("dict[str, dict[str, int]]", pod["spec"]).get("securityContext", {}).get("runAsUser")
-    return export_pod(cluster, owner_of(found), stored.status.identity, shards, Defaults(image, user=user), claim, at)
+    return export_pod(cluster, owner_of(found), status.identity, shards, Defaults(image, user=user), claim, at)
 
 
 async def _ensure_claim(lakebase: Lakebase, claim: str, size_bytes: int) -> None:
@@ -80,7 +76,7 @@ async def _ensure_claim(lakebase: Lakebase, claim: str, size_bytes: int) -> None
     found = await lakebase.api.get("PersistentVolumeClaim", lakebase.namespace, claim)
     if found is None:
         raise NotDone(f"there is no volume claim {claim}: --size makes one, with room for the whole database")
-    if naming.LABEL_CLUSTER in labels(found):
+    if owner_key(labels(found)):
         raise NotDone(f"volume claim {claim} belongs to a lakebase: name another one")
 
 

@@ -18,7 +18,7 @@ async def fence(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     release: bool = arguments.release
     # Release removes the field instead of setting it to false, which restores the resource exactly.
     changes: dict[str, object] = {"spec": {"fenced": None if release else True}}
-    await lakebase.find()
+    await lakebase.find_lakebase("fence")
     changed = await lakebase.api.merge("LakebaseCluster", lakebase.namespace, lakebase.name, changes)
     generation = cast("int", metadata(changed)["generation"])
     deadline = time.monotonic() + FENCE_SECONDS

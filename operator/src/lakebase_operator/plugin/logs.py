@@ -3,9 +3,11 @@
 import argparse
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from datetime import UTC, datetime
 
 from lakebase_operator import naming
+from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.plugin.kubectl import read_lines
 from lakebase_operator.plugin.lakebase import Lakebase
 
@@ -19,16 +21,21 @@ _LINE = re.compile(r"\[pod/([^/]+)/[^\]]*\] (\S+) ?(.*)", re.DOTALL)
 async def logs(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     """Prints the logs in time order. With --follow, prints lines as they arrive from the pods that exist at the start."""
     await lakebase.find()
-    lines = read_lines(command(lakebase.namespace, lakebase.name, arguments.member, arguments.since, arguments.follow))
+    if lakebase.is_branch:
+        # An expired or refused branch has no pods, and kubectl would not say why.
+        with suppress(StatusUnreadable):
+            await lakebase.status()
+    lines = read_lines(
+        command(lakebase.namespace, lakebase.selector, arguments.member, arguments.since, arguments.follow)
+    )
     for line in map(_shown, lines) if arguments.follow else merged(lines):
         print(line, flush=arguments.follow)
     return 0
 
 
-def command(namespace: str, name: str, member: str, since: str, follow: bool) -> list[str]:
-    """Returns kubectl's arguments. Following without `since` starts with the last few lines of each member."""
-    labels = {naming.LABEL_CLUSTER: name, **({naming.LABEL_MEMBER: member} if member else {})}
-    selector = ",".join(f"{label}={value}" for label, value in labels.items())
+def command(namespace: str, owner: str, member: str, since: str, follow: bool) -> list[str]:
+    """Returns kubectl's arguments. owner: a label selector. Following without `since` starts with each member's last lines."""
+    selector = f"{owner},{naming.LABEL_MEMBER}={member}" if member else owner
     found = ["logs", "--namespace", namespace, "--selector", selector, "--prefix", "--timestamps", "--ignore-errors"]
     if since:
         found += ["--since", since]

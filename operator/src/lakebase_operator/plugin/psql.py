@@ -15,7 +15,7 @@ async def psql(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     if not primary:
         raise NotDone("there is no primary")
     # Read the spec without validation: an unrelated mistake in the manifest must not lock the user out.
-    bootstrap = cast("dict[str, dict[str, dict[str, str]]]", (await lakebase.find())["spec"])["bootstrap"]
+    bootstrap = cast("dict[str, dict[str, dict[str, str]]]", (await lakebase.find_host())["spec"])["bootstrap"]
     declared = bootstrap.get("initdb") or bootstrap.get("import") or {}
     terminal = ["--stdin", *(["--tty"] if sys.stdin.isatty() else [])]
     command = ["psql", "--host", f"{DATA}/run", "--username", "postgres"]

@@ -24,7 +24,7 @@ _PUBLIC = {
 """Keys of Secrets whose values are public. Redacting them would remove all member names from a report."""
 _NOISE = {"managedFields", "kubectl.kubernetes.io/last-applied-configuration"}
 """Fields that are left out of a report, because they repeat the object's contents in another format."""
-_STATEMENTS = {"postInitSQL"}
+_STATEMENTS = {"postInitSQL", "onCreateSQL"}
 """Fields with a user's SQL, which are removed entirely: passwords can take too many forms there."""
 
 _WORD = (

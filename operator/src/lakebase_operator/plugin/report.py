@@ -14,11 +14,11 @@ from lakebase_operator.platform.kubernetes.api import KINDS, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import labels, metadata
 from lakebase_operator.plugin.documents import as_yaml
 from lakebase_operator.plugin.kubectl import read
-from lakebase_operator.plugin.lakebase import Lakebase, NotDone
+from lakebase_operator.plugin.lakebase import Lakebase, NotDone, host_of
 from lakebase_operator.plugin.logs import LINES_MAX
 from lakebase_operator.plugin.redaction import Redaction
 from lakebase_operator.plugin.status import as_text
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
 from lakebase_operator.resources.site import Port, Role
 
@@ -84,15 +84,23 @@ def write(path: Path, findings: Findings) -> None:
 
 async def _collect(lakebase: Lakebase, found: Object) -> Findings:
     findings = Findings(documents={"lakebase.yaml": [found]}, texts={"status.txt": as_text(found)})
-    selector = f"{naming.LABEL_CLUSTER}={lakebase.name}"
+    selector = lakebase.selector
     for kind in _OWNED:
         findings.documents[f"resources/{KINDS[kind].plural}.yaml"] = await _list(
             lakebase, kind, lakebase.namespace, selector, findings
         )
     findings.secrets = await _list(lakebase, "Secret", lakebase.namespace, selector, findings)
+    if lakebase.is_branch:
+        hosts = findings.documents["host.yaml"] = await _get(lakebase, LAKEBASE, lakebase.host_name, findings)
+        # The branch's pods and logs may repeat what the Secrets of its lakebase hold.
+        of_host = f"{naming.LABEL_CLUSTER}={lakebase.host_name}"
+        findings.secrets += await _list(lakebase, "Secret", lakebase.namespace, of_host, findings)
+    else:
+        hosts = [found]
+        await _collect_branches(lakebase, findings)
     # Read the spec without validation: an invalid manifest may be the reason for the report.
-    spec = cast("dict[str, dict[str, dict[str, str]]]", found["spec"])
-    for named in (spec["objectStorage"].get("credentials"), spec.get("certificateAuthority")):
+    spec = cast("dict[str, dict[str, dict[str, str]]]", hosts[0]["spec"] if hosts else {})
+    for named in (spec.get("objectStorage", {}).get("credentials"), spec.get("certificateAuthority")):
         if named:
             findings.secrets += await _get(lakebase, "Secret", str(named["secretName"]), findings)
     events = await _list(lakebase, "Event", lakebase.namespace, "", findings)
@@ -101,6 +109,16 @@ async def _collect(lakebase: Lakebase, found: Object) -> Findings:
     findings.documents["operator.yaml"] = operators
     await _collect_from_pods(findings, [*findings.documents["resources/pods.yaml"], *operators])
     return findings
+
+
+async def _collect_branches(lakebase: Lakebase, findings: Findings) -> None:
+    """Adds a lakebase's Branch resources and their pods. The logs of those pods are in the report of each branch."""
+    listed = await _list(lakebase, BRANCH, lakebase.namespace, "", findings)
+    if branches := [branch for branch in listed if host_of(branch) == lakebase.name]:
+        selector = f"{naming.LABEL_BRANCH_OF}={lakebase.name}"
+        findings.documents["branches.yaml"] = branches
+        findings.documents["branch-pods.yaml"] = await _list(lakebase, "Pod", lakebase.namespace, selector, findings)
+        findings.secrets += await _list(lakebase, "Secret", lakebase.namespace, selector, findings)
 
 
 async def _collect_from_pods(findings: Findings, pods: Sequence[Object]) -> None:

@@ -2,14 +2,11 @@
 
 import argparse
 import asyncio
-import json
 import time
 import uuid
 
-from pydantic import TypeAdapter
 from rich.console import Console
 
-from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.local.picture import failovers
@@ -35,8 +32,7 @@ async def failover(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
 async def _submit(lakebase: Lakebase, request: Request) -> int:
     """Writes the request, and waits until the operator has carried it out or refused it."""
     term = (await lakebase.status()).term
-    text = json.dumps(TypeAdapter(Request).dump_python(request, mode="json"))
-    await lakebase.api.annotate("LakebaseCluster", lakebase.namespace, lakebase.name, {naming.ANNOTATION_REQUEST: text})
+    await lakebase.write_request(request)
     deadline = time.monotonic() + _REQUEST_SECONDS
     status = ClusterStatus()
     while time.monotonic() < deadline:
@@ -44,8 +40,9 @@ async def _submit(lakebase: Lakebase, request: Request) -> int:
         if status.last_request == request.id and status.failover is None:
             done = [record for record in status.failovers if record.to.term > term]
             if not done:
+                kind = "branch" if lakebase.is_branch else "lakebase"
                 raise NotDone(
-                    f"refused: `kubectl describe lakebase {lakebase.name}` shows why, in the event RequestRefused"
+                    f"refused: `kubectl describe {kind} {lakebase.name}` shows why, in the event RequestRefused"
                 )
             Console(highlight=False).print(failovers(tuple(done[:1])), soft_wrap=True)
             return 0

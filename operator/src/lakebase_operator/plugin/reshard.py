@@ -7,8 +7,6 @@ from typing import cast
 
 from rich.console import Console
 
-from lakebase_operator.api.manifest import ManifestError
-from lakebase_operator.platform.kubernetes.documents import read_manifest
 from lakebase_operator.platform.kubernetes.objects import metadata
 from lakebase_operator.platform.local.progress import Progress
 from lakebase_operator.platform.reshard import NotResharded, ShardsWish, counts_to_declare
@@ -21,17 +19,15 @@ async def reshard(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     """Waits until the lakebase has this many page servers. The change goes on if the command is interrupted."""
     deadline, text = time.monotonic() + cast("float", arguments.timeout), ""
     try:
-        declared = read_manifest(await lakebase.find(), is_accepted=True).spec.page_servers
+        declared = (await lakebase.manifest()).spec.page_servers
         with Progress(Console(highlight=False)) as progress:
             for count in counts_to_declare(declared, await lakebase.status(), arguments.count):
                 changes: dict[str, object] = {"spec": {"pageServers": {"shards": count}}}
-                changed = await lakebase.api.merge("LakebaseCluster", lakebase.namespace, lakebase.name, changes)
+                changed = await lakebase.api.merge(lakebase.kind, lakebase.namespace, lakebase.name, changes)
                 wish = ShardsWish(count, cast("int", metadata(changed)["generation"]), deadline)
                 while not (text := wish.confirmation(status := await lakebase.status(), time.monotonic())):
                     progress.show(status)
                     await asyncio.sleep(_POLL_SECONDS)
-    except ManifestError as error:
-        raise NotDone(f"its manifest has a mistake, correct that first: {error}") from error
     except NotResharded as error:
         raise NotDone(str(error)) from error
     print(text)

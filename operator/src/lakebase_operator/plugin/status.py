@@ -39,7 +39,7 @@ async def status(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
 
 
 def shown(found: Object) -> RenderableType:
-    """Renders a LakebaseCluster for the terminal. Raises: StatusUnreadable."""
+    """Renders a LakebaseCluster or a Branch for the terminal. Raises: StatusUnreadable."""
     status, meta = _status(found), metadata(found)
     parts = [picture(from_status(str(meta["name"]), status))]
     if meta["generation"] not in (status.observed_generation, status.refused_generation):

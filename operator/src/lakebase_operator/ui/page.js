@@ -93,7 +93,7 @@ function makeMember(member) {
 
 function showMember(row, member) {
   const [name, state, term, lsn, lag, serves] = row.children;
-  const role = member.kind === "compute" ? member.role : "";
+  const role = member.of_state ? `${member.of_state} state` : member.kind === "compute" ? member.role : "";
   const roleShown = name.lastChild;
   if (roleShown.textContent && roleShown.textContent !== role) restartAnimation(row, "fresh");
   text(roleShown, role);
@@ -137,7 +137,64 @@ function notes(lakebase) {
     if (member.end.includes(":")) found.push(`${member.name}: ${member.end}`);
     if (member.note) found.push(`${member.name}: ${member.note}`);
   }
+  found.push(...lakebase.branches.filter((branch) => branch.note).map((branch) => `${branch.name}: ${branch.note}`));
   return [...new Set([...found, ...lakebase.waiting])];
+}
+
+// --- History, restores and branches ------------------------------------------------------------------------------------
+
+function restoreText(restore) {
+  const target = restore.at_ms ? ` to ${timeOf(restore.at_ms)} (position ${restore.lsn})` : ` to position ${restore.lsn}`;
+  const what = (restore.is_undo ? "Undo" : "Restore") + (restore.lsn ? target : "");
+  if (restore.doing) return `${what} is under way: ${restore.doing}.`;
+  if (restore.problem) return `${what} failed at ${timeOf(restore.finished_ms)}, and changed nothing: ${restore.problem}`;
+  const lost = restore.lost_after_lsn && restore.end_of_log ? ` Without the commits after ${restore.lost_after_lsn}, up to ${restore.end_of_log}.` : "";
+  return `${what}, done at ${timeOf(restore.finished_ms)}. Writes stood still for ${number(restore.standstill_ms)} ms.${lost}`;
+}
+
+function pastLines({ origin, history, restore, kept }) {
+  const lines = [];
+  if (origin) {
+    const at = origin.at ? ` as of ${timeOf(Date.parse(origin.at))}` : origin.lsn ? ` as of position ${origin.lsn}` : "";
+    const expires = origin.expires ? `expires at ${timeOf(Date.parse(origin.expires))}` : "never expires";
+    lines.push(`A branch of ${origin.parent}${at}; it ${expires}${origin.holds_alone ? `, and holds ${origin.holds_alone} alone` : ""}.`);
+  }
+  if (history) {
+    const reach = history.begins_ms ? `reaches back to ${timeOf(history.begins_ms)}, and ` : "";
+    lines.push(`The history ${reach}takes ${bytes(history.size_bytes)} in object storage.`);
+  }
+  if (restore) lines.push(restoreText(restore));
+  for (const state of kept) {
+    const size = state.alone_bytes === null ? "" : `, holds ${bytes(state.alone_bytes)} alone`;
+    lines.push(`Kept state ${state.state}: left at ${timeOf(state.left_ms)}, until ${timeOf(state.until_ms)}${size}.`);
+  }
+  return lines;
+}
+
+function makeBranch() {
+  const name = element("th");
+  name.scope = "row";
+  return element("tr", "", name, element("td"), element("td"), element("td"), element("td"), element("td", "number"));
+}
+
+function showBranch(row, branch) {
+  const [name, state, parent, since, expires, size] = row.children;
+  text(name, branch.name);
+  name.style.setProperty("--depth", branch.depth);
+  text(state, branch.state);
+  state.className = { Made: "", Expired: "dim", Refused: "bad" }[branch.state] ?? "busy";
+  text(parent, branch.parent);
+  text(since, branch.at_ms ? timeOf(branch.at_ms) : branch.lsn);
+  text(expires, branch.expires_ms ? timeOf(branch.expires_ms) : "never");
+  text(size, branch.alone_bytes === null ? "" : bytes(branch.alone_bytes));
+}
+
+function showPast(lakebase) {
+  const lines = pastLines(lakebase);
+  byId("past-section").hidden = lines.length === 0;
+  keyed(byId("past"), lines, (line) => line, () => element("li"), text);
+  byId("branches-section").hidden = lakebase.branches.length === 0;
+  keyed(byId("branches"), lakebase.branches, (branch) => branch.name, makeBranch, showBranch);
 }
 
 // --- Changes of the primary --------------------------------------------------------------------------------------------
@@ -220,9 +277,11 @@ function showRates(lakebase) {
 // --- Everything --------------------------------------------------------------------------------------------------------
 
 function newsOf(lakebase) {
-  const { change, changes, primary, term } = lakebase;
+  const { change, changes, primary, term, restore } = lakebase;
+  if (lakebase.end) return lakebase.end;
   if (change?.phase === "stopped") return "The log ends below a commit that was reported: a person has to decide.";
   if (change) return `${change.target} takes over from ${change.source || "nobody"}, in term ${change.term}.`;
+  if (restore?.doing) return restoreText(restore);
   if (!primary) return "There has been no primary yet.";
   const last = changes.find((known) => known.term === term);
   const since = last ? `, since ${timeOf(last.finished_ms)}` : "";
@@ -233,7 +292,7 @@ function showLakebases(state) {
   const { lakebases, shown } = state;
   byId("choice").hidden = lakebases.length < 2;
   if (lakebases.length < 2) return;
-  const troubled = lakebases.filter((known) => known.phase !== "Ready").length;
+  const troubled = lakebases.filter((known) => !["Ready", "Expired"].includes(known.phase)).length;
   text(byId("known"), troubled ? `${troubled} of ${lakebases.length} not ready` : `${lakebases.length} lakebases`);
   const select = byId("lakebases");
   keyed(select, lakebases, (known) => known.name, (known) => new Option("", known.name), (option, known) => {
@@ -282,6 +341,7 @@ function show(state) {
   const found = notes(lakebase);
   byId("notes-section").hidden = found.length === 0;
   keyed(byId("notes"), found, (note) => note, () => element("li"), text);
+  showPast(lakebase);
   const changes = [...(lakebase.change ? [lakebase.change] : []), ...lakebase.changes];
   const longest = Math.max(1, ...changes.map((change) => change.total_ms));
   keyed(byId("changes"), changes, (change) => change.term, makeChange, (row, change) => showChange(row, change, longest));

@@ -12,6 +12,7 @@ from rich.text import Text
 
 from lakebase_operator.api.status import FailoverRecord
 from lakebase_operator.moment import Change, Member, Moment, finished
+from lakebase_operator.platform.branch_picture import past
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
 _WAITING_MAX = 8
@@ -22,6 +23,8 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
 
     ports: each member's port, by name.
     """
+    if moment.end:
+        return Group(Text.assemble((f"branch {moment.name}", "bold"), "  ", (moment.phase, _BUSY)), Text(moment.end))
     parts: list[RenderableType] = [_headline(moment)]
     if moment.members:
         parts.append(_members(moment.members, ports or {}))
@@ -39,7 +42,7 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
         parts.append(Text(f"page servers: {moment.shards_note}", style="dim"))
     if moment.change is not None:
         parts.append(_under_way(moment.change))
-    return Group(*parts, *(_finished_change(change) for change in moment.changes))
+    return Group(*parts, *past(moment), *(_finished_change(change) for change in moment.changes))
 
 
 def failovers(records: tuple[FailoverRecord, ...]) -> RenderableType:
@@ -49,7 +52,7 @@ def failovers(records: tuple[FailoverRecord, ...]) -> RenderableType:
 
 def _headline(moment: Moment) -> Text:
     text = Text.assemble(
-        (f"lakebase {moment.name}", "bold"),
+        (f"{'lakebase' if moment.origin is None else 'branch'} {moment.name}", "bold"),
         "  ",
         (moment.phase or "not begun", _GOOD if moment.phase == "Ready" else _BUSY),
         f"  primary {moment.primary or '-'}  term {moment.term}",
@@ -67,6 +70,8 @@ def _members(members: tuple[Member, ...], ports: Mapping[str, int]) -> Table:
         table.add_column(column, justify="right" if column == "lag" else "left")
     for member in members:
         process = Text(member.end.partition(":")[0], style=_BAD) if member.end else Text("runs", style=_GOOD)
+        if member.of_state:
+            process = Text(f"{member.of_state} state", style="dim")
         port = [str(ports.get(member.name, ""))] if ports else []
         lag = "" if member.lag_bytes is None else _bytes(member.lag_bytes)
         role = Text(member.role, style="bold" if member.role == "primary" else "")

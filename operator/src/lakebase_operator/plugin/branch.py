@@ -1,0 +1,100 @@
+"""`kubectl lakebase branch`: the shared command (`platform/branch_command.py`), on resources of the kind Branch."""
+
+import argparse
+from datetime import datetime
+from http import HTTPStatus
+
+from lakebase_operator import naming
+from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.quantities import format_duration
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.platform import branch_command
+from lakebase_operator.platform.branch_command import FoundBranch
+from lakebase_operator.platform.conversation import CommandFailed, Person
+from lakebase_operator.platform.kubernetes.api import ApiFailed
+from lakebase_operator.platform.kubernetes.documents import read_status
+from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.plugin.blocking import Session
+from lakebase_operator.plugin.lakebase import Lakebase, host_of
+from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
+
+
+def branch(session: Session, person: Person, arguments: argparse.Namespace) -> None:
+    """Lists, makes, extends or deletes branches. A branch's name in the place of the lakebase's stands for `--from`."""
+    named = session.lakebase
+    host = session.wait(named.find_host())
+    is_making = arguments.branch_name is not None and not arguments.delete and arguments.extend is None
+    if is_making and "deletionTimestamp" in metadata(host):
+        raise CommandFailed(f"{named.host_name} is being deleted, and its branches go with it")
+    if is_making and named.is_branch:
+        if arguments.parent not in (None, named.name):
+            raise CommandFailed(
+                f"{named.name} is a branch itself: name its lakebase {named.host_name}, or leave --from out"
+            )
+        arguments.parent = named.name
+    branch_command.run(arguments, _Resources(session, person, arguments.timeout), person)
+
+
+class _Resources:
+    """The Branch resources of one lakebase; implements `branch_command.Branches`."""
+
+    def __init__(self, session: Session, person: Person, timeout_seconds: float) -> None:
+        self._session = session
+        self._person = person
+        self._timeout_seconds = timeout_seconds
+        self._api, self._namespace = session.lakebase.api, session.lakebase.namespace
+        self.lakebase = session.lakebase.host_name
+        self._uids: dict[str, str] = {}
+        """The resources as `find` saw them last, so that a newer one of the same name is not deleted in their place."""
+
+    def command(self, verb: str) -> str:
+        return self._session.command(verb, self.lakebase)
+
+    def read_status(self) -> ClusterStatus:
+        return self._session.wait(Lakebase(self._api, self._namespace, self.lakebase).status())
+
+    def find(self, name: str) -> FoundBranch | None:
+        found = self._get(BRANCH, name)
+        if found is None:
+            return None
+        meta, stored = metadata(found), read_status(found)
+        self._uids[name] = str(meta["uid"])
+        created_ms = int(datetime.fromisoformat(str(meta["creationTimestamp"])).timestamp() * 1000)
+        return FoundBranch(host_of(found), created_ms, None if stored is None else stored.status)
+
+    def create(self, branch: Branch) -> None:
+        name = branch.metadata.name
+        if self._get(LAKEBASE, name) is not None:
+            raise CommandFailed(f"{name} is the name of a lakebase in namespace {self._namespace}: choose another name")
+        document = branch.model_dump(mode="json", by_alias=True, exclude_unset=True)
+        try:
+            self._session.wait(self._api.create({**document, "metadata": {"name": name, "namespace": self._namespace}}))
+        except ApiFailed as error:
+            if error.is_conflict:
+                raise CommandFailed(f"a branch {name} was made meanwhile: choose another name") from error
+            if error.status == HTTPStatus.NOT_FOUND:
+                raise CommandFailed(
+                    f"this cluster lacks the CustomResourceDefinition branches.{naming.API_GROUP}: "
+                    "upgrade the operator's chart, or apply its crds"
+                ) from error
+            raise
+
+    def set_expiry(self, name: str, expires_after_ms: int | None) -> None:
+        changes: Object = {"spec": {"expiresAfter": expires_after_ms and format_duration(expires_after_ms)}}
+        self._session.wait(self._api.merge(BRANCH, self._namespace, name, changes))
+
+    def delete(self, name: str) -> None:
+        uid, deadline = self._uids[name], self._person.seconds() + self._timeout_seconds
+        self._session.wait(self._api.delete(BRANCH, self._namespace, name, uid))
+        while (found := self._get(BRANCH, name)) is not None and metadata(found)["uid"] == uid:
+            if self._person.seconds() > deadline:
+                raise CommandFailed(f"branch {name} is marked for deletion, but is still there: does the operator run?")
+            self._person.progress(f"removing the members of {name}")
+            self._person.pause()
+
+    def how_to_connect(self, name: str) -> str:
+        where = f"Service {naming.read_write(name)}, login in Secret {naming.application(name)}"
+        return f"{where}; `{self._session.command('psql', name)}`"
+
+    def _get(self, kind: str, name: str) -> Object | None:
+        return self._session.wait(self._api.get(kind, self._namespace, name))

@@ -1,0 +1,33 @@
+"""`kubectl lakebase restore`: the shared command (`platform/restore_command.py`), with requests in an annotation."""
+
+import argparse
+
+from lakebase_operator.api.manifest import ManifestError
+from lakebase_operator.platform import restore_command
+from lakebase_operator.platform.conversation import Person
+from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, read_request
+from lakebase_operator.plugin.blocking import Session
+from lakebase_operator.plugin.lakebase import NotDone
+
+
+def restore(session: Session, person: Person, arguments: argparse.Namespace) -> None:
+    """Returns when the restore or the undo is done."""
+    lakebase = session.lakebase
+    found = session.wait(lakebase.find())
+    if lakebase.is_branch:
+        instead = f"{session.command('branch', lakebase.name)} --name NAME --at MOMENT"
+        raise NotDone(f"{lakebase.name} is a branch, which cannot be restored: branch from it with `{instead}`")
+    try:
+        # A mistake in the latest manifest must not stand in the way: the operator goes by the accepted one, too.
+        spec = AcceptedManifest(record=lambda _: None).read(found).spec
+    except ManifestError as error:
+        raise NotDone(f"its manifest has a mistake, correct that first: {error}") from error
+    restorable = restore_command.Restorable(
+        name=lakebase.name,
+        undo_for_ms=spec.retention.undo_for,
+        command=lambda verb: session.command(verb, lakebase.name),
+        read_status=lambda: session.wait(lakebase.status()),
+        read_request=lambda: read_request(session.wait(lakebase.find())),
+        write_request=lambda request: session.wait(lakebase.write_request(request)),
+    )
+    restore_command.run(arguments, restorable, person)

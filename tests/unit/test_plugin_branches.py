@@ -1,0 +1,236 @@
+"""`kubectl lakebase branch` and `restore`, and the other verbs on a branch, against an API server in memory."""
+
+import asyncio
+import json
+import shlex
+import threading
+import time
+import zipfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import cast
+
+import pytest
+from aiohttp import web
+
+from lakebase_operator import naming
+from lakebase_operator.api.quantities import parse_duration
+from lakebase_operator.platform.kubernetes.objects import annotations, metadata
+from lakebase_operator.plugin.command_line import main
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_testing.api_in_memory import ApiInMemory, served
+from lakebase_testing.waiting import PATIENCE_SECONDS
+
+SHOP = "/apis/lakebase.dev/v1alpha1/namespaces/shop"
+DEMO, BRANCHES = f"{SHOP}/lakebaseclusters/demo", f"{SHOP}/branches"
+ORIGIN = {"parent": "demo", "lsn": "0/30", "at": "2026-12-22T07:00:00Z", "expires": "2026-12-29T07:00:00Z"}
+READY: Object = {"phase": "Ready", "primary": "pr-1-0", "origin": ORIGIN, "observedGeneration": 1}
+EXPIRED: Object = {"phase": "Expired", "summary": "it has expired", "origin": ORIGIN, "observedGeneration": 1}
+
+
+class Cluster(ApiInMemory):
+    """An API server with the lakebase `demo`, and an operator that gives each new Branch the status `fate`."""
+
+    def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
+        super().__init__()
+        self._capsys = capsys
+        self.fate = READY
+        spec = {"objectStorage": {"url": "s3://bucket/demo"}, "bootstrap": {"initdb": {"database": "shop"}}}
+        status: Object = {"identity": {"cluster": "c", "branch": "present"}}
+        self.add(DEMO, "LakebaseCluster", {**spec, "retention": {"undoFor": "2h"}}, status)
+
+    def add(self, path: str, kind: str, spec: Object, status: Object) -> None:
+        """Stores a resource."""
+        meta = {"name": path.rpartition("/")[2], "namespace": "shop", "generation": 1}
+        self.write(
+            path,
+            {"apiVersion": "lakebase.dev/v1alpha1", "kind": kind, "metadata": meta, "spec": spec, "status": status},
+        )
+
+    def add_branch(self, name: str, status: Object, cluster: str = "demo") -> None:
+        """Stores a Branch."""
+        self.add(f"{BRANCHES}/{name}", "Branch", {"cluster": cluster, "onCreateSQL": ["SELECT 'private'"]}, status)
+
+    def spec(self, name: str) -> Object:
+        """Returns a Branch's spec."""
+        return cast("Object", self.objects[f"{BRANCHES}/{name}"]["spec"])
+
+    def type(self, line: str, expected: int = 0) -> str:
+        """Runs the plugin, checks its exit status, and returns all that it has printed."""
+        ended = main(shlex.split(line))
+        shown = "".join(self._capsys.readouterr())
+        assert ended == expected, shown
+        return shown
+
+    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+        """Answers, and then lets the operator work."""
+        answer = await super().answer(request)
+        for path, found in list(self.objects.items()):
+            if path.startswith(BRANCHES) and "status" not in found:
+                self.write(path, {"metadata": {}, "status": self.fate})
+        if text := annotations(self.objects[DEMO]).get(naming.ANNOTATION_REQUEST):
+            preview = {"request": json.loads(text)["id"], "branch": "present", "lsn": "0/30", "newestLsn": "0/40"}
+            cast("Object", self.objects[DEMO]["status"])["restoreAnswer"] = preview
+        return answer
+
+
+@pytest.fixture
+def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Iterator[Cluster]:
+    """The cluster that the kubeconfig names. It runs in a thread, since the plugin has an event loop of its own."""
+    found, started, done = Cluster(capsys), threading.Event(), threading.Event()
+
+    async def serve() -> None:
+        async with served(found.answer) as access:
+            content = {
+                "clusters": [{"name": "c", "cluster": {"server": access.configuration.host}}],
+                "users": [{"name": "u", "user": {"token": "secret"}}],
+                "contexts": [{"name": "x", "context": {"cluster": "c", "user": "u", "namespace": "shop"}}],
+                "current-context": "x",
+            }
+            (tmp_path / "config").write_text(json.dumps(content))
+            started.set()
+            await asyncio.to_thread(done.wait)
+
+    thread = threading.Thread(target=lambda: asyncio.run(serve()))
+    thread.start()
+    try:
+        assert started.wait(PATIENCE_SECONDS)
+        monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+        yield found
+    finally:
+        done.set()
+        thread.join()
+
+
+def test_a_branch_is_declared_with_only_what_was_asked_for(cluster: Cluster) -> None:
+    """A time is stored in UTC, and a branch expires after a week unless the person says otherwise."""
+    shown = cluster.type("branch demo --name pr-1 --at '2026-12-22 08:00+01:00' -n shop")
+    cluster.type("branch pr-1 --name pr-2 --expires-after never --on-create-sql 'SELECT 1' --on-create-sql 'SELECT 2'")
+
+    assert cluster.spec("pr-1") == {"cluster": "demo", "at": "2026-12-22T07:00:00Z", "expiresAfter": "7d"}
+    assert cluster.spec("pr-2") == {"cluster": "demo", "parent": "pr-1", "onCreateSQL": ["SELECT 1", "SELECT 2"]}
+    assert "made of demo as of 2026-12-22T07:00:00Z (position 0/30), expires at 2026-12-29T07:00:00Z" in shown
+    assert "Service pr-1-rw, login in Secret pr-1-app; `kubectl lakebase psql pr-1 -n shop`" in shown
+
+
+def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster: Cluster) -> None:
+    """Above all, a taken name must not cost its owner anything."""
+    cluster.add_branch("pr-1", READY)
+    cluster.add_branch("old", EXPIRED)
+    cluster.add_branch("theirs", EXPIRED, cluster="other")
+    cluster.add(f"{SHOP}/lakebaseclusters/other", "LakebaseCluster", {}, {})
+    cluster.fate = {"phase": "Refused", "summary": "the history begins later"}
+    before = dict(cluster.objects)
+    sentences = {
+        "--name pr-1": "there is a branch pr-1 already",
+        "--name demo": "demo is the name of the lakebase",
+        "--name other": "other is the name of a lakebase in namespace shop",
+        "--name theirs": "theirs is the name of a branch of other",
+        "--name theirs --delete": "demo has no branch theirs",
+        "--name new --from gone": "demo has no branch gone",
+        "--name new --from old": "branch old has expired at 2026-12-29T07:00:00Z",
+        "--name old --extend 1d": "branch old has expired",
+        "--name new --at soon": "--at: 'soon' is no moment",
+        "--name new --at ''": "--at: '' is no moment",
+        "--name new --at 0/1": "branch new is refused: the history begins later",
+        "--name pr-1 --delete --at 0/1": "--at is for a new branch",
+        "--delete": "--delete needs the branch's name",
+    }
+
+    for options, sentence in sentences.items():
+        assert sentence in cluster.type(f"branch demo {options}", 1)
+    cluster.refused, cluster.refusal = BRANCHES, {"code": 404}
+    assert "lacks the CustomResourceDefinition branches.lakebase.dev" in cluster.type("branch demo --name new", 1)
+
+    assert cluster.objects == before
+
+
+def test_an_expired_branch_gives_up_its_name(cluster: Cluster) -> None:
+    """A pull request that is opened again asks for the same name."""
+    cluster.add_branch("pr-1", EXPIRED)
+    uid = metadata(cluster.objects[f"{BRANCHES}/pr-1"])["uid"]
+
+    cluster.type("branch demo --name pr-1")
+
+    assert metadata(cluster.objects[f"{BRANCHES}/pr-1"])["uid"] != uid
+
+
+def test_a_branch_that_is_not_ready_in_time_stays_declared(cluster: Cluster) -> None:
+    """It may only be waiting for a node."""
+    cluster.fate = {"phase": "Creating", "waiting": ["pr-1-0: no node"]}
+
+    assert "stays declared: pr-1-0: no node" in cluster.type("branch demo --name pr-1 --timeout 0.01", 1)
+    assert cluster.spec("pr-1")
+
+
+def test_an_extension_counts_from_now(cluster: Cluster) -> None:
+    """`spec.expiresAfter` counts from the branch's creation, so one more day of an old branch is not `1d`."""
+    cluster.add_branch("pr-1", READY)
+    created = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - 6 * 86_400))
+    cluster.write(f"{BRANCHES}/pr-1", {"metadata": {"creationTimestamp": created}})
+
+    cluster.type("branch demo --name pr-1 --extend 2d")
+    assert 0 <= parse_duration(cluster.spec("pr-1")["expiresAfter"]) - 8 * 86_400_000 < PATIENCE_SECONDS * 1000
+    cluster.type("branch demo --name pr-1 --extend never")
+    assert "expiresAfter" not in cluster.spec("pr-1")
+    cluster.type("branch demo --name pr-1 --delete")
+    assert list(cluster.objects) == [DEMO]
+    assert "demo has no branches" in cluster.type("branch demo")
+
+
+def test_other_verbs_take_the_name_of_a_branch(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """psql opens the database that the lakebase declares. An expired branch has no pod to ask, and says so."""
+    cluster.add_branch("pr-1", READY)
+    cluster.add_branch("old", EXPIRED)
+    run: list[str] = []
+
+    def execvp(_: str, words: list[str]) -> None:
+        run.extend(words)
+        raise SystemExit
+
+    monkeypatch.setattr("os.execvp", execvp)
+    with pytest.raises(SystemExit):
+        main(["psql", "pr-1"])
+
+    assert (run[run.index("--") - 1], run[-1]) == ("pr-1-0", "shop")
+    assert cluster.type("status pr-1").startswith("branch pr-1  Ready  primary pr-1-0")
+    assert cluster.type("status old", 1) == "branch old  Expired\nit has expired\n"
+    for verb in ("psql", "logs", "switchover"):
+        assert "branch old has expired" in cluster.type(f"{verb} old", 1)
+    assert "`fence` works only on a lakebase" in cluster.type("fence pr-1", 1)
+    assert "pr-1 is a branch, which cannot be restored" in cluster.type("restore pr-1 --undo", 1)
+
+
+@pytest.mark.parametrize(("name", "file"), [("demo", "branches.yaml"), ("pr-1", "host.yaml")])
+def test_a_report_has_the_branch_without_its_statements(cluster: Cluster, name: str, file: str, tmp_path: Path) -> None:
+    """Statements that make data anonymous name that data, and may set passwords."""
+    cluster.add_branch("pr-1", READY)
+
+    cluster.type(f"report {name} -o {tmp_path}/report.zip")
+
+    with zipfile.ZipFile(tmp_path / "report.zip") as archive:
+        assert "demo" in archive.read(file).decode()
+        whole = "".join(archive.read(each).decode() for each in archive.namelist())
+    assert "onCreateSQL: (removed)" in whole
+    assert "private" not in whole
+
+
+def test_logs_select_the_pods_of_the_branch(cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """They do not have the label that the pods of a lakebase have."""
+    cluster.add_branch("pr-1", READY)
+    (tmp_path / "kubectl").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "kubectl").chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    assert "--selector lakebase.dev/branch=pr-1,lakebase.dev/branch-of=demo " in cluster.type("logs pr-1")
+    assert "--selector lakebase.dev/cluster=demo,lakebase.dev/member=demo-0 " in cluster.type("logs demo demo-0")
+
+
+def test_restore_without_a_terminal_only_shows_what_would_be_lost(cluster: Cluster) -> None:
+    """The request travels in the annotation, and the time for an undo comes from the manifest."""
+    shown = cluster.type("restore demo --to '2026-12-22 08:00 UTC'", 1)
+
+    assert "demo goes back to 2026-12-22 08:00:00 UTC (position 0/30)" in shown
+    assert "kept for 2h: `kubectl lakebase restore demo --undo`" in shown
+    assert "add --yes" in shown
+    assert json.loads(annotations(cluster.objects[DEMO])[naming.ANNOTATION_REQUEST])["kind"] == "preview"
