@@ -23,7 +23,9 @@ from types import TracebackType
 from typing import Self, cast
 
 import psycopg
+from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, FailoverRecord
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform.local import procfs
@@ -144,7 +146,8 @@ class LocalLakebase:
     def report(self) -> str:
         """Returns the last lines of all logs, and the status: a failed test prints them."""
         parts = [f"--- files are kept in {self.root}"]
-        for log in sorted(self.directory.root.glob("*/*/log")) + sorted(self.directory.root.glob("logs/*.log")):
+        patterns = ("*/*/log", "branches/*/members/*/log", "logs/*.log")
+        for log in (path for pattern in patterns for path in sorted(self.directory.root.glob(pattern))):
             lines = log.read_text(errors="replace").splitlines()[-_LOG_LINES:]
             parts += [f"--- {log.relative_to(self.directory.root)}", *lines]
         for log in sorted(self.directory.root.glob("volumes/*/data/postgres.log")):
@@ -168,12 +171,20 @@ class LocalLakebase:
         spec.update(sections)
         self.write_manifest()
 
-    def spawn(self, *arguments: str, output: int | None = subprocess.PIPE) -> subprocess.Popen[str]:
+    def spawn(
+        self, *arguments: str, output: int | None = subprocess.PIPE, stdin: int = subprocess.DEVNULL
+    ) -> subprocess.Popen[str]:
         """Starts a command and returns at once; with `output=None`, its output goes to that of the test."""
         program = [*self._wrapper, sys.executable, "-m", "lakebase_operator"]
         line = [*program, "local", *arguments, "--dir", str(self.directory.root)]
         return subprocess.Popen(
-            line, stdout=output, stderr=output, text=True, env=os.environ | self.environment, start_new_session=True
+            line,
+            stdin=stdin,
+            stdout=output,
+            stderr=output,
+            text=True,
+            env=os.environ | self.environment,
+            start_new_session=True,
         )
 
     def command(
@@ -218,6 +229,20 @@ class LocalLakebase:
         """Writes the number of page servers into the manifest file, for the next `up`."""
         spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
         self.change(pageServers={**spec["pageServers"], "shards": count})
+
+    def branch(self, name: str, *options: str) -> "LocalBranch":
+        """Makes a branch with the options of the command `branch`; returns when it is ready."""
+        return LocalBranch(self, name, self.command("branch", "--name", name, *options).stdout.splitlines()[-1])
+
+    def restore(self, to: str) -> RestoreRecord:
+        """Restores in place to a time or a position, without the question; returns the record."""
+        self.command("restore", "--to", to, "--yes")
+        return self.status().restores[0]
+
+    def undo(self, state: str = "") -> RestoreRecord:
+        """Returns to a kept state, by default to the one that was left last; returns the record."""
+        self.command("restore", f"--undo={state}", "--yes")
+        return self.status().restores[0]
 
     def export(self, target: Path, *options: str) -> None:
         """Runs `lakebase export` against the page servers that serve."""
@@ -389,6 +414,50 @@ class LocalLakebase:
         """The first process of PostgreSQL, which has a real command line; the others show a title instead."""
         found = self.postgres(member)
         return next(process for process in found if "".join(procfs.command(process.pid)[:1]).endswith("/postgres"))
+
+
+class LocalBranch:
+    """A branch of a `LocalLakebase`. `lakebase.process` and `lakebase.kill` take its members' names, too."""
+
+    def __init__(self, lakebase: LocalLakebase, name: str, dsn: str = "") -> None:
+        """dsn: the connection string, if it is known already."""
+        self.name = name
+        self.directory = lakebase.directory.of_branch(name)
+        self._lakebase = lakebase
+        self._dsn = dsn
+
+    def command(self, verb: str, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a command with `--branch`."""
+        return self._lakebase.command(verb, "--branch", self.name, *arguments, check=check)
+
+    def dsn(self) -> str:
+        """The connection string of the declared user."""
+        self._dsn = self._dsn or self.command("dsn").stdout.strip()
+        return self._dsn
+
+    def connect(self) -> Connection:
+        """Opens a connection in autocommit mode through the read-write endpoint."""
+        return psycopg.connect(f"{self.dsn()}?connect_timeout=15", autocommit=True)
+
+    def superuser(self, database: str = "app") -> str:
+        """The connection string of the superuser, through the Unix socket of the primary."""
+        return superuser_dsn(self.directory, self.status().primary, database)
+
+    def status(self) -> ClusterStatus:
+        """The branch's own stored status."""
+        return ClusterStatus.model_validate(self.directory.status.read().status)
+
+    def delete(self) -> None:
+        """Deletes the branch; returns when its processes are gone. The lakebase removes its log and objects afterwards."""
+        self._lakebase.command("branch", "--name", self.name, "--delete")
+
+
+def superuser_dsn(directory: Directory, compute: str, database: str = "app") -> str:
+    """Returns the connection string of the superuser, through the Unix socket of a compute."""
+    port = directory.ports.all()[f"{compute} {Port.POSTGRES}"]
+    return make_conninfo(
+        host=str(directory.volume(compute) / "data" / "run"), port=port, user="postgres", dbname=database
+    )
 
 
 @contextmanager

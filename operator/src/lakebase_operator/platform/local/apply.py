@@ -25,6 +25,7 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
+from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.calls import Answer, call, outcome_of
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, declare
@@ -69,7 +70,7 @@ class Applier:
 
     async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome."""
-        return await outcome_of(self._carry_out(cluster, step), StoreDamaged, NotReady)
+        return await outcome_of(self._carry_out(cluster, step), StoreDamaged, StatusUnreadable, NotReady)
 
     async def _carry_out(self, cluster: LakebaseCluster, step: Step) -> Answer:
         match step:
@@ -104,7 +105,7 @@ class Applier:
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)
-        await self._authority.ensure(manifest.cluster, role.value, name)
+        await self._authority.ensure(manifest.cluster, role.value, name, manifest.branch)
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
         program = [self._settings.engine.lakebase, role.value, "--config", os.fspath(directory / _main_file(manifest))]
@@ -119,6 +120,8 @@ class Applier:
             requires=os.fspath(self._directory.volume(name) / "identity"),
             stop_order=_STOP_ORDER[role],
             stop_timeout_seconds=STOP_SECONDS[role],
+            listener=os.fspath(self._directory.listener),
+            confinement=self._site.confinement(name, role),
         )
         await asyncio.to_thread(supervisor.want, member)
         # The volume comes last, because it lets the member start: a new, empty one must not be used with the old configuration.
@@ -165,12 +168,16 @@ class Applier:
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 
     async def _declare(self, cluster: LakebaseCluster, step: DeclareDatabase) -> None:
-        port = self._directory.ports.choose([READ_WRITE])[0]
+        port = self._directory.endpoint(READ_WRITE)
         login = self._passwords.login(LOOPBACK, port, step.owner, step.database) if step.owner else None
         superuser = self._passwords.superuser() if cluster.spec.postgres.superuser_access else None
         known = self._passwords.application()
         knows_login = known is not None and known.user == step.owner
-        declaration = Declaration(login, step.post_init_sql, superuser, knows_login)
+        source = step.first_start.passwords_from if step.first_start else ""
+        previous = self._site.superuser_at(source) if source else ""
+        declaration = Declaration(
+            login, step.post_init_sql, superuser, knows_login, first_start=step.first_start, previous=previous
+        )
         where = self._site.superuser_at(step.member)
         await asyncio.to_thread(declare, where, declaration)
         # Store the passwords last: a stored login is not declared again, so PostgreSQL must already have its password.

@@ -18,11 +18,12 @@ OPERATOR = "operator"
 class Authority:
     """Issues missing and expiring certificates; calls are serialized."""
 
-    def __init__(self, directory: Directory, settings: Settings) -> None:
+    def __init__(self, directory: Directory, settings: Settings, lock: asyncio.Lock | None = None) -> None:
+        """directory: of the lakebase or the branch whose members get certificates; lock: common to all of them."""
         self._lakebase_directory = directory
-        self._directory = directory.certificates
+        self._directory = directory.authority
         self._lakebase = settings.engine.lakebase
-        self._lock = asyncio.Lock()
+        self._lock = lock or asyncio.Lock()
 
     def cluster(self) -> str:
         """Returns the UUID of the lakebase that the authority is for; empty where there is no authority yet."""
@@ -35,7 +36,7 @@ class Authority:
 
     def seen(self, members: Iterable[str]) -> Certificates:
         """Returns the renewal times of these members' certificates. The authority is valid for ten years, and is not rotated."""
-        files = {name: self._directory / f"{name}.pem" for name in members}
+        files = {name: self._files(name)[0] for name in members}
         return Certificates({name: 1000 * _validity(file)[1] for name, file in files.items() if file.exists()})
 
     def is_due(self, name: str) -> bool:
@@ -44,12 +45,14 @@ class Authority:
 
     def forget(self) -> None:
         """Removes the authority and all certificates, but keeps the lakebase's UUID for the next authority."""
-        for file in self._directory.iterdir():
+        for file in (*self._directory.iterdir(), *self._lakebase_directory.branches.glob("*/certificates/*")):
             if file.name != "cluster":
                 file.unlink()
 
-    async def ensure(self, cluster: str, role: str, name: str) -> None:
+    async def ensure(self, cluster: str, role: str, name: str, branch: str = "") -> None:
         """Makes the authority, the operator's certificate and the member's where they are missing or old.
+
+        branch: the UUID that the member's certificate is confined to; empty for the whole lakebase.
 
         Raises: ProgramFailed, OSError.
         """
@@ -61,17 +64,22 @@ class Authority:
             if self.cluster() != cluster:
                 write_durably(self._directory / "cluster", f"{cluster}\n")
             await self._issue("operator", OPERATOR)
-            await self._issue(role, name)
+            await self._issue(role, name, branch)
+
+    def _files(self, name: str) -> tuple[Path, Path]:
+        """Returns the certificate and the key of a member or the operator."""
+        directory = self._directory if name == OPERATOR else self._lakebase_directory.certificates
+        return directory / f"{name}.pem", directory / f"{name}.key"
 
     def _is_current(self, name: str) -> bool:
-        certificate, key = self._directory / f"{name}.pem", self._directory / f"{name}.key"
+        certificate, key = self._files(name)
         # The two files are not written atomically: if either is missing, the pair is issued again.
         if not (certificate.exists() and key.exists()):
             return False
         begins, due = _validity(certificate)
         return begins <= time.time() < due
 
-    async def _issue(self, role: str, name: str) -> None:
+    async def _issue(self, role: str, name: str, branch: str = "") -> None:
         if self._is_current(name):
             return
         key = self._directory / "ca.key"
@@ -84,7 +92,10 @@ class Authority:
             )
         hosts = dict.fromkeys([self._lakebase_directory.where(name).host, LOOPBACK, "localhost"])
         named = [argument for host in hosts for argument in ("--host", host)]
-        await self._ca("issue", "--role", role, "--name", name, *named)
+        await self._ca("issue", "--role", role, "--name", name, *named, *(["--branch", branch] if branch else []))
+        # A branch's files lie apart, so that its computes can be kept from all other keys.
+        for file in reversed(self._files(name)):
+            (self._directory / file.name).rename(file)
 
     async def _ca(self, verb: str, *arguments: str) -> None:
         await run([self._lakebase, "ca", verb, str(self._directory), *arguments])

@@ -24,17 +24,19 @@ from lakebase_operator.api.cluster import check_object_storage
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.writer import REFUSED
-from lakebase_operator.platform import StatusUnreadable, VersionConflict, reshard
+from lakebase_operator.platform import StatusUnreadable, VersionConflict, branch_command, reshard, restore_command
+from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local import invocation, procfs
+from lakebase_operator.platform.local.branch_commands import run_branch, run_restore
+from lakebase_operator.platform.local.branches import all_branches, existing_branch, is_deleted
 from lakebase_operator.platform.local.copies import check_settled
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory, MemberNote
 from lakebase_operator.platform.local.documents import read_manifest, read_status, write_request
 from lakebase_operator.platform.local.down import bring_down
+from lakebase_operator.platform.local.endpoints import forward
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.fence import fence
 from lakebase_operator.platform.local.files import FileDamaged
-from lakebase_operator.platform.local.forwarder import Forwarder
-from lakebase_operator.platform.local.forwarder import Port as Endpoint
 from lakebase_operator.platform.local.interrupts import unwrapped
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.passwords import Passwords
@@ -59,6 +61,7 @@ _EVENT_SECONDS = 5.0
 _PORT_MAX = 65535
 # A year; sleeping overflows on much larger values.
 _SECONDS_MAX = 31_536_000.0
+_FOR_BRANCHES = ("status", "dsn", "psql", "kill", "freeze", "switchover", "failover", "reshard", "orphans")
 
 
 def add_verbs(local: argparse.ArgumentParser) -> None:
@@ -76,11 +79,13 @@ def add_verbs(local: argparse.ArgumentParser) -> None:
         parser.add_argument(
             "--dir", type=_directory, default=default, metavar="D", help=f"directory of the lakebase ({default})"
         )
-        parser.set_defaults(run=run)
+        if name in _FOR_BRANCHES:
+            parser.add_argument("--branch", metavar="NAME", help="for this branch, not for the lakebase itself")
+        parser.set_defaults(run=run, branch=None)
         return parser
 
     up = verb("up", _up, "start a lakebase, or change the one that runs, and wait until it is available")
-    up.add_argument("-f", "--file", type=Path, metavar="FILE", help="manifest: a LakebaseCluster")
+    up.add_argument("-f", "--file", type=Path, metavar="FILE", help="manifest: a LakebaseCluster, Branches, or both")
     up.epilog = (
         "Without a manifest, an existing lakebase stays as it was declared, and a new one has a primary, a replica, "
         "three safekeepers and a page server."
@@ -120,6 +125,13 @@ def add_verbs(local: argparse.ArgumentParser) -> None:
     psql = verb("psql", _psql, "open psql as the declared user; other arguments, and all after --, go to psql")
     psql.add_argument("--read-only", action="store_true", help="on a read replica")
     psql.set_defaults(passed_on=[])
+    branch = verb("branch", _branch, branch_command.HELP)
+    branch_command.add_arguments(branch)
+    branch.add_argument("-f", "--file", type=Path, metavar="FILE", help="make or change the Branches of this manifest")
+    branch.epilog = (
+        f"{branch.epilog} `lakebase branch create|remove` are the engine's commands for members started by hand."
+    )
+    restore_command.add_arguments(verb("restore", _restore, restore_command.HELP))
     kill = verb("kill", _kill, "kill a member (SIGKILL)")
     kill.add_argument("member", metavar="primary|random|NAME")
     kill.add_argument("--lose-disk", action="store_true", help="remove its disk, too")
@@ -194,7 +206,7 @@ def run(arguments: argparse.Namespace) -> int:
         verb: Callable[[argparse.Namespace], int] = arguments.run
         with unwrapped():
             return verb(arguments)
-    except (NotReady, StatusUnreadable, StoreDamaged, FileDamaged, AlreadyRunning) as error:
+    except (NotReady, CommandFailed, StatusUnreadable, StoreDamaged, FileDamaged, AlreadyRunning) as error:
         print(f"{invocation.program()}: {error}", file=sys.stderr)
         return 1
     except VersionConflict:
@@ -214,6 +226,15 @@ def run(arguments: argparse.Namespace) -> int:
 def _existing(arguments: argparse.Namespace) -> Directory:
     directory = Directory.named(arguments.dir)
     check_settled(directory)
+    return directory if arguments.branch is None else existing_branch(directory, arguments.branch)
+
+
+def _serving(arguments: argparse.Namespace) -> Directory:
+    """As `_existing`, but refuses a branch that has no data."""
+    directory = _existing(arguments)
+    stored = read_status(directory) if directory.branch else None
+    if stored is not None and branch_command.FoundBranch("", 0, stored.status).is_over:
+        raise NotReady(branch_command.over(directory.branch, stored.status))
     return directory
 
 
@@ -241,8 +262,14 @@ def _down(arguments: argparse.Namespace) -> int:
     directory = Directory.named(arguments.dir)
     directory.settings()
     ran = "nothing ran" if is_stopped(directory) else "everything has stopped"
-    bring_down(directory, delete=arguments.delete_data)
-    print(f"{directory.root}: removed" if arguments.delete_data else f"{ran}; the data stays in {directory.root}")
+    if not arguments.delete_data:
+        bring_down(directory, delete=False)
+        print(f"{ran}; the data stays in {directory.root}")
+        return 0
+    names = [branch.branch for branch in all_branches(directory) if not is_deleted(branch)]
+    bring_down(directory, delete=True)
+    branches = f", with the {'branches' if len(names) > 1 else 'branch'} {', '.join(names)}" if names else ""
+    print(f"{directory.root}: removed{branches}")
     return 0
 
 
@@ -275,8 +302,8 @@ def _ui(arguments: argparse.Namespace) -> int:
 
 
 def _dsn(arguments: argparse.Namespace) -> int:
-    directory = _existing(arguments)
-    port = directory.ports.choose([READ_ONLY if arguments.read_only else READ_WRITE])[0]
+    directory = _serving(arguments)
+    port = directory.endpoint(READ_ONLY if arguments.read_only else READ_WRITE)
     if read_manifest(directory).spec.bootstrap.login is None:
         # An imported database brings its own users and passwords.
         print(f"postgresql://{LOOPBACK}:{port}/")
@@ -294,8 +321,8 @@ def _dsn(arguments: argparse.Namespace) -> int:
 
 
 def _psql(arguments: argparse.Namespace) -> int:
-    directory = _existing(arguments)
-    port = directory.ports.choose([READ_ONLY if arguments.read_only else READ_WRITE])[0]
+    directory = _serving(arguments)
+    port = directory.endpoint(READ_ONLY if arguments.read_only else READ_WRITE)
     has_login = read_manifest(directory).spec.bootstrap.login is not None
     login = _login(directory) if has_login else None
     # psql would only say that the password is wrong, not where it is kept.
@@ -310,9 +337,26 @@ def _login(directory: Directory) -> Login:
     if login is None:
         stored = read_status(directory)
         failed = stored.status.reason("StatementFails") if stored is not None else None
-        why = f"{directory.up} returns when it has one" if failed is None else failed.message
-        raise NotReady(f"the declared user has no password yet: {why}")
+        advice = (
+            f"{directory.status_command} shows what it waits for"
+            if directory.branch
+            else f"{directory.up} returns when it has one"
+        )
+        raise NotReady(f"the declared user has no password yet: {advice if failed is None else failed.message}")
     return login
+
+
+# --- branch, restore ---------------------------------------------------------------------------------------------------
+
+
+def _branch(arguments: argparse.Namespace) -> int:
+    run_branch(_existing(arguments), arguments)
+    return 0
+
+
+def _restore(arguments: argparse.Namespace) -> int:
+    run_restore(_existing(arguments), arguments)
+    return 0
 
 
 # --- Faults ------------------------------------------------------------------------------------------------------------
@@ -323,7 +367,7 @@ def _member(directory: Directory, selector: str) -> str:
 
     Raises: NotReady.
     """
-    notes = {path.name: MemberNote.read(path) for path in (directory.root / "members").iterdir()}
+    notes = {path.name: MemberNote.read(path) for path in directory.members.iterdir()}
     known = sorted(name for name, note in notes.items() if note is not None)
     if not known:
         raise NotReady(f"there are no members yet: {directory.status_command} shows what it waits for")
@@ -404,14 +448,14 @@ def _freeze(arguments: argparse.Namespace) -> int:
 
 def _switchover(arguments: argparse.Namespace) -> int:
     return _submit(
-        _existing(arguments),
+        _serving(arguments),
         Request(str(uuid.uuid4()), RequestKind.SWITCHOVER, arguments.to, asked_ms=time.time_ns() // 1_000_000),
     )
 
 
 def _failover(arguments: argparse.Namespace) -> int:
     accept: bool = arguments.accept_lost_commits
-    return _submit(_existing(arguments), Request(str(uuid.uuid4()), RequestKind.FAILOVER, arguments.to, accept))
+    return _submit(_serving(arguments), Request(str(uuid.uuid4()), RequestKind.FAILOVER, arguments.to, accept))
 
 
 def _fence(arguments: argparse.Namespace) -> int:
@@ -420,14 +464,14 @@ def _fence(arguments: argparse.Namespace) -> int:
 
 
 def _reshard(arguments: argparse.Namespace) -> int:
-    print(change_shards(_existing(arguments), arguments.count, arguments.timeout))
+    print(change_shards(_serving(arguments), arguments.count, arguments.timeout))
     return 0
 
 
 def _orphans(arguments: argparse.Namespace) -> int:
     from lakebase_operator.platform.local.orphans import show_orphans
 
-    print(show_orphans(_existing(arguments), remove=arguments.remove))
+    print(show_orphans(_serving(arguments), remove=arguments.remove))
     return 0
 
 
@@ -443,7 +487,7 @@ def _submit(directory: Directory, request: Request) -> int:
     term = before.status.term if before is not None else 0
     asked_at = datetime.now(UTC)
     write_request(directory, request)
-    wake(directory.supervisor.listener)
+    wake(directory.listener)
     deadline = time.monotonic() + _REQUEST_SECONDS
     while time.monotonic() < deadline:
         stored = read_status(directory)
@@ -502,8 +546,5 @@ def _operate(arguments: argparse.Namespace) -> int:
 
 def _forward(arguments: argparse.Namespace) -> int:
     _log_to_stderr()
-    directory = _existing(arguments)
-    ports = directory.ports.choose([READ_WRITE, READ_ONLY])
-    numbers = dict(zip((Endpoint.READ_WRITE, Endpoint.READ_ONLY), ports, strict=True))
-    asyncio.run(Forwarder(directory.targets, directory.settings().name, LOOPBACK, numbers).run())
+    asyncio.run(forward(_existing(arguments)))
     return 0

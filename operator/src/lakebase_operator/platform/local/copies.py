@@ -15,6 +15,7 @@ from shlex import quote
 
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform.local import invocation, procfs
+from lakebase_operator.platform.local.branches import all_branches
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import (
     READ_ONLY,
@@ -97,14 +98,16 @@ def _settle(directory: Directory, settings: Settings, *, port: int | None, origi
             f"newer, and begins with an export: {_export(directory, pages)}"
         )
     # These files would start members with the old directory's paths and disks.
-    for files in (directory.supervisor.wanted, directory.supervisor.states, directory.endpoints):
+    databases = [directory, *all_branches(directory)]
+    for files in (directory.supervisor.wanted, directory.supervisor.states, *(each.endpoints for each in databases)):
         clear(files)
     if is_other:
         Authority(directory, settings).forget()
-    if is_taken_over:
-        grant_shards(directory)
+    for each in databases if is_taken_over else ():
+        grant_shards(each)
         # The shards' new owners start on empty disks.
-        for volume in (here / "volumes").glob(f"{page_server(settings.name, 0)[:-1]}*"):
+        first = each.volume(page_server(each.branch or settings.name, 0))
+        for volume in first.parent.glob(f"{first.name[:-1]}*"):
             _remove(volume)
     has_other_ports = original is not None or not all(is_free(number) for number in directory.ports.all().values())
     if has_other_ports:
@@ -204,10 +207,11 @@ def _link(source: str, target: str) -> None:
 
 def _renew_ports(directory: Directory, port: int | None) -> None:
     directory.ports.renew({} if port is None else {READ_WRITE: port, READ_ONLY: port + 1})
-    passwords = Passwords(directory.secrets)
-    login = passwords.application()
-    if login is not None:
-        passwords.keep(replace(login, port=directory.ports.all()[READ_WRITE]))
+    for each in (directory, *all_branches(directory)):
+        passwords = Passwords(each.secrets)
+        login = passwords.application()
+        if login is not None:
+            passwords.keep(replace(login, port=each.endpoint(READ_WRITE)))
 
 
 def _refusal(directory: Directory, url: str, original: Path | None) -> str:

@@ -11,15 +11,19 @@ endpoints/            the targets of the two ports
 members/NAME/         configuration and log of a member
 volumes/NAME/         its disk
 certificates/ secrets/ jobs/ objects/ logs/ events.jsonl
+branches/NAME/        what a branch has of its own (`branches.py`); its disks are in volumes/, its ports in ports.json
 """
 
+import base64
 import fcntl
+import hashlib
 import json
 import os
 import random
+import re
 import socket
 import weakref
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -27,7 +31,7 @@ from shlex import quote
 
 from pydantic import TypeAdapter, ValidationError
 
-from lakebase_operator.naming import compute
+from lakebase_operator.naming import MEMBER_ENDS, compute
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.files import make_way, read_as, read_json, write_durably
@@ -53,6 +57,10 @@ UI = "operator ui"
 _SOCKET_PATH_BYTES_MAX = 107
 # Files that the user may put into the directory before the first `up`.
 _PREPARED = {"places.json", "ports.json"}
+# A longer name of a branch is shortened in the names of its volumes, which hold Unix sockets.
+_VOLUME_NAME_CHARACTERS_MAX = 12
+_HASH_CHARACTERS = 7
+_BRANCH_PORT = "branch "
 
 
 @dataclass(frozen=True)
@@ -77,7 +85,7 @@ class Settings:
 
 
 class Directory:
-    """The directory of one lakebase."""
+    """The directory of one lakebase, as the lakebase itself or one of its branches uses it."""
 
     @classmethod
     def named(cls, path: Path) -> "Directory":
@@ -91,21 +99,49 @@ class Directory:
         # Unlike Path.exists, os.access does not raise when permission is denied.
         return cls(before) if os.access(before, os.F_OK) and before.samefile(path) else found
 
-    def __init__(self, root: Path) -> None:
-        self.root = root.resolve()
+    def __init__(self, root: Path, branch: str = "", host: "Directory | None" = None) -> None:
+        """branch and host: for `of_branch`."""
+        self.host: Directory = host or self
+        self.branch = branch
+        # What the lakebase and its branches have in common.
+        self.root = root if host else root.resolve()
         self.settings_file = self.root / "settings.json"
         self.manifest_file = self.root / "manifest.json"
-        self.events = self.root / "events.jsonl"
-        self.certificates = self.root / "certificates"
-        self.secrets = self.root / "secrets"
+        self.authority = self.root / "certificates"
         self.jobs = self.root / "jobs"
         self.logs = self.root / "logs"
-        self.endpoints = self.root / "endpoints"
+        self.branches = self.root / "branches"
         self.supervisor = MemberFiles(self.root / "supervisor")
-        self.status = Store(self.root / "store" / "status.json")
-        self.request = Store(self.root / "store" / "request.json")
-        self.ports = Ports(self.root / "ports.json")
-        self.targets = TargetFiles(self.endpoints, self.supervisor.listener)
+        self.ports: Ports = host.ports if host else Ports(self.root / "ports.json")
+        # What each of them has of its own.
+        self.home = self.branches / branch if branch else self.root
+        self.events = self.home / "events.jsonl"
+        self.certificates = self.home / "certificates"
+        self.secrets = self.home / "secrets"
+        self.members = self.home / "members"
+        self.endpoints = self.home / "endpoints"
+        self.status = Store(self.home / "store" / "status.json")
+        self.request = Store(self.home / "store" / "request.json")
+        # The named pipe that starts the next round of the operator.
+        self.listener = self.home / self.supervisor.listener.name if branch else self.supervisor.listener
+        self.targets = TargetFiles(self.endpoints, self.listener)
+
+    def of_branch(self, name: str) -> "Directory":
+        """Returns the directory as a branch uses it. The branch need not exist, but its name must be valid."""
+        return Directory(self.root, name, self.host)
+
+    def endpoint_name(self, which: str) -> str:
+        """Returns the name in `ports.json` of the endpoint READ_WRITE or READ_ONLY."""
+        return f"{_BRANCH_PORT}{self.branch} {which}" if self.branch else which
+
+    def endpoint(self, which: str) -> int:
+        """Returns the port of the endpoint READ_WRITE or READ_ONLY. Raises: NotReady if it is new, and no port is free."""
+        return self.ports.choose([self.endpoint_name(which)])[0]
+
+    def command(self, verb: str) -> str:
+        """Returns the command line of a verb for this lakebase or branch, for messages."""
+        branch = f" --branch {self.branch}" if self.branch else ""
+        return f"{invocation.command()} {verb}{branch} --dir {quote(str(self.root))}"
 
     @property
     def exists(self) -> bool:
@@ -122,11 +158,11 @@ class Directory:
     @property
     def status_command(self) -> str:
         """The `status` command for this directory, for messages."""
-        return f"`{invocation.command()} status --dir {quote(str(self.root))}`"
+        return f"`{self.command('status')}`"
 
     def cluster(self) -> str:
         """Returns the UUID of the lakebase that is here; empty: there is none, or it has no authority yet."""
-        path = self.certificates / "cluster"
+        path = self.authority / "cluster"
         return path.read_text().strip() if path.exists() else ""
 
     def check_unused(self) -> None:
@@ -150,15 +186,14 @@ class Directory:
 
         Raises: NotReady.
         """
-        socket_path = self.volume(compute(settings.name, 99)) / "data" / "run" / ".s.PGSQL.65535"
-        excess = len(os.fsencode(socket_path)) - _SOCKET_PATH_BYTES_MAX
+        excess = self.socket_excess(settings.name)
         if excess > 0:
             raise NotReady(
                 f"{self.root} is {excess} bytes too long for the Unix sockets below it: choose a shorter --dir"
             )
         try:
             # As root, initdb and PostgreSQL run as another user, and have files below these.
-            for path in (self.jobs, self.root / "members", self.root / "volumes"):
+            for path in (self.jobs, self.members, self.root / "volumes", self.branches):
                 make_way(path, for_others=bool(settings.engine.postgres_user))
             for path in (self.root / "store", self.certificates, self.logs, self.endpoints):
                 path.mkdir(mode=0o755, exist_ok=True)
@@ -168,6 +203,11 @@ class Directory:
             write_durably(self.settings_file, TypeAdapter(Settings).dump_json(settings, indent=1).decode())
         except OSError as error:
             raise NotReady(f"{self.root} cannot be written: {error.strerror}: choose another --dir") from error
+
+    def socket_excess(self, name: str) -> int:
+        """Returns by how many bytes the Unix sockets of this lakebase or branch are too long, or else 0 or less."""
+        socket_path = self.volume(compute(name, 99)) / "data" / "run" / ".s.PGSQL.65535"
+        return len(os.fsencode(socket_path)) - _SOCKET_PATH_BYTES_MAX
 
     def settings(self) -> Settings:
         """Returns the settings. An object storage URL inside the directory is adjusted to the directory's current path.
@@ -208,15 +248,41 @@ class Directory:
 
     def member(self, name: str) -> Path:
         """Configuration and log of a member."""
-        return self.root / "members" / name
+        return self.members / name
 
     def volume(self, name: str) -> Path:
         """Disk of a member: `data` and `identity`."""
+        if len(self.branch) > _VOLUME_NAME_CHARACTERS_MAX and owner_of(name) == self.branch:
+            name = _shortened(self.branch) + name.removeprefix(self.branch)
         return self.root / "volumes" / name
+
+    def volumes(self) -> list[Path]:
+        """Returns the disks of this branch's members, also of those that have no other files."""
+        stem = owner_of(self.volume(compute(self.branch, 0)).name)
+        return [path for path in (self.root / "volumes").iterdir() if owner_of(path.name) == stem]
 
     def log(self, name: str) -> Path:
         """Log of a member."""
         return self.member(name) / "log"
+
+
+def owner_of(member: str) -> str:
+    """Returns the name of the lakebase or the branch that a member's name is made of; empty for any other text."""
+    found = re.fullmatch(rf"(.+?)({'|'.join(MEMBER_ENDS)})?-[0-9]+", member)
+    return found[1] if found else ""
+
+
+def owner_of_port(what: str) -> str:
+    """Returns the name of the member's lakebase or branch, or of the endpoint's branch; empty for the other ports."""
+    if what.startswith(_BRANCH_PORT):
+        return what.split()[1]
+    return owner_of(what.partition(" ")[0])
+
+
+def _shortened(name: str) -> str:
+    """Returns the beginning of a name and a hash of it. No name of a lakebase or a branch has the `~` between them."""
+    digest = base64.b32encode(hashlib.sha256(name.encode()).digest()).decode().lower()[:_HASH_CHARACTERS]
+    return f"{name[: _VOLUME_NAME_CHARACTERS_MAX - _HASH_CHARACTERS - 1]}~{digest}"
 
 
 class Ports:
@@ -278,8 +344,14 @@ class Ports:
 
     def release(self, member: str) -> None:
         """Gives up the ports of a member that is gone for good."""
+        self.release_where(lambda what: what.startswith(f"{member} "))
+
+    def release_where(self, is_gone: Callable[[str], bool]) -> None:
+        """Gives up the ports whose purpose is gone for good."""
+        if not any(map(is_gone, self.all())):
+            return
         with self._editing() as known:
-            for what in [what for what in known if what.startswith(f"{member} ")]:
+            for what in [what for what in known if is_gone(what)]:
                 claim = self._claims.pop(known.pop(what), None)
                 if claim is not None:
                     claim.close()

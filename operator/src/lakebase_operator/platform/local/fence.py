@@ -2,6 +2,7 @@
 
 import time
 
+from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.documents import read_manifest, read_status
@@ -30,7 +31,9 @@ def fence(directory: Directory, *, release: bool) -> str:
         stored = read_status(directory)
         status = stored.status if stored is not None else status
         if text := confirmation(status, generation, release=release):
-            return text
+            # A fence is for one log, and each branch has its own.
+            names = ", ".join(entry.name for entry in status.branches if entry.state is BranchState.MADE)
+            return f"{text}\nits branches are not fenced: {names}" if names and not release else text
         time.sleep(_POLL_SECONDS)
     raise NotReady(unconfirmed(status))
 

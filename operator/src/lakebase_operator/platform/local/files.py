@@ -4,9 +4,10 @@ import json
 import os
 import shutil
 import stat
+from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import TypeVar, cast
+from typing import Generic, TypeVar, cast
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -45,7 +46,7 @@ def write_durably(path: Path, content: str, mode: int = 0o644, *, group: int | N
     except OSError:
         fresh.unlink(missing_ok=True)
         raise
-    _sync_directory(path.parent)
+    sync_directory(path.parent)
 
 
 def publish(path: Path, value: object) -> None:
@@ -58,7 +59,7 @@ def publish(path: Path, value: object) -> None:
 def remove_durably(path: Path) -> None:
     """Removes `path` if it is there; durable on return."""
     path.unlink(missing_ok=True)
-    _sync_directory(path.parent)
+    sync_directory(path.parent)
 
 
 def read_json(path: Path) -> dict[str, object] | None:
@@ -91,6 +92,32 @@ def read_as(path: Path, kind: type[T]) -> T | None:
         return adapter_of(kind).validate_python(content)
     except ValidationError as error:
         raise FileDamaged(f"{path}: {error.errors()[0]['loc']}: {error.errors()[0]['msg']}") from error
+
+
+class Reread(Generic[T]):
+    """Reads a file again and again, and parses it only after a change. Parsing takes ten to a hundred times as long."""
+
+    def __init__(self, path: Path, parse: Callable[[], T]) -> None:
+        """parse: reads the file itself, also a missing one. What it raises is not kept."""
+        self._path = path
+        self._parse = parse
+        self._last: tuple[bytes, T] | None = None
+
+    def read(self) -> T:
+        """Returns what `parse` makes of the file as it is now."""
+        content = self._content()
+        if self._last is not None and self._last[0] == content:
+            return self._last[1]
+        value = self._parse()
+        # Contents are compared, because two versions of a file can have the same time, size and inode.
+        self._last = (content, value) if content is not None and content == self._content() else None
+        return value
+
+    def _content(self) -> bytes | None:
+        try:
+            return self._path.read_bytes()
+        except OSError:
+            return None
 
 
 def make_way(directory: Path, *, for_others: bool) -> None:
@@ -133,7 +160,8 @@ def _adapter(kind: type[object]) -> TypeAdapter[object]:
     return TypeAdapter(kind)
 
 
-def _sync_directory(path: Path) -> None:
+def sync_directory(path: Path) -> None:
+    """Makes the entries of a directory durable."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)

@@ -12,8 +12,6 @@ import asyncio
 import contextlib
 import errno
 import logging
-import os
-import signal
 import socket
 import time
 from dataclasses import dataclass, field, replace
@@ -24,8 +22,7 @@ from lakebase_operator.platform.local import tcp
 from lakebase_operator.platform.local.files import adapter_of, publish, read_as, write_durably
 from lakebase_operator.platform.local.greeting import Refusal, cancel_request, unanswered
 from lakebase_operator.platform.local.handover import EARLIER_BYTES_MAX, Offer
-from lakebase_operator.platform.local.wake import drain, open_wake, wake
-from lakebase_operator.platform.open_files import raise_open_files_limit
+from lakebase_operator.platform.local.wake import wait_for, wake, waking
 from lakebase_operator.platform.probe import PROBE_USER
 
 _log = logging.getLogger("lakebase.forwarder")
@@ -156,9 +153,12 @@ class _Client:
 class Forwarder:
     """Serves both ports."""
 
-    def __init__(self, files: TargetFiles, cluster: str, host: str, ports: dict[Port, int]) -> None:
+    def __init__(
+        self, files: TargetFiles, cluster: str, host: str, ports: dict[Port, int], kind: str = "lakebase"
+    ) -> None:
+        """cluster and kind: what messages call the database, as in `branch pr-1`."""
         self._files = files
-        self._cluster = cluster
+        self._title = f"{kind} {cluster}"
         self._host = host
         self._ports = ports
         self._targets = Targets()
@@ -171,41 +171,21 @@ class Forwarder:
         self._timer: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
-        """Forwards until SIGTERM or SIGINT. Established sessions outlive the forwarder.
+        """Forwards until it is cancelled. Established sessions outlive the forwarder.
 
         Raises: OSError if a port cannot be bound.
         """
-        raise_open_files_limit()
-        loop = asyncio.get_running_loop()
-        ended, reload = asyncio.Event(), asyncio.Event()
-
-        def end() -> None:
-            ended.set()
-            reload.set()
-
-        for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, end)
-        descriptor = open_wake(self._files.wake)
-
-        def woken() -> None:
-            drain(descriptor)
-            reload.set()
-
-        loop.add_reader(descriptor, woken)
+        reload = asyncio.Event()
         try:
-            self._reload_targets()
-            for port, number in self._ports.items():
-                self._listen(port, number)
-            self._files.report(self._targets)
-            while not ended.is_set():
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_POLL_SECONDS):
-                        await reload.wait()
-                reload.clear()
+            with waking(self._files.wake, reload.set):
                 self._reload_targets()
+                for port, number in self._ports.items():
+                    self._listen(port, number)
+                self._files.report(self._targets)
+                while True:
+                    await wait_for(reload, _POLL_SECONDS)
+                    self._reload_targets()
         finally:
-            loop.remove_reader(descriptor)
-            os.close(descriptor)
             self._close()
 
     def _listen(self, port: Port, number: int) -> None:
@@ -260,7 +240,7 @@ class Forwarder:
                     self._reset(client)
                     resets += 1
             members = ", ".join(target.member for target in targets) or "nobody"
-            _log.info("%s: %s; %d connections reset", port.value, members, resets)
+            _log.info("%s: %s: %s; %d connections reset", self._title, port.value, members, resets)
         if self._listeners:
             self._files.report(wanted)
         self._serve_waiting()
@@ -269,14 +249,14 @@ class Forwarder:
         """Returns the error message for a client that cannot be served at a port."""
         servers = self._servers[port]
         if self._targets.is_fenced and port is Port.READ_WRITE:
-            return f"lakebase {self._cluster} is fenced: `lakebase-operator local fence --release` ends that"
+            return f"{self._title} is fenced: `lakebase-operator local fence --release` ends that"
         if not servers:
             kind = "primary" if port is Port.READ_WRITE else "read replica"
-            return f"lakebase {self._cluster} has no {kind} at present"
+            return f"{self._title} has no {kind} at present"
         names = ", ".join(server.target.member for server in servers)
         if not any(server.target.socket and Path(server.target.socket).parent.exists() for server in servers):
-            return f"{names} of lakebase {self._cluster} is of an earlier release: `lakebase-operator local down`, then `up`"
-        return f"{names} of lakebase {self._cluster} does not answer"
+            return f"{names} of {self._title} is of an earlier release: `lakebase-operator local down`, then `up`"
+        return f"{names} of {self._title} does not answer"
 
     # --- From accept to a server -----------------------------------------------------------------------------------------
 

@@ -127,19 +127,22 @@ class Jobs:
         identity = ["--cluster", step.identity.cluster, "--branch", step.identity.branch]
         storage = ["--object-storage", self._settings.object_storage_url, "--shards", str(step.shards)]
         files = ["--scratch", str(self._directory.jobs), "--progress-to", str(self._progress)]
+        # Listed while `cluster.json` does not exist: afterwards, other directories are those of branches and restores.
+        leftovers = self._leftovers(step)
         await run(
             [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files], seconds=_IMPORT_SECONDS
         )
         shutil.rmtree(self._scratch, ignore_errors=True)
-        self._remove_leftovers(step)
+        for path in filter(Path.exists, leftovers):
+            shutil.rmtree(path)
 
-    def _remove_leftovers(self, step: ImportJob) -> None:
-        """Removes the branches of killed imports. `cluster.json` names this import's branch, so the others can never be used."""
+    def _leftovers(self, step: ImportJob) -> list[Path]:
+        """Returns the branches of killed imports. Once `cluster.json` names this import's branch, they can never be used."""
         url = self._settings.object_storage_url
-        if url.startswith("file://"):
-            for path in (Path(url.removeprefix("file://")) / step.identity.cluster).iterdir():
-                if path.is_dir() and path.name != step.identity.branch:
-                    shutil.rmtree(path)
+        if not url.startswith("file://"):
+            return []
+        found = (Path(url.removeprefix("file://")) / step.identity.cluster).glob("*")
+        return [path for path in found if path.is_dir() and path.name != step.identity.branch]
 
     async def _initdb(self) -> Path:
         """Makes a fresh PGDATA with checksums."""

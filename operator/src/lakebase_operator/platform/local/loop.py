@@ -1,11 +1,13 @@
-"""The local operator process: runs the rounds of one lakebase, and keeps its supervisor alive."""
+"""The local operator process: runs the rounds of one lakebase and of each of its branches, and keeps their supervisor alive."""
 
 import asyncio
 import contextlib
 import json
-import os
+import logging
 import signal
 import time
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
 from datetime import UTC, datetime
 
 from prometheus_client import CollectorRegistry, start_http_server
@@ -13,15 +15,33 @@ from prometheus_client import CollectorRegistry, start_http_server
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.model import Event
 from lakebase_operator.platform.local.background import spawn_supervisor
+from lakebase_operator.platform.local.branches import operator_wake
 from lakebase_operator.platform.local.directory import LOOPBACK, METRICS, UI, Directory
-from lakebase_operator.platform.local.documents import read_manifest
+from lakebase_operator.platform.local.family import Family
+from lakebase_operator.platform.local.files import make_way
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.tcp import naming
-from lakebase_operator.platform.local.wake import drain, open_wake
-from lakebase_operator.platform.rounds import Planner, Rounds
+from lakebase_operator.platform.local.teardown import remove_strays, tear_down
+from lakebase_operator.platform.local.wake import wait_for, waking
+from lakebase_operator.platform.open_files import raise_open_files_limit
+from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
 from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import serve
+
+_log = logging.getLogger("lakebase.operator")
+# The branch that the running task works for.
+_branch = ContextVar("branch", default="")
+
+# How often the branches are read without a wake-up, and how often while the members of a deleted one end.
+_LOOK_SECONDS = 2.0
+_TEARDOWN_SECONDS = 0.02
+# The pause after the rounds of a branch have failed.
+_RETRY_SECONDS = 5.0
+# For the pace of rounds, a ready branch counts as this many lakebases: the operator shares its processors with the databases.
+# With 50 branches, each is glanced at every 0.8 s and observed every 25 s. The end of a process still starts a round at once.
+_READY_WEIGHT = 10
+_CALM_PHASES = ("Ready", "Expired", "Refused")
 
 
 class Operator:
@@ -31,9 +51,13 @@ class Operator:
         """has_ui: serves the web page. Raises: NotReady if the directory holds no lakebase."""
         self._directory = directory
         self._has_ui = has_ui
-        self._platform = LocalPlatform(directory)
+        make_way(directory.branches, for_others=bool(directory.settings().engine.postgres_user))
+        self._family = Family(directory)
         self._registry = CollectorRegistry()
-        self._rounds = Rounds(self._platform, planner, Metrics(self._registry), self._record)
+        self._branches = _Branches(directory, self._family, planner, self._wake)
+        self._platform = LocalPlatform(directory, self._family, self._branches.wake)
+        # A share of its own: no number of branches delays the lakebase's failover.
+        self._rounds = Rounds(self._platform, planner, Metrics(self._registry), lambda event: _record(directory, event))
         self._ending = asyncio.Event()
 
     async def run(self) -> None:
@@ -41,50 +65,44 @@ class Operator:
 
         Raises: NotReady; OSError if the metrics port cannot be bound.
         """
-        loop = asyncio.get_running_loop()
+        raise_open_files_limit()
+        _log.addFilter(_name_branch)
         for number in (signal.SIGTERM, signal.SIGINT):
-            loop.add_signal_handler(number, self._end)
+            asyncio.get_running_loop().add_signal_handler(number, self._end)
         metrics, ui = self._directory.ports.choose([METRICS, UI])
         with naming(metrics, METRICS):
             start_http_server(metrics, LOOPBACK, self._registry)
         if self._has_ui:
             with naming(ui, UI):
                 serve(ui, self._document)
-        descriptor = open_wake(self._directory.supervisor.listener)
-
-        def woken() -> None:
-            drain(descriptor)
-            self._rounds.wake()
-
-        loop.add_reader(descriptor, woken)
+        branches = asyncio.ensure_future(self._branches.run())
         try:
-            while not self._ending.is_set():
-                self._keep_supervisor()
-                await self._rounds.make(lambda: read_manifest(self._directory))
+            with waking(self._directory.listener, self._woken):
+                while not self._ending.is_set() and not branches.done():
+                    self._keep_supervisor()
+                    await self._rounds.make(self._family.manifest)
         finally:
-            loop.remove_reader(descriptor)
-            os.close(descriptor)
             self._rounds.close()
             await self._platform.close()
+            await _cancel(branches)
 
     def _document(self, chosen: str) -> str:
-        snapshot = self._rounds.snapshot
-        return document({snapshot.observed.name: snapshot} if snapshot else {}, chosen, time.time_ns() // 1_000_000)
+        snapshots = [rounds.snapshot for rounds in (self._rounds, *self._branches.rounds)]
+        by_name = {snapshot.observed.name: snapshot for snapshot in snapshots if snapshot is not None}
+        own = snapshots[0].observed.name if snapshots[0] is not None else ""
+        return document(by_name, chosen if chosen in by_name else own, time.time_ns() // 1_000_000)
+
+    def _wake(self) -> None:
+        self._rounds.wake()
+
+    def _woken(self) -> None:
+        self._rounds.wake()
+        # The lakebase's manifest may have changed, and branches inherit from it.
+        self._branches.wake()
 
     def _end(self) -> None:
         self._ending.set()
         self._rounds.wake()
-
-    def _record(self, event: Event) -> None:
-        line = {
-            "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
-            "type": "Warning" if event.warning else "Normal",
-            "reason": event.reason,
-            "message": event.message,
-        }
-        # Ignore a full disk: the event is also in the operator's log.
-        with contextlib.suppress(OSError), self._directory.events.open("a") as file:
-            file.write(json.dumps(line) + "\n")
 
     def _keep_supervisor(self) -> None:
         """Restarts a killed supervisor, which adopts the running processes, including this operator."""
@@ -93,3 +111,153 @@ class Operator:
             spawn_supervisor(self._directory)
         else:
             self._rounds.log_once("supervisor", "")
+
+
+class _Branches:
+    """Starts and stops the rounds of branches, and wakes the rounds that a change in another one's files concerns."""
+
+    def __init__(self, directory: Directory, family: Family, planner: Planner, wake_host: Callable[[], None]) -> None:
+        self._directory = directory
+        self._name = directory.settings().name
+        self._family = family
+        self._planner = planner
+        self._wake_host = wake_host
+        self._share = TimeShare()
+        self._woken = asyncio.Event()
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._rounds: dict[str, Rounds] = {}
+        # By branch, and under "" for the lakebase: what its last wake-up was about.
+        self._concerns: Mapping[str, object] = {}
+        self._removal: asyncio.Task[None] | None = None
+        self._strays_at = 0.0
+        self._problem = ""
+
+    @property
+    def rounds(self) -> list[Rounds]:
+        """The rounds of all branches. Safe to read from any thread."""
+        return list(self._rounds.values())
+
+    def wake(self) -> None:
+        """Has the files of the branches read again."""
+        self._woken.set()
+
+    async def run(self) -> None:
+        """Runs until it is cancelled."""
+        try:
+            with waking(operator_wake(self._directory), self.wake):
+                while True:
+                    await self._look()
+                    await wait_for(self._woken, _LOOK_SECONDS)
+        finally:
+            for task in (*self._tasks.values(), *([self._removal] if self._removal else ())):
+                await _cancel(task)
+
+    async def _look(self) -> None:
+        self._family.refresh()
+        known = self._family.branches
+        for name in [name for name in self._tasks if name not in known or known[name].is_deleted]:
+            await _cancel(self._tasks.pop(name))
+        for name, branch in known.items():
+            if name not in self._tasks and not branch.is_deleted:
+                self._tasks[name] = asyncio.ensure_future(self._tend(branch.directory))
+        deleted = [branch.directory for branch in known.values() if branch.is_deleted]
+        if (self._removal is None or self._removal.done()) and (deleted or time.monotonic() >= self._strays_at):
+            self._strays_at = time.monotonic() + _LOOK_SECONDS
+            self._removal = asyncio.ensure_future(self._remove(deleted))
+        self._wake_concerned()
+
+    def _wake_concerned(self) -> None:
+        before, self._concerns = self._concerns, self._family.concerns()
+        for name, concern in self._concerns.items():
+            if concern == before.get(name):
+                continue
+            if not name:
+                self._wake_host()
+            elif name in self._rounds:
+                self._rounds[name].wake()
+
+    async def _remove(self, deleted: list[Directory]) -> None:
+        """Removes files beside the rounds, because a large disk takes seconds."""
+        try:
+            are_gone = [await asyncio.to_thread(tear_down, directory) for directory in deleted]
+            if not deleted:
+                await asyncio.to_thread(remove_strays, self._directory, self._name, list(self._tasks))
+        except (OSError, ValueError) as error:
+            if str(error) != self._problem:
+                _log.error("what deleted branches have left is not removed yet: %s", error)
+            self._problem = str(error)
+            return
+        self._problem = ""
+        if deleted:
+            asyncio.get_running_loop().call_later(0 if any(are_gone) else _TEARDOWN_SECONDS, self.wake)
+
+    async def _tend(self, directory: Directory) -> None:
+        """Runs the rounds of one branch until it is cancelled."""
+        _branch.set(directory.branch)
+        while True:
+            try:
+                await self._make_rounds(directory)
+            except Exception:  # noqa: BLE001  # Ending the process would let one branch keep the lakebase from healing.
+                _log.exception("its rounds have failed, and begin again in %g s", _RETRY_SECONDS)
+            await asyncio.sleep(_RETRY_SECONDS)
+
+    async def _make_rounds(self, directory: Directory) -> None:
+        name = directory.branch
+        platform = LocalPlatform(directory, self._family, self.wake)
+        share = _BranchShare(self._share, lambda: self._weight(name))
+        # The operator's metrics have no label for a branch, and stay those of the lakebase.
+        metrics = Metrics(CollectorRegistry())
+        rounds = Rounds(platform, self._planner, metrics, lambda event: _record(directory, event), share=share)
+        self._rounds[name] = rounds
+        try:
+            with waking(directory.listener, rounds.wake):
+                while True:
+                    await rounds.make(lambda: self._family.manifest(name))
+        finally:
+            del self._rounds[name]
+            rounds.close()
+            await platform.close()
+
+    def _weight(self, name: str) -> int:
+        known = self._family.branches.get(name)
+        status = known.status if known is not None else None
+        is_calm = status is not None and status.phase in _CALM_PHASES and not status.waiting
+        return len(self._tasks) * (_READY_WEIGHT if is_calm else 1)
+
+
+class _BranchShare(TimeShare):
+    """One branch's pace, with the limits on observations that all branches have in common."""
+
+    def __init__(self, common: TimeShare, lakebases: Callable[[], int]) -> None:
+        super().__init__(lakebases)
+        self._common = common
+
+    def turn(self, *, is_first: bool) -> asyncio.Semaphore:
+        return self._common.turn(is_first=is_first)
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    """Cancels a task and waits for its end. Raises what the task has raised before."""
+    task.cancel()
+    await asyncio.wait({task})
+    if not task.cancelled():
+        task.result()
+
+
+def _name_branch(record: logging.LogRecord) -> bool:
+    """Begins the log lines of a branch's rounds with its name."""
+    if name := _branch.get():
+        record.msg = f"branch {name}: {record.msg}"
+    return True
+
+
+def _record(directory: Directory, event: Event) -> None:
+    line = {
+        "time": datetime.now(UTC).isoformat(timespec="milliseconds"),
+        "type": "Warning" if event.warning else "Normal",
+        "reason": event.reason,
+        "message": event.message,
+    }
+    # Ignore a full disk: the event is also in the operator's log.
+    with contextlib.suppress(OSError), directory.events.open("a") as file:
+        file.write(json.dumps(line) + "\n")

@@ -3,8 +3,9 @@
 from dataclasses import dataclass
 from pathlib import Path
 
+from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster, ObjectStorage
-from lakebase_operator.api.manifest import ManifestError, read_cluster
+from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.platform.local.engine import NotReady
@@ -32,6 +33,8 @@ class Wish:
     manifest: LakebaseCluster
     storage_url: str | None
     """The object storage that the user's file names; None without a file, or if the file leaves it out."""
+    branches: tuple[Branch, ...] = ()
+    """The Branches in the user's file. Branches that it leaves out stay."""
 
     def completed(self, directory: Directory, url: str) -> LakebaseCluster:
         """Returns the manifest with an object storage: the one that was declared before, or else `url`."""
@@ -51,14 +54,33 @@ def read_wish(directory: Directory, file: Path | None) -> Wish:
     if file is None:
         manifest = read_manifest(directory) if directory.exists else read_cluster(DEFAULT, storage_url=_LEFT_OUT)
         return Wish(manifest, None)
-    try:
-        manifest = read_cluster(file.read_bytes(), storage_url=_LEFT_OUT)
-    except OSError as error:
-        raise NotReady(f"{file}: {error.strerror}") from error
-    except ManifestError as error:
-        raise NotReady("\n  ".join([f"{file} is invalid:", *error.problems])) from error
+    manifest, branches = _read(file)
+    if manifest is None:
+        if not directory.exists:
+            raise NotReady(
+                f"{file} has only Branches, and there is no lakebase in {directory.root}: add its LakebaseCluster to the "
+                "file, or name its --dir"
+            )
+        return Wish(read_manifest(directory), None, tuple(branches))
     imported = manifest.spec.bootstrap.import_
     if imported is not None and imported.source.path is None:
         raise NotReady(f"{file}: spec.bootstrap.import.from: there are no volume claims on this machine: write path")
     url = manifest.spec.object_storage.url
-    return Wish(manifest, None if url == _LEFT_OUT else url)
+    return Wish(manifest, None if url == _LEFT_OUT else url, tuple(branches))
+
+
+def read_branches(file: Path) -> list[Branch]:
+    """Reads a file that has only Branches. Raises: NotReady."""
+    cluster, branches = _read(file)
+    if cluster is not None:
+        raise NotReady(f"{file} has a LakebaseCluster: give it to `up -f`, which makes its Branches, too")
+    return branches
+
+
+def _read(file: Path) -> tuple[LakebaseCluster | None, list[Branch]]:
+    try:
+        return read_manifests(file.read_bytes(), storage_url=_LEFT_OUT)
+    except OSError as error:
+        raise NotReady(f"{file}: {error.strerror}") from error
+    except ManifestError as error:
+        raise NotReady("\n  ".join([f"{file} is invalid:", *error.problems])) from error

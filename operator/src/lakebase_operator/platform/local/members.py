@@ -11,10 +11,11 @@ import os
 import time
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 
-from lakebase_operator.platform.local.files import adapter_of, publish, read_as, remove_durably, write_durably
+from lakebase_operator.platform.local.confinement import Confinement
+from lakebase_operator.platform.local.files import Reread, adapter_of, publish, read_as, remove_durably, write_durably
 from lakebase_operator.platform.local.wake import wake
 
 # An environment variable that names a member and its directory, so that a new supervisor finds the processes to adopt.
@@ -43,6 +44,9 @@ class WantedMember:
     # The time from SIGTERM to SIGKILL.
     stop_timeout_seconds: float = 20
     environment: dict[str, str] = field(default_factory=dict[str, str])
+    # The named pipe to wake when the state changes; empty for `MemberFiles.listener`.
+    listener: str = ""
+    confinement: Confinement | None = None
 
 
 class Phase(StrEnum):
@@ -107,6 +111,7 @@ class MemberFiles:
         self.lock = root / "supervisor.lock"
         # The named pipe that the supervisor wakes when a state has changed.
         self.listener = root / "operator.wake"
+        self._wanted: dict[str, Reread[WantedMember | None]] = {}
 
     def create(self) -> None:
         """Makes the directories."""
@@ -150,18 +155,26 @@ class MemberFiles:
 
         Raises: ValueError if a file is damaged.
         """
-        names = sorted(path.stem for path in self.wanted.glob("*.json") if not path.name.startswith("."))
-        return {name: member for name in names if (member := self.wanted_member(name)) is not None}
+        # The supervisor calls this at each wake-up, for the members of all branches.
+        self._wanted = {
+            name: self._wanted.get(name) or Reread(self.wanted / f"{name}.json", partial(self.wanted_member, name))
+            for name in _names(self.wanted)
+        }
+        return {name: member for name, file in self._wanted.items() if (member := file.read()) is not None}
 
-    def report(self, state: MemberState) -> None:
-        """Publishes a state, and wakes the operator."""
+    def names(self) -> set[str]:
+        """Returns the names of all members that are wanted, or whose processes the supervisor still reports on."""
+        return {*_names(self.wanted), *_names(self.states)}
+
+    def report(self, state: MemberState, listener: str = "") -> None:
+        """Publishes a state, and wakes the operator. listener: as in `WantedMember`."""
         publish(self.states / f"{state.name}.json", asdict(state))
-        wake(self.listener)
+        wake(Path(listener or self.listener))
 
-    def forget(self, name: str) -> None:
-        """Removes a member's state."""
+    def forget(self, name: str, listener: str = "") -> None:
+        """Removes a member's state, and wakes the operator. listener: as in `WantedMember`."""
         (self.states / f"{name}.json").unlink(missing_ok=True)
-        wake(self.listener)
+        wake(Path(listener or self.listener))
 
     def state(self, name: str) -> MemberState | None:
         """Returns the supervisor's last report on a member.
@@ -175,8 +188,7 @@ class MemberFiles:
 
         Raises: ValueError if a file is damaged.
         """
-        names = sorted(path.stem for path in self.states.glob("*.json") if not path.name.startswith("."))
-        return {name: state for name in names if (state := self.state(name)) is not None}
+        return {name: state for name in _names(self.states) if (state := self.state(name)) is not None}
 
     def mark(self, name: str, incarnation: int) -> str:
         """Returns the value of `MARK` for a member."""
@@ -187,3 +199,7 @@ class MemberFiles:
         incarnation, _, rest = value.partition(":")
         name, _, root = rest.partition(":")
         return (name, int(incarnation)) if root == os.path.realpath(self.root) and incarnation.isdecimal() else None
+
+
+def _names(directory: Path) -> list[str]:
+    return sorted(path.stem for path in directory.glob("*.json") if not path.name.startswith("."))

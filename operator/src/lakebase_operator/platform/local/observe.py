@@ -17,6 +17,7 @@ from lakebase_operator.platform.description import clusters_in, read_description
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, MemberNote, Settings
 from lakebase_operator.platform.local.documents import read_request, read_status
+from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember, boot_id, boot_seconds
@@ -42,12 +43,15 @@ class Observer:
         authority: Authority,
         clients: Clients,
         jobs: Jobs,
+        family: Family,
     ) -> None:
         self._directory = directory
         self._settings = settings
         self._site = site
         self._authority = authority
         self._jobs = jobs
+        self._family = family
+        self._read_write_port = 0
         self._passwords = Passwords(directory.secrets)
         self.poller = MemberPoller(clients, self._probe, self._describe, _STORE_SECONDS)
         self._sort_order = SortOrder(site.superuser_at)
@@ -58,19 +62,29 @@ class Observer:
 
         Raises: StatusUnreadable.
         """
-        stored = read_status(self._directory)
+        branch = self._directory.branch
+        stored = read_status(self._directory) if branch else self._family.stored()
         request = read_request(self._directory)
+        host, declared = self._family.host(branch) if branch else None, self._family.declared
         began_at = time.monotonic()
         roles = self._roles()
         polled = await self.poller.observe(
-            cluster, self._site, stored, self._hint(), roles, began_at, store_changed=self._jobs.changed()
+            cluster,
+            self._site,
+            stored,
+            self._hint(),
+            roles,
+            began_at,
+            store_changed=self._jobs.changed(),
+            host=host,
+            declared=declared,
         )
         return replace(
             polled,
             members=self._members(roles),
             sorted_otherwise=self._sort_order.seen(polled),
             certificates=self._authority.seen(roles),
-            jobs=self._jobs.seen(),
+            jobs={} if branch else self._jobs.seen(),
             lacks_login=self._passwords.lacks(cluster.spec),
             endpoints=self._endpoints(),
             request=request,
@@ -85,15 +99,14 @@ class Observer:
 
     def _roles(self) -> dict[str, Role]:
         """Returns the role of every member that has files in the directory."""
-        notes = {path.name: MemberNote.read(path) for path in (self._directory.root / "members").iterdir()}
+        notes = {path.name: MemberNote.read(path) for path in self._directory.members.iterdir()}
         return {name: note.role for name, note in notes.items() if note is not None}
 
     def _members(self, roles: dict[str, Role]) -> dict[str, ObservedMember]:
-        supervised = running_supervisor(self._directory.supervisor) is not None
-        wanted = self._directory.supervisor.wanted_members()
-        states = self._directory.supervisor.member_states()
+        files = self._directory.supervisor
+        supervised = running_supervisor(files) is not None
         return {
-            name: self._member(name, role, wanted.get(name), states.get(name), supervised)
+            name: self._member(name, role, files.wanted_member(name), files.state(name), supervised)
             for name, role in roles.items()
         }
 
@@ -150,8 +163,9 @@ class Observer:
         return Endpoints(first, tuple(target.member for target in forwarded.read_only))
 
     async def _probe(self) -> bool:
-        port = self._directory.ports.choose([READ_WRITE])[0]
-        return await probe(LOOPBACK, port)
+        # Read once: the file has the ports of all branches.
+        self._read_write_port = self._read_write_port or self._directory.endpoint(READ_WRITE)
+        return await probe(LOOPBACK, self._read_write_port)
 
     # --- Object storage --------------------------------------------------------------------------------------------------
 
@@ -163,7 +177,7 @@ class Observer:
         found = clusters_in(self._settings.object_storage_url)
         return found[0] if len(found) == 1 else ""
 
-    async def _describe(self, cluster: LakebaseCluster, identity: str, is_known: bool) -> Description:
+    async def _describe(self, cluster: LakebaseCluster, identity: str, is_known: bool, branch: str) -> Description:
         del cluster
         url = self._settings.object_storage_url
-        return await read_description(self._settings.engine.lakebase, url, identity, is_known=is_known)
+        return await read_description(self._settings.engine.lakebase, url, identity, is_known=is_known, branch=branch)

@@ -46,9 +46,12 @@ def children() -> dict[int, list[Process]]:
     return found
 
 
-def descendants(pid: int) -> list[Process]:
-    """Returns all living processes below `pid`, parents before children, without `pid`."""
-    known = children()
+def descendants(pid: int, known: dict[int, list[Process]] | None = None) -> list[Process]:
+    """Returns all living processes below `pid`, parents before children, without `pid`.
+
+    known: a result of `children`, so that calls for many processes read /proc only once.
+    """
+    known = children() if known is None else known
     found = list(known.get(pid, ()))
     for process in found:
         found.extend(known.get(process.pid, ()))

@@ -11,7 +11,7 @@ from lakebase_operator.moment import from_observed
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_manifest
+from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.picture import picture
 from lakebase_operator.platform.local.stopped import is_stopped, stopped
@@ -25,14 +25,16 @@ _ROW_CHARACTERS = 1000
 
 async def show(directory: Directory, *, watch: bool) -> int:
     """Prints the state, once or until Ctrl-C. Returns the exit status: 1 if nothing runs."""
-    platform = LocalPlatform(directory)
+    family = Family(directory)
+    platform = LocalPlatform(directory, family)
     console = Console(highlight=False)
     if not console.is_terminal:
         # Scripts parse the output by line, so rows must not wrap.
         console.width = _ROW_CHARACTERS
 
     async def render() -> RenderableType:
-        observed = await platform.observe(read_manifest(directory))
+        family.refresh()
+        observed = await platform.observe(family.manifest(directory.branch))
         if observed.stored is not None and is_stopped(directory):
             # Omit conditions and members: a single line below says that nothing runs.
             status = stopped(directory, observed.stored.status).model_copy(update={"conditions": ()})

@@ -7,12 +7,17 @@ from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.naming import page_server
+from lakebase_operator.naming import page_server, safekeeper
 from lakebase_operator.platform.clients import AdminAddress
 from lakebase_operator.platform.local.certificates import Authority
-from lakebase_operator.platform.local.directory import Directory, Settings
+from lakebase_operator.platform.local.confinement import Confinement
+from lakebase_operator.platform.local.directory import Directory, Settings, owner_of
+from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_operator.storage_api import Credentials
+
+# The environment variables with the credentials of object storage begin like this.
+_STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
 
 
 class LocalSite:
@@ -84,17 +89,49 @@ class LocalSite:
                 handover_dir=os.fspath(data_dir / "in") if role is Role.COMPUTE else "",
                 certificate=os.fspath(certificates / f"{name}.pem"),
                 key=os.fspath(certificates / f"{name}.key"),
-                authority=os.fspath(certificates / "ca.pem"),
+                authority=os.fspath(self._directory.authority / "ca.pem"),
             )
         return known
 
+    def confinement(self, name: str, role: Role) -> Confinement | None:
+        """Returns what a member may reach. A branch's compute sees only its own files, because its superuser can run programs."""
+        directory = self._directory
+        if not directory.branch or role is not Role.COMPUTE:
+            return None
+        # Symbolic links may lead to disks and objects outside the directory.
+        places = [directory.root, *directory.root.iterdir(), *(directory.root / "volumes").iterdir()]
+        if self.object_storage_url.startswith("file://"):
+            places.append(Path(self.object_storage_url.removeprefix("file://")))
+        outside = {real for path in places if not (real := path.resolve()).is_relative_to(directory.root)}
+        return Confinement(
+            hidden=sorted(map(os.fspath, (directory.root, *outside))),
+            shown=list(
+                map(os.fspath, (directory.member(name), directory.certificates, directory.authority / "ca.pem"))
+            ),
+            writable=os.fspath(directory.volume(name)),
+            secret_variables=list(_STORAGE_VARIABLES),
+        )
+
     def forget(self, name: str) -> None:
-        """Gives up the ports and the certificate of a removed page server. Other members' names may be used again."""
-        if name.startswith(page_server(self._settings.name, 0)[:-1]):
+        """Gives up the ports and the certificate of a removed member, unless something may still lead to its ports."""
+        if not self._keeps_place(name):
             self._places.pop(name, None)
             self._directory.ports.release(name)
             for suffix in ("pem", "key"):
                 (self._directory.certificates / f"{name}.{suffix}").unlink(missing_ok=True)
+
+    def _keeps_place(self, name: str) -> bool:
+        """Whether the member is a safekeeper, whose address is in the log's membership, or a compute that may start again."""
+        owner = owner_of(name)
+        if name.startswith(page_server(owner, 0)[:-1]):
+            return False
+        stored = read_status(self._directory)
+        if stored is None or name.startswith(safekeeper(owner, 0)[:-1]):
+            return True
+        status, targets = stored.status, self._directory.targets.wanted()
+        successor = status.restore.successor if status.restore else None
+        granted = [grant.name for grant in (*status.computes, *(successor.computes if successor else ()))]
+        return name in granted or any(target.member == name for target in (*targets.read_write, *targets.read_only))
 
     def superuser_at(self, compute: str) -> str:
         """Returns libpq's connection string of the superuser, through the socket of a compute, without a database."""

@@ -34,7 +34,7 @@ class Store:
     """One file; any number of processes may use it at once."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self.path = path
         self._lock = path.with_suffix(".lock")
 
     def read(self) -> Stored:
@@ -43,14 +43,14 @@ class Store:
         Raises: StoreDamaged.
         """
         try:
-            content = read_json(self._path)
+            content = read_json(self.path)
         except ValueError as error:
             raise StoreDamaged(str(error)) from error
         if content is None:
             return Stored(0, {})
         version, status = content.get("version"), content.get("status")
         if not isinstance(version, int) or not isinstance(status, dict):
-            raise StoreDamaged(f"{self._path}: no `version` and `status`")
+            raise StoreDamaged(f"{self.path}: no `version` and `status`")
         return Stored(version, cast("dict[str, object]", status))
 
     def replace(self, expected_version: int, status: Mapping[str, object]) -> None:
@@ -62,7 +62,7 @@ class Store:
             found = self.read()
             if found.version != expected_version:
                 raise VersionConflict(f"the stored status has version {found.version}, not {expected_version}")
-            write_durably(self._path, json.dumps({"version": expected_version + 1, "status": status}, indent=1))
+            write_durably(self.path, json.dumps({"version": expected_version + 1, "status": status}, indent=1))
 
     @contextmanager
     def _locked(self) -> Generator[None]:

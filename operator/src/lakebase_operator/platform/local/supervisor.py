@@ -14,9 +14,11 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.members import (
     MARK,
     MemberFiles,
@@ -62,6 +64,8 @@ class _Member:
     def __init__(self, name: str) -> None:
         self.name = name
         self.wanted: WantedMember | None = None
+        # `WantedMember.listener`, which is still needed after the member is no longer wanted.
+        self.listener = ""
         self.incarnation = 0
         self.starts = 0
         self.revision = ""
@@ -165,13 +169,14 @@ class Supervisor:
         """Adopts the processes that an earlier supervisor started, and kills the leftovers of dead members."""
         marked: dict[procfs.Process, tuple[str, int]] = {}
         below: set[procfs.Process] = set()
-        for children in procfs.children().values():
+        everyone = procfs.children()
+        for children in everyone.values():
             for process in children:
                 mark = self._files.read_mark(procfs.environment(process.pid).get(MARK, ""))
                 if mark is not None:
                     marked[process] = mark
         for process in marked:
-            below.update(procfs.descendants(process.pid))
+            below.update(procfs.descendants(process.pid, everyone))
         for process, (name, incarnation) in marked.items():
             if process in below or process.pid == os.getpid():
                 continue
@@ -242,25 +247,32 @@ class Supervisor:
         first = min(
             (m.wanted.stop_order for m in self._members.values() if m.phase is not Phase.ENDED and m.wanted), default=0
         )
+        has_adopted = any(m.process is not None and m.child is None for m in self._members.values())
+        everyone = procfs.children() if has_adopted else {}
         for member in list(self._members.values()):
             member.wanted = wanted.get(member.name) or (member.wanted if self._ending else None)
+            member.listener = member.wanted.listener if member.wanted else member.listener
             if not member.is_reported:
                 self._report(member)
             if member.phase is Phase.ENDING and member.process is None:
                 self._kill_leftovers(member)
             elif member.phase is Phase.RUNNING or member.process is not None:
-                self._check_running(member, now, first)
+                self._check_running(member, now, first, everyone)
             elif member.wanted is None:
                 del self._members[member.name]
-                self._files.forget(member.name)
+                self._files.forget(member.name, member.listener)
             elif not self._ending:
                 self._check_ended(member, member.wanted, now)
 
-    def _check_running(self, member: _Member, now: float, first_order: int) -> None:
+    def _check_running(
+        self, member: _Member, now: float, first_order: int, everyone: dict[int, list[procfs.Process]]
+    ) -> None:
         wanted = member.wanted
         assert member.process is not None, "a running member has a process"
         if member.child is None:
-            found = [process for process in procfs.descendants(member.process.pid) if process.pid != os.getpid()]
+            found = [
+                process for process in procfs.descendants(member.process.pid, everyone) if process.pid != os.getpid()
+            ]
             member.leftovers = found or member.leftovers
         if member.kill_at is not None:
             if now >= member.kill_at or self._killing:
@@ -311,7 +323,11 @@ class Supervisor:
         member.start_at = now + member.backoff_seconds
         member.backoff_seconds = min(member.backoff_seconds * 2, _BACKOFF_SECONDS_MAX)
         member.started_at, member.error, member.revision = now, None, wanted.revision
+        environment = {**os.environ, **wanted.environment, MARK: self._files.mark(member.name, wanted.incarnation)}
+        confinement = wanted.confinement
         try:
+            if confinement is not None and (lacks := shortcomings()):
+                _log.warning("%s is not fully confined: this machine lacks %s", member.name, lacks)
             log = Path(wanted.log)
             if log.exists() and log.stat().st_size > _LOG_BYTES_MAX:
                 log.rename(log.with_name(f"{log.name}.1"))
@@ -319,7 +335,9 @@ class Supervisor:
                 child = subprocess.Popen(
                     wanted.command,
                     cwd=wanted.directory,
-                    env={**os.environ, **wanted.environment, MARK: self._files.mark(member.name, wanted.incarnation)},
+                    env=environment if confinement is None else confinement.environment(environment),
+                    # Safe, because the supervisor has one thread.
+                    preexec_fn=None if confinement is None else partial(confinement.enter, wanted.directory),
                     stdin=subprocess.DEVNULL,
                     stdout=output,
                     stderr=subprocess.STDOUT,
@@ -385,13 +403,13 @@ class Supervisor:
     def _report(self, member: _Member) -> None:
         """Publishes a member's state. On a full disk this is retried later, and supervision continues."""
         try:
-            self._files.report(member.state())
+            self._files.report(member.state(), member.listener)
         except OSError as error:
             if member.is_reported:
                 _log.error("%s: its state cannot be written until the disk has room: %s", member.name, error)
             member.is_reported = False
             # Remove the stale report: the planner would take an old ENDED as proof that a running compute has exited.
-            self._files.forget(member.name)
+            self._files.forget(member.name, member.listener)
         else:
             member.is_reported = True
 

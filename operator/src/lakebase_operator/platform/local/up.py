@@ -23,6 +23,7 @@ from lakebase_operator.plan.bootstrap import IMPORT_ATTEMPTS_MAX
 from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
+from lakebase_operator.platform.local.branch_commands import apply_branches, check_branches
 from lakebase_operator.platform.local.copies import holder_of, recovery_advice, settle
 from lakebase_operator.platform.local.directory import (
     FORWARDER,
@@ -79,7 +80,7 @@ def bring_up(
 
     ui: whether the operator serves its page; None: as before. original_is_gone: see `copies.settle`.
 
-    Raises: NotReady if the machine, the directory or the manifest is unusable.
+    Raises: NotReady if the machine, the directory or the manifest is unusable; CommandFailed if a branch in the file is not made.
     """
     with claim_setup(directory.root) as claim:
         wish = read_wish(directory, file)
@@ -90,6 +91,7 @@ def bring_up(
         engine = find_engine()
         settings = _settings(directory, wish.manifest, engine, object_storage)
         _check_reachable(directory.root, engine)
+        check_branches(directory, settings.name, wish.branches)
         if not is_new:
             settle(directory, port=port, original_is_gone=original_is_gone)
             settings = replace(settings, object_storage_url=directory.settings().object_storage_url)
@@ -111,6 +113,7 @@ def bring_up(
     print_how_to_connect(directory)
     if address := ui_address(directory):
         print(f"  in a browser: {address}")
+    apply_branches(directory, wish.branches, timeout_seconds)
     if foreground:
         _run_in_foreground(directory)
     return 0

@@ -1,0 +1,209 @@
+"""The branches that are declared in a lakebase's directory: the counterpart of Branch resources on Kubernetes.
+
+    branches/NAME/branch.json   the manifest, and when it was first declared
+    branches/NAME/deleted       the user has deleted the branch; the operator removes the directory (`teardown.py`)
+    branches/NAME/...           status, passwords, endpoints, members and events, as in the lakebase's own directory
+
+The planner removes the data of a branch that is not declared any more. So a branch is declared for as long as its directory
+exists, whatever has happened to the files in it. Knows nothing about processes.
+"""
+
+import fcntl
+import json
+import os
+import shutil
+import time
+import uuid
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from lakebase_operator.api.branch import BRANCHES_MAX, Branch
+from lakebase_operator.api.changes import check_branch_change
+from lakebase_operator.api.manifest import ManifestError, parse_branch
+from lakebase_operator.naming import check_cluster_name
+from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
+from lakebase_operator.platform.local.documents import read_status
+from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.files import FileDamaged, make_way, read_json, sync_directory, write_durably
+from lakebase_operator.platform.local.wake import wake
+
+MANIFEST = "branch.json"
+_DELETED = "deleted"
+# Only one command at a time prepares a branch here, so what an interrupted command left is removed by the next one.
+_PREPARED = ".new"
+_OPERATOR_WAKE = ".operator.wake"
+_FORWARDER_WAKE = ".forwarder.wake"
+_TAKEN = "exists already: choose another name, or delete that branch first"
+
+
+@dataclass(frozen=True)
+class StoredBranch:
+    """A branch's manifest without a status. `metadata.uid` tells it from earlier branches of the same name."""
+
+    manifest: Branch
+    created_ms: int
+
+
+def branch_names(directory: Directory) -> list[str]:
+    """Returns the names of all branches, also of deleted ones that the operator has not removed yet.
+
+    Raises: OSError; FileNotFoundError too, because a missing directory does not prove that the branches were deleted.
+    """
+    with os.scandir(directory.branches) as entries:
+        return sorted(entry.name for entry in entries if _is_name(entry.name) and not entry.is_file())
+
+
+def all_branches(directory: Directory) -> list[Directory]:
+    """Returns the directories of all branches; none in a lakebase that an earlier release started last. Raises: OSError."""
+    return [directory.of_branch(name) for name in branch_names(directory)] if directory.branches.exists() else []
+
+
+def existing_branch(directory: Directory, name: str) -> Directory:
+    """Returns the directory of a branch that a user names. Raises: NotReady if there is no such branch."""
+    names = [branch.branch for branch in all_branches(directory) if not is_deleted(branch)]
+    if name not in names:
+        known = f"it has {', '.join(names)}" if names else f"`{directory.command('branch')} --name NAME` makes one"
+        raise NotReady(f"the lakebase in {directory.root} has no branch {name!r}: {known}")
+    return directory.of_branch(name)
+
+
+def read_branch(directory: Directory) -> StoredBranch:
+    """Returns the manifest of a branch.
+
+    Raises: FileDamaged, also if the file is missing; OSError.
+    """
+    file = directory.home / MANIFEST
+    advice = "put the file back, or delete the branch"
+    try:
+        content = read_json(file)
+    except ValueError as error:
+        raise FileDamaged(f"{error}; {advice}") from error
+    if content is None:
+        raise FileDamaged(f"{file} is missing: {advice}")
+    try:
+        manifest = parse_branch(content.get("manifest"), is_accepted=True)
+    except ManifestError as error:
+        raise FileDamaged(f"{file}: {error.problems[0]}; {advice}") from error
+    created_ms = content.get("createdMs")
+    if not isinstance(created_ms, int) or manifest.metadata.name != directory.branch or not manifest.metadata.uid:
+        raise FileDamaged(f"{file} is not that of the branch {directory.branch}: {advice}")
+    return StoredBranch(manifest, created_ms)
+
+
+def is_deleted(directory: Directory) -> bool:
+    """Whether the user has deleted the branch for certain."""
+    # Unlike Path.exists, os.access does not raise when permission is denied.
+    return os.access(directory.home / _DELETED, os.F_OK)
+
+
+def create_branch(host: Directory, manifest: Branch) -> StoredBranch:
+    """Declares a new branch, durably and all at once, and wakes the operator and the forwarder.
+
+    Raises: NotReady if the name is taken or unusable, or the lakebase has too many branches; OSError.
+    """
+    settings, name = host.settings(), manifest.metadata.name
+    directory = host.of_branch(name)
+    if name == settings.name:
+        raise NotReady(f"{name} is the name of the lakebase itself: choose another name for the branch")
+    if (excess := directory.socket_excess(name)) > 0:
+        raise NotReady(
+            f"{host.root} is {excess} bytes too long for the Unix sockets of a branch {name}: choose a name of at most "
+            f"{len(settings.name)} characters, or stop the lakebase and move it to a shorter path"
+        )
+    with locked(host):
+        names = branch_names(host)
+        if name in names:
+            state = "is being deleted: try again in a moment" if is_deleted(directory) else _TAKEN
+            raise NotReady(f"the branch {name} {state}")
+        if len(names) >= BRANCHES_MAX:
+            raise NotReady(f"the lakebase has {len(names)} branches, and can have no more: delete one first")
+        metadata = manifest.metadata.model_copy(update={"uid": str(uuid.uuid4()), "generation": 1})
+        stored = StoredBranch(manifest.model_copy(update={"metadata": metadata}), time.time_ns() // 1_000_000)
+        prepared = host.of_branch(_PREPARED)
+        shutil.rmtree(prepared.home, ignore_errors=True)
+        make_way(prepared.members, for_others=bool(settings.engine.postgres_user))
+        for path in (prepared.status.path.parent, prepared.certificates, prepared.endpoints):
+            path.mkdir(mode=0o755)
+        prepared.secrets.mkdir(mode=0o700)
+        _write(prepared, stored)
+        host.ports.choose([directory.endpoint_name(READ_WRITE), directory.endpoint_name(READ_ONLY)])
+        prepared.home.rename(directory.home)
+        sync_directory(host.branches)
+    announce(host)
+    return stored
+
+
+def change_branch(directory: Directory, known: StoredBranch, manifest: Branch) -> StoredBranch:
+    """Replaces the manifest `known`, and wakes the operator. The generation grows if the spec has changed.
+
+    Raises: NotReady if the change is not allowed, or another command was faster; FileDamaged, StatusUnreadable, OSError.
+    """
+    before, found = known.manifest, read_status(directory)
+    is_prepared = found is not None and found.status.bootstrap.is_prepared
+    if problems := check_branch_change(before.spec, manifest.spec, is_prepared=is_prepared):
+        raise NotReady(
+            "\n  ".join([f"branch {directory.branch}: the manifest makes a change that is not allowed:", *problems])
+        )
+    generation = before.metadata.generation + (before.spec != manifest.spec)
+    metadata = manifest.metadata.model_copy(update={"uid": before.metadata.uid, "generation": generation})
+    stored = StoredBranch(manifest.model_copy(update={"metadata": metadata}), known.created_ms)
+    with locked(directory):
+        if not directory.home.exists() or is_deleted(directory) or read_branch(directory) != known:
+            raise NotReady(f"another command has changed or deleted the branch {directory.branch}: try again")
+        _write(directory, stored)
+    announce(directory)
+    return stored
+
+
+def delete_branch(directory: Directory, uid: str = "") -> None:
+    """Marks a branch as deleted, durably, and wakes the operator. uid: leaves alone a later branch of the same name.
+
+    Raises: FileDamaged only with `uid`; OSError.
+    """
+    with locked(directory):
+        if directory.home.exists() and (not uid or read_branch(directory).manifest.metadata.uid == uid):
+            write_durably(directory.home / _DELETED, "")
+    announce(directory)
+
+
+def operator_wake(directory: Directory) -> Path:
+    """Returns the named pipe that tells the operator of new, changed and deleted branches."""
+    return directory.branches / _OPERATOR_WAKE
+
+
+def forwarder_wake(directory: Directory) -> Path:
+    """Returns the same for the forwarder."""
+    return directory.branches / _FORWARDER_WAKE
+
+
+def announce(directory: Directory) -> None:
+    """Has the operator and the forwarder read the branches again."""
+    wake(operator_wake(directory))
+    wake(forwarder_wake(directory))
+
+
+@contextmanager
+def locked(directory: Directory) -> Generator[None]:
+    """Keeps other processes and threads from declaring, changing and removing branches. Only for short blocks."""
+    descriptor = os.open(directory.branches, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _write(directory: Directory, stored: StoredBranch) -> None:
+    manifest = stored.manifest.model_dump(mode="json", by_alias=True, exclude={"status"})
+    text = json.dumps({"createdMs": stored.created_ms, "manifest": manifest}, indent=1)
+    # Only for the owner: `onCreateSQL` may set passwords.
+    write_durably(directory.home / MANIFEST, text, mode=0o600)
+
+
+def _is_name(text: str) -> bool:
+    try:
+        return bool(check_cluster_name(text))
+    except ValueError:
+        return False
