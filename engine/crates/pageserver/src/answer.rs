@@ -2,7 +2,7 @@
 
 mod from_memory;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::Either;
 use identity::Call;
@@ -86,7 +86,7 @@ impl Request {
 }
 
 /// Code and text of an error, as the reader gets them.
-type Failure = (PageErrorCode, String);
+pub type Failure = (PageErrorCode, String);
 
 /// Label of an error code in the metrics.
 pub fn label_of(code: PageErrorCode) -> ReasonLabels {
@@ -149,6 +149,11 @@ pub async fn answer(owner: &Owner, session: &Session, request: Request) {
 
 /// Waits until the shard has ingested `lsn`, at most for the configured `wait_limit`.
 async fn until_ingested(owner: &Owner, lsn: Lsn) -> Result<(), Failure> {
+    until_ingested_within(owner, lsn, owner.process.config.wait_limit).await
+}
+
+/// Waits until `lsn` is ingested, for at most `limit`.
+pub async fn until_ingested_within(owner: &Owner, lsn: Lsn, limit: Duration) -> Result<(), Failure> {
     if owner.ingested() >= lsn {
         return Ok(());
     }
@@ -156,7 +161,6 @@ async fn until_ingested(owner: &Owner, lsn: Lsn) -> Result<(), Failure> {
         owner.wanted.set(Some((lsn, driver::now())));
     }
     let arrived = owner.changed.until(|| (owner.ingested() >= lsn || owner.is_stopping()).then_some(()));
-    let limit = owner.process.config.wait_limit;
     let (arrived, passed) = (std::pin::pin!(arrived), std::pin::pin!(driver::sleep(limit)));
     if let Either::Right(_) = futures_util::future::select(arrived, passed).await {
         // No reader is known to wait for this position any more, so the shard need not ask another safekeeper for it.
@@ -178,7 +182,7 @@ async fn until_ingested(owner: &Owner, lsn: Lsn) -> Result<(), Failure> {
 
 /// Waits until everything is ingested that was acknowledged before this call. After a start this may be much, and the safekeeper
 /// that feeds this shard may be behind. Therefore this asks a majority of the safekeepers for the end of the log.
-async fn until_caught_up(owner: &Owner) -> Result<(), Failure> {
+pub async fn until_caught_up(owner: &Owner, limit: Duration) -> Result<(), Failure> {
     let process = &owner.process;
     if process.config.safekeepers.is_empty() {
         // This page server only reads object storage, and the archive there has no more WAL.
@@ -186,7 +190,7 @@ async fn until_caught_up(owner: &Owner) -> Result<(), Failure> {
     }
     let (tls, stripe_blocks) = (process.tls.as_ref(), owner.striping.stripe_blocks);
     let asked = register(&process.config, tls, owner.system_id, stripe_blocks, |_| {}, || owner.is_stopping());
-    let end = match driver::timeout(process.config.wait_limit, asked).await {
+    let end = match driver::timeout(limit, asked).await {
         Some(Ok(registered)) => registered.flush_lsn,
         Some(Err(error)) => return Err((PageErrorCode::Stopping, error.to_string())),
         None => {
@@ -196,7 +200,7 @@ async fn until_caught_up(owner: &Owner) -> Result<(), Failure> {
     };
     let here = "and this page server has it up to";
     let advice = "Only the next start of a compute settles the rest; until then ask for a position, not a time";
-    until_ingested(owner, end).await.map_err(|(code, text)| match code {
+    until_ingested_within(owner, end, limit).await.map_err(|(code, text)| match code {
         PageErrorCode::NotYetThere => {
             (code, format!("safekeepers have WAL up to {end}, {here} {}. {advice}", owner.ingested()))
         }
@@ -421,13 +425,13 @@ async fn find(owner: &Owner, session: &Session, request: FindLsn) -> Result<(), 
         let text = "the times of commits are on the shard that begins with hash 0".to_owned();
         return Err((PageErrorCode::WrongShardOwner, text));
     }
-    // If a later commit was already ingested, further WAL cannot change the answer.
-    let is_settled = request.timestamp < i64::MAX
-        && request.timestamp < owner.find_lsn(i64::MAX).await.map_err(|fault| failure_of(&fault))?.1;
-    if !is_settled {
-        until_caught_up(owner).await?;
+    let locate = async || owner.locate(request.timestamp).await.map_err(|fault| failure_of(&fault));
+    let mut located = locate().await?;
+    if !located.is_settled {
+        until_caught_up(owner, owner.process.config.wait_limit).await?;
+        located = locate().await?;
     }
-    let (lsn, commit_timestamp) = owner.find_lsn(request.timestamp).await.map_err(|fault| failure_of(&fault))?;
+    let (lsn, commit_timestamp) = (located.lsn, located.last.map_or(0, |last| last.time));
     session.outbox.push(&PageMessage::LsnFound(LsnFound { id: request.id, lsn, commit_timestamp }));
     Ok(())
 }

@@ -58,6 +58,12 @@ pub struct Status {
     pub level1_layers: usize,
     /// Bytes of all layers.
     pub layer_bytes: u64,
+    /// Bytes of the layers that no read of the newest position needs.
+    #[serde(default)]
+    pub history_bytes: u64,
+    /// The earliest time of the history, in milliseconds since 1970; 0 if it is unknown, as on every shard without hash 0.
+    #[serde(default)]
+    pub history_begins_ms: u64,
     /// Layers with a file on the local disk.
     pub local_layers: usize,
     /// Bytes of the local layer files.
@@ -224,6 +230,22 @@ pub struct LayerDump {
     pub durable_lsn: Lsn,
     /// All layers, sorted by position.
     pub layers: Vec<Layer>,
+}
+
+/// `GET /v1/moment`. Times are milliseconds since 1970, rounded up; 0 if the history has no such commit.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Moment {
+    #[serde(with = "text")]
+    pub lsn: Lsn,
+    /// When the last transaction at or before `lsn` ended.
+    pub commit_ms: u64,
+    /// The newest position that can be read.
+    #[serde(with = "text")]
+    pub newest_lsn: Lsn,
+    /// When the last transaction at or before `newest_lsn` ended.
+    pub newest_commit_ms: u64,
+    /// Transactions that ended between both positions; an estimate if they are in more than 16 layers.
+    pub commits_after: u64,
 }
 
 /// Answer to `POST /v1/freeze`.

@@ -99,7 +99,7 @@ pub async fn attach(
         horizon = %manifest.horizon,
         "shard is attached"
     );
-    let layers: BTreeSet<LayerId> = manifest.layers.iter().map(|layer| layer.id).collect();
+    let mut layers: BTreeSet<LayerId> = manifest.layers.iter().map(|layer| layer.id).collect();
     let index_bytes = config.index_cache_bytes - config.index_cache_bytes / INDEX_SHARE_OF_COMPACTION;
     let state = State::new(map, manifest.through.record_end, block_bytes, index_bytes);
     let metrics = &process.metrics;
@@ -114,6 +114,10 @@ pub async fn attach(
     owner.observe_log(registered.term, owner.commit_lsn());
     owner.source.borrow_mut().name = registered.first;
     owner.files.fetch_small().await;
+    if !config.retention.history.is_zero() {
+        // Days of history have far more indexes than the newest pages need, and a start would wait for them.
+        layers = owner.state.borrow().needed_layers(owner.attached_at).map(|layer| layer.id).collect();
+    }
     load_indexes(&owner, layers.into_iter().collect()).await?;
     load_ingest(&owner).await?;
     let standing = owner.machine.borrow().standing();

@@ -148,7 +148,12 @@ impl Default for IngestConfig {
 #[derive(Clone, Copy, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RetentionConfig {
-    /// Bytes of WAL for which every position can be read.
+    /// Time for which every position can be read, such as `7d`, however much WAL that is. `0s` leaves it to `history_bytes`. Give
+    /// all shards the same.
+    #[serde(deserialize_with = "history")]
+    #[schemars(with = "DurationText")]
+    pub history: Duration,
+    /// Bytes of WAL for which every position can be read, however old they are.
     #[serde(deserialize_with = "size")]
     #[schemars(with = "SizeText")]
     pub history_bytes: u64,
@@ -161,7 +166,7 @@ pub struct RetentionConfig {
 
 impl Default for RetentionConfig {
     fn default() -> Self {
-        Self { history_bytes: 1 << 30, lease_period: Duration::from_secs(600) }
+        Self { history: Duration::ZERO, history_bytes: 1 << 30, lease_period: Duration::from_secs(600) }
     }
 }
 
@@ -287,6 +292,10 @@ fn duration<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::E
     member_files::duration(deserializer, "60s")
 }
 
+fn history<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
+    member_files::duration(deserializer, "7d")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -325,6 +334,9 @@ mod tests {
         assert_eq!(HashRange::ALL, config.range());
         assert_eq!((64 << 20, 60), (config.ingest.freeze_bytes, config.ingest.freeze_interval.as_secs()));
         assert_eq!((1 << 30, 64 << 30), (config.retention.history_bytes, config.cache_bytes));
+        assert_eq!(Duration::ZERO, config.retention.history);
+        let week = parse(&format!("{GOOD}[retention]\nhistory = \"7d\"")).unwrap().retention.history;
+        assert_eq!(7 * 86_400, week.as_secs());
     }
 
     /// Each invalid file is refused with an error that names the key.
@@ -344,6 +356,7 @@ mod tests {
             ("[tls]", "[ingest]\nfreeze_bytes = \"1KiB\"\n[tls]", "freeze_bytes"),
             ("[tls]", "[ingest]\nbacklog_bytes_max = \"1MiB\"\n[tls]", "backlog_bytes_max"),
             ("[tls]", "[retention]\nhistory_bytes = \"soon\"\n[tls]", "history_bytes"),
+            ("[tls]", "[retention]\nhistory = \"a week\"\n[tls]", "\"7d\""),
         ];
         for (good, bad, expected) in table {
             let message = parse(&GOOD.replacen(good, bad, 1)).unwrap_err();

@@ -45,6 +45,10 @@ pub struct Metrics {
     pub commit_lsn: Gauge,
     /// The oldest position that can be read.
     pub horizon_lsn: Gauge,
+    /// Bytes of the layers that no read of the newest position needs.
+    pub history_bytes: Gauge<u64, AtomicU64>,
+    /// The earliest time of the history, in seconds since 1970; 0 if it is unknown.
+    pub history_begins_seconds: Gauge<u64, AtomicU64>,
     /// Bytes of WAL positions that the shard has passed, including records of other shards.
     pub ingested_bytes: Counter,
     /// Bytes received from safekeepers.
@@ -119,6 +123,8 @@ impl Metrics {
             durable_lsn: Gauge::default(),
             commit_lsn: Gauge::default(),
             horizon_lsn: Gauge::default(),
+            history_bytes: Gauge::default(),
+            history_begins_seconds: Gauge::default(),
             ingested_bytes: Counter::default(),
             received_bytes: Counter::default(),
             items: Counter::default(),
@@ -167,6 +173,9 @@ impl Metrics {
         registry.register("durable_lsn", "Everything up to here is in object storage", self.durable_lsn.clone());
         registry.register("commit_lsn", "Committed end of the log, as far as known", self.commit_lsn.clone());
         registry.register("horizon_lsn", "Nothing before this can be read", self.horizon_lsn.clone());
+        registry.register("history_bytes", "Layers that only the history needs", self.history_bytes.clone());
+        let help = "Earliest time that can be read, since 1970; 0: unknown";
+        registry.register("history_begins_seconds", help, self.history_begins_seconds.clone());
         registry.register_with_unit(
             "ingested",
             "Distance in the log that was taken in",

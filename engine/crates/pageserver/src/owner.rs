@@ -24,6 +24,7 @@ use shardstore::{ShardMachine, Standing, Tending};
 use crate::{
     api::{StorageTrouble, StorageTroubleCode},
     branches::Branches,
+    history::HistoryFigures,
     kept_files::Files,
     layer_files::LayerFiles,
     load::Load,
@@ -76,6 +77,8 @@ pub struct Owner {
     pub ingest: RefCell<Ingest>,
     /// Leases of readers on older positions, and the history to keep.
     pub tending: RefCell<Tending>,
+    /// Where the history begins, and what it costs.
+    pub history: Cell<HistoryFigures>,
     /// Decides what is written to object storage and removed there. `storage.rs` passes it events.
     pub machine: RefCell<ShardMachine>,
     pub branches: Branches,
@@ -147,6 +150,11 @@ impl Owner {
         let striping = Striping { stripe_blocks: manifest.stripe_blocks };
         let retention = process.config.retention;
         let leases = Leases::new(driver::now(), retention.lease_period);
+        let mut tending = Tending::new(leases, retention.history_bytes, &machine);
+        if !retention.history.is_zero() {
+            // Everything stays until `history.rs` has found the position of the time.
+            tending.keep_from(Lsn::INVALID);
+        }
         Owner {
             files,
             store,
@@ -156,7 +164,8 @@ impl Owner {
             system_id: manifest.system_id,
             state: RefCell::new(state),
             ingest: RefCell::new(Ingest::new(striping, process.config.range())),
-            tending: RefCell::new(Tending::new(leases, retention.history_bytes, &machine)),
+            tending: RefCell::new(tending),
+            history: Cell::default(),
             attached_at: manifest.through.record_end,
             unreadable: RefCell::default(),
             hold_uploads: Cell::new(false),

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 use admin::{ApiError, Unread};
 use axum::{
     Extension, Json, Router,
-    extract::State,
+    extract::{Query, State},
     http::StatusCode,
     routing::{get, post},
 };
@@ -14,8 +14,9 @@ use layers::{LayerKind, Limits};
 use remote_storage::{BranchUuid, ShardMapJson};
 
 use crate::{
-    api::{Compacted, Frozen, Layer, LayerDump, ShardMapStep, Status},
+    api::{Compacted, Frozen, Layer, LayerDump, Moment, ShardMapStep, Status},
     compaction::CompactionOutcome,
+    moment::Wanted,
     owner::Owner,
     process::{Process, Unavailable},
 };
@@ -31,6 +32,7 @@ pub fn router(process: Arc<Process>) -> Router {
     Router::new()
         .route("/v1/status", get(status))
         .route("/v1/layers", get(layers))
+        .route("/v1/moment", get(moment))
         .route("/v1/freeze", post(freeze))
         .route("/v1/compact", post(compact))
         .route("/v1/shard-map", post(shard_map))
@@ -63,6 +65,24 @@ async fn layers(State(process): Shared, Extension(caller): Extension<Caller>) ->
         })
         .await?;
     Ok(Json(dump))
+}
+
+async fn moment(
+    State(process): Shared,
+    Extension(caller): Extension<Caller>,
+    Query(parameters): Query<Vec<(String, String)>>,
+) -> Answer<Moment> {
+    caller.authorize(Call::PageServerStatus, process.log())?;
+    let wanted = Wanted::parse(&parameters)?;
+    let result = process
+        .ask(move |owner, answer| {
+            let owner = owner.clone();
+            driver::spawn(async move {
+                let _ = answer.send(owner.moment(wanted).await);
+            });
+        })
+        .await?;
+    Ok(Json(result?))
 }
 
 async fn freeze(State(process): Shared, Extension(caller): Extension<Caller>) -> Answer<Frozen> {
@@ -160,6 +180,8 @@ impl Owner {
             level0_layers: count(|layer| layer.kind == LayerKind::Delta && layer.level == 0),
             level1_layers: count(|layer| layer.kind == LayerKind::Delta && layer.level > 0),
             layer_bytes: file_bytes.values().sum(),
+            history_bytes: self.history.get().bytes,
+            history_begins_ms: self.history.get().begins_ms,
             local_layers: self.files.local_count(),
             local_bytes: self.files.local_bytes(),
             open_bytes: state.open().bytes(),

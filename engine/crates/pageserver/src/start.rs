@@ -20,7 +20,7 @@ use crate::{
     answer, attach, compaction,
     config::Config,
     data_dir::DataDir,
-    feed, flush, kept_files,
+    feed, flush, history, kept_files,
     metrics::Metrics,
     orphans,
     owner::Owner,
@@ -100,6 +100,8 @@ async fn serve(
     driver::spawn(flush::upload(owner.clone()));
     driver::spawn(kept_files::keep(owner.clone()));
     driver::spawn(compaction::compact_in_background(owner.clone()));
+    driver::spawn(history::keep_by_time(owner.clone()));
+    driver::spawn(history::show_figures(owner.clone()));
     driver::spawn(orphans::remove_orphans(owner.clone()));
     driver::spawn(resharding::watch_map(owner.clone()));
     driver::spawn(resharding::start_heirs(owner.clone()));

@@ -33,13 +33,25 @@ pub struct Tending {
     pub leases: Leases,
     /// Bytes of WAL for which every position stays readable.
     history_bytes: u64,
+    /// Every position from here on stays readable, too.
+    kept_from: Lsn,
     /// Version of the shard map at the last call of [`Tending::next_work`].
     map_version: u64,
 }
 
 impl Tending {
     pub fn new(leases: Leases, history_bytes: u64, machine: &ShardMachine) -> Tending {
-        Tending { leases, history_bytes, map_version: machine.shard_map().map_or(0, |map| map.version) }
+        Tending {
+            leases,
+            history_bytes,
+            kept_from: Lsn::MAX,
+            map_version: machine.shard_map().map_or(0, |map| map.version),
+        }
+    }
+
+    /// Keeps every position from `lsn` on, however many bytes that is, until the next call.
+    pub fn keep_from(&mut self, lsn: Lsn) {
+        self.kept_from = lsn;
     }
 
     /// The work that is due. Layers in `lost` cannot be read.
@@ -59,7 +71,7 @@ impl Tending {
         let mut map = machine.durable_map();
         let retained = Lsn(machine.manifest().through.record_end.0.saturating_sub(self.history_bytes));
         // Garbage first: under a steady load there is always something to compact.
-        if let Some(wanted) = self.leases.horizon(retained, now) {
+        if let Some(wanted) = self.leases.horizon(retained.min(self.kept_from), now) {
             let is_due = wanted.bytes_since(map.horizon()) > self.history_bytes / HORIZON_STEPS;
             if is_due {
                 map.raise_horizon(wanted);

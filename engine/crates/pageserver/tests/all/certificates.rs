@@ -46,6 +46,7 @@ fn certificates_of_other_branches_are_refused() {
     for (method, path) in [
         ("GET", "/v1/status"),
         ("GET", "/v1/layers"),
+        ("GET", "/v1/moment"),
         ("POST", "/v1/freeze"),
         ("POST", "/v1/compact"),
         ("POST", "/v1/shard-map"),

@@ -9,6 +9,7 @@ mod certificates;
 mod copies;
 mod crashes;
 mod files_outside_wal;
+mod history;
 mod owners;
 mod pauses;
 mod replay;

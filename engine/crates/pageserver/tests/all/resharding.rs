@@ -24,7 +24,7 @@ fn written_world(name: &str) -> World {
 }
 
 /// Begins a change from map `after` to `count` equal shards with numbers from `first` on. Their page servers are not started.
-fn begin(parents: &[PageServer], after: u64, first: u32, count: u32) -> Vec<PageServer> {
+pub fn begin(parents: &[PageServer], after: u64, first: u32, count: u32) -> Vec<PageServer> {
     let heirs: Vec<_> =
         (0..count).map(|at| parents[0].heir(ShardId(first + at), HashRange::even_part(at, count))).collect();
     let ranges =
@@ -46,19 +46,19 @@ fn step(server: &PageServer, after: u64, name: &str) -> (u16, Value) {
     version_after(server, &json!({"after": after, "step": name}))
 }
 
-fn start_ready(heirs: &mut [PageServer]) {
+pub fn start_ready(heirs: &mut [PageServer]) {
     heirs.iter_mut().for_each(PageServer::start);
     eventually("the heirs to be ready", || heirs.iter().all(|heir| heir.status()["is_ready"] == true));
 }
 
-fn switch(heirs: &[PageServer], after: u64) {
+pub fn switch(heirs: &[PageServer], after: u64) {
     for heir in heirs {
         assert_eq!((200, json!(after + 1)), step(heir, after, "switch"));
         eventually("the heir to serve", || heir.status()["standing"] == "serving");
     }
 }
 
-fn finish(first: &PageServer, after: u64) {
+pub fn finish(first: &PageServer, after: u64) {
     eventually("the change to be finished", || step(first, after, "finish") == (200, json!(after + 1)));
 }
 

@@ -18,7 +18,8 @@
 //! - *A list of manifests counts only if the next list is the same*. A list that is made while manifests are written and removed
 //!   may miss both an old manifest and the new one that replaced it.
 //! - *The history stays*: WAL is kept from the horizon of the manifests on, not only from their end. No process reads that part
-//!   by itself. It is there to rebuild lost layers, and in case one of the rules above is wrong.
+//!   by itself. It is there to rebuild lost layers, and in case one of the rules above is wrong. At most `HISTORY_BYTES_MAX`
+//!   stay for that: a history of days is in the layers already.
 //!
 //! Any number of safekeepers may do this at the same time: removing a missing segment does nothing. If a safekeeper uploads an
 //! old segment late, the next run removes it.
@@ -41,6 +42,8 @@ use crate::{
 
 /// Segments that one call lists and removes at most: one request each for the list and the removal.
 const SEGMENTS_MAX: usize = 1000;
+/// The most WAL that stays in front of the end of a manifest.
+const HISTORY_BYTES_MAX: u64 = 16 << 30;
 /// How often the list of a shard's manifests may change while they are read, before the call fails.
 const LISTINGS_MAX: u32 = 10;
 
@@ -104,7 +107,7 @@ impl WalArchive {
         let shards: BTreeSet<_> = map.live().map(|span| span.shard).chain(others).collect();
         let mut needed_from = Lsn::MAX;
         for shard in shards {
-            needed_from = needed_from.min(self.oldest_horizon(shard).await?);
+            needed_from = needed_from.min(self.oldest_kept(shard).await?);
         }
         if maps.current(&cluster).await?.version == map.version {
             Ok(Some(needed_from))
@@ -113,8 +116,8 @@ impl WalArchive {
         }
     }
 
-    /// The lowest horizon of all manifests of a shard.
-    async fn oldest_horizon(&self, shard: ShardId) -> Result<Lsn, RemovalError> {
+    /// The lowest position from which a manifest of the shard keeps WAL.
+    async fn oldest_kept(&self, shard: ShardId) -> Result<Lsn, RemovalError> {
         let store = ShardStore::new(self.storage.clone(), self.log, shard);
         let mut versions = store.manifest_versions().await?;
         for _ in 0..LISTINGS_MAX {
@@ -123,7 +126,8 @@ impl WalArchive {
             for version in &versions {
                 match store.manifest(*version).await {
                     Ok(manifest) => {
-                        oldest = Some(oldest.map_or(manifest.horizon, |lsn: Lsn| lsn.min(manifest.horizon)))
+                        let bound = Lsn(manifest.through.record_end.0.saturating_sub(HISTORY_BYTES_MAX));
+                        oldest = Some(oldest.unwrap_or(Lsn::MAX).min(manifest.horizon.max(bound)));
                     }
                     Err(ShardError::Storage(error)) if error.is_not_found() => all_read = false,
                     Err(error) => return Err(error.into()),

@@ -474,6 +474,20 @@ fn archived_wal_is_removed_before_every_horizon() {
     }
 }
 
+/// The layers have a history of days, so a second copy of it as WAL would only cost space.
+#[test]
+fn archive_keeps_at_most_16_gib_of_history() {
+    let scratch = Scratch::new();
+    let (storage, archive) = archived(&format!("file://{}", scratch.path().display()));
+    for (shard, segment) in [(0, 1024 + 3), (1, 5000)] {
+        let mut manifest = kept_from(shard, 1, segment_start(1));
+        manifest.through.record_end = segment_start(segment);
+        put_manifest(&storage, &manifest);
+    }
+    let removal = block_on(archive.remove_unneeded()).unwrap().unwrap();
+    assert_eq!((2, segment_start(3)), (removal.segments, removal.needed_from));
+}
+
 #[test]
 fn archived_wal_stays_when_needs_are_unknown() {
     let (_scratch, urls) = stores();

@@ -1,0 +1,130 @@
+//! The history by time: finds the position from which `retention.history` keeps everything, and what the history costs.
+//!
+//! Only the shard with hash 0 has the times of commits. Every other shard follows the horizon in that shard's newest manifest,
+//! which is never later than needed. Until a position is found, everything is kept; so nothing has to be stored.
+
+use std::{collections::BTreeSet, rc::Rc, time::Duration};
+
+use layers::{LayerDescription, LayerMap, collect};
+use pgtypes::Lsn;
+use remote_storage::{BranchLists, ShardRange};
+
+use crate::{commit_records::Floor, commit_times::clock, moment::unix_ms, owner::Owner, read::ReadFault};
+
+/// The position is searched this many times within the length of the history, which so grows by this fraction at most.
+const SEARCHES: u32 = 64;
+const SEARCH_PAUSE_MIN: Duration = Duration::from_secs(1);
+const SEARCH_PAUSE_MAX: Duration = Duration::from_secs(600);
+
+/// Least time between two updates of the figures, which follow the manifests.
+const FIGURES_PAUSE: Duration = Duration::from_secs(1);
+/// Pause after the figures could not be updated.
+const FAILURE_PAUSE: Duration = Duration::from_secs(60);
+
+/// What the status shows of the history.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct HistoryFigures {
+    /// The earliest time that can be asked for, in milliseconds since 1970; 0 if it is unknown.
+    pub begins_ms: u64,
+    /// Bytes of the layer files that no read of the newest position needs.
+    pub bytes: u64,
+}
+
+/// Tells garbage collection how much history the time allows it to give up, until the process stops.
+pub async fn keep_by_time(owner: Rc<Owner>) {
+    const TROUBLE: &str = "no history is given up, because its beginning cannot be found";
+    let retention = owner.process.config.retention;
+    if retention.history.is_zero() {
+        return;
+    }
+    let pause = (retention.history / SEARCHES).clamp(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX);
+    // While `history_bytes` keeps everything anyway, an idle shard asks object storage nothing.
+    let has_excess = || owner.durable().bytes_since(owner.horizon()) > retention.history_bytes;
+    while owner.until(has_excess).await {
+        let found = match owner.range().begin {
+            0 => owner.position_before(retention.history).await.map_err(|fault| fault.to_string()),
+            _ => owner.horizon_of_metadata().await,
+        };
+        match found {
+            Ok(lsn) => {
+                owner.solved(TROUBLE);
+                owner.tending.borrow_mut().keep_from(lsn);
+            }
+            Err(text) => owner.report(TROUBLE, &text),
+        }
+        if !owner.pause(pause).await {
+            return;
+        }
+    }
+}
+
+/// Updates the figures after each manifest, until the process stops.
+pub async fn show_figures(owner: Rc<Owner>) {
+    let mut searched = None;
+    loop {
+        let sequence = owner.manifest().sequence;
+        let mut figures = HistoryFigures { bytes: history_bytes(owner.state.borrow().map()), ..owner.history.get() };
+        let bounds = Some((owner.horizon(), Floor::of(owner.state.borrow().map())));
+        let mut pause = FIGURES_PAUSE;
+        if owner.range().begin == 0 && searched != bounds {
+            match owner.history_begin().await {
+                Ok(time) => (figures.begins_ms, searched) = (unix_ms(time), bounds),
+                Err(fault) => {
+                    // The status has the cause already: a lost layer, or object storage that does not answer.
+                    tracing::debug!(%fault, "the time at which the history begins is unknown");
+                    (figures.begins_ms, pause) = (0, FAILURE_PAUSE);
+                }
+            }
+        }
+        owner.history.set(figures);
+        owner.process.metrics.history_bytes.set(figures.bytes);
+        owner.process.metrics.history_begins_seconds.set(figures.begins_ms.div_ceil(1000));
+        let is_due = || pause == FAILURE_PAUSE || owner.manifest().sequence != sequence;
+        if !owner.pause(pause).await || !owner.until(is_due).await {
+            return;
+        }
+    }
+}
+
+/// Bytes of the files that would go if the horizon were at the end of the layers.
+fn history_bytes(map: &LayerMap) -> u64 {
+    let mut newest = map.clone();
+    newest.raise_horizon(map.through());
+    let removed: BTreeSet<_> = collect(&newest).remove.into_iter().collect();
+    let is_first = |layer: &&LayerDescription| map.layer(layer.id) == Some(*layer);
+    let goes = |layer: &&LayerDescription| map.pieces_of(layer.id).all(|piece| removed.contains(&piece.piece()));
+    map.layers().filter(is_first).filter(goes).map(|layer| layer.file_bytes).sum()
+}
+
+impl Owner {
+    /// The position from which the state as of `history` ago can be found and read.
+    async fn position_before(&self, history: Duration) -> Result<Lsn, ReadFault> {
+        let time = clock().saturating_sub(i64::try_from(history.as_micros()).unwrap_or(i64::MAX));
+        match self.locate(time).await {
+            // The record itself stays above the horizon, since only it says from when on this state holds. Records are aligned to
+            // 8 bytes.
+            Ok(located) => Ok(located.last.map_or(Lsn::INVALID, |last| Lsn(last.lsn.0 - 8))),
+            Err(ReadFault::Before { .. }) => Ok(Lsn::INVALID),
+            Err(fault) => Err(fault),
+        }
+    }
+
+    /// The horizon in the newest manifest of the serving shard with hash 0.
+    async fn horizon_of_metadata(&self) -> Result<Lsn, String> {
+        let newest = self.store.shard_maps().newest().await.map_err(|error| error.to_string())?;
+        let serving = match newest {
+            Some(map) => map.serving,
+            None => {
+                let log = self.log();
+                let lists = BranchLists::new(self.store.storage().clone(), log.cluster);
+                let description = lists.description(Some(log.branch)).await.map_err(|error| error.to_string())?;
+                description.shards.iter().map(ShardRange::span).collect()
+            }
+        };
+        let first = serving.iter().find(|span| span.range.begin == 0).ok_or("no serving shard begins with hash 0")?;
+        let store = self.store.of_shard(first.shard);
+        let manifest = store.newest_manifest().await.map_err(|error| error.to_string())?;
+        // A shard that was retired meanwhile has no manifest. The next search asks its heir.
+        Ok(manifest.map_or(Lsn::INVALID, |manifest| manifest.horizon))
+    }
+}
