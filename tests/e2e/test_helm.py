@@ -11,7 +11,7 @@ from lakebase_testing.kubernetes_operator import leader, operator_kubectl
 
 pytestmark = pytest.mark.usefixtures("usual_release")
 
-POLICIES = {"demo-clients", "demo-members"}
+POLICIES = {"demo-branches", "demo-clients", "demo-members"}
 SELECTOR = f"app.kubernetes.io/instance={RELEASE}"
 
 

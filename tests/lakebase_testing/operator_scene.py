@@ -15,6 +15,7 @@ from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.plan.model import Endpoints, EnsureMember, Observed, Outcome, Result, Step
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, read_manifest
+from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects
@@ -101,7 +102,8 @@ async def scene(
 
         objects = Objects(api, ["shop"], listener)
         declared = AcceptedManifest(lambda _: None)
-        platform = KubernetesPlatform(api, objects, nodes, found, read_settings("system"), declared)
+        family = Family(api, objects, found, wake=lambda _: None, is_lakebase=lambda _: False)
+        platform = KubernetesPlatform(api, objects, nodes, found, read_settings("system"), declared, family)
         watching = asyncio.create_task(objects.run())
         try:
             await asyncio.wait_for(objects.ready(), 10)
@@ -109,6 +111,7 @@ async def scene(
             yield Scene(platform, found, declared, gone, nodes)
         finally:
             await platform.close()
+            await family.close()
             watching.cancel()
             await asyncio.wait({watching})
             await api.close()

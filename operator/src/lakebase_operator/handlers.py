@@ -1,4 +1,4 @@
-"""`lakebase-operator run`: the operator's process on Kubernetes. Wires up leader election and one reconciler per lakebase.
+"""`lakebase-operator run`: the operator's process on Kubernetes. Wires up leader election and the reconcilers.
 
 Decides nothing about a lakebase. kopf only delivers watch events for LakebaseClusters. Its change handlers are not used: they
 need a finalizer, which would block deletions while no operator runs, and they report changes where the planner needs state.
@@ -23,17 +23,20 @@ from lakebase_operator.metrics_server import MetricsServer
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.branch_reconciler import BranchReconciler
 from lakebase_operator.platform.kubernetes.credentials import Access, find_access
+from lakebase_operator.platform.kubernetes.documents import OVER, owner_of
+from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
-from lakebase_operator.platform.kubernetes.reconciler import ClusterReconciler
+from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
 from lakebase_operator.platform.kubernetes.removal import begin_removals
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import TimeShare
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
 from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import serve
 
@@ -41,7 +44,6 @@ _log = logging.getLogger("lakebase.operator")
 
 # Timeout of kopf's requests; its default of five minutes would be an outage.
 _REQUEST_SECONDS = 10
-_RESTART_SECONDS = 5.0
 _VANISHED_SECONDS = 60.0
 _REMOVAL_SECONDS = 10.0
 UI_PORT = 8081
@@ -49,7 +51,7 @@ UI_PORT = 8081
 
 
 class Fleet(Collector):
-    """The reconcilers of all lakebases. Also a Prometheus collector that merges their metrics."""
+    """The reconcilers of all lakebases and branches. Also a Prometheus collector that merges their metrics."""
 
     def __init__(self, api: Api, settings: Settings) -> None:
         self._api = api
@@ -57,7 +59,11 @@ class Fleet(Collector):
         self.objects = Objects(api, settings.namespaces, self._changed)
         self.nodes = Nodes(api)
         self._reconcilers: dict[tuple[str, str], tuple[str, ClusterReconciler, asyncio.Task[None]]] = {}
-        self._share = TimeShare(lambda: len(self._reconcilers))
+        self._branches: dict[tuple[str, str], tuple[BranchReconciler, asyncio.Task[None]]] = {}
+        # The tasks of deleted Branches, until they have cleaned up.
+        self._ending: set[asyncio.Task[None]] = set()
+        self._is_closed = False
+        self._share = TimeShare(lambda: len(self._reconcilers) + len(self._branches))
         # UIDs of lakebases deleted with `Retain`. Their removal note may still exist, if the policy changed just before the
         # deletion or while they were paused.
         self._retained: set[str] = set()
@@ -76,6 +82,7 @@ class Fleet(Collector):
             return
         if known is not None and (is_gone or known[0] != uid or known[2].done()):
             del self._reconcilers[key]
+            self._wake_branches(*key)
             known[2].cancel()
             await asyncio.wait({known[2]})
             known = None
@@ -105,7 +112,15 @@ class Fleet(Collector):
 
     def _start(self, key: tuple[str, str], found: Object) -> None:
         _log.info("reconciling %s/%s", *key)
-        reconciler = ClusterReconciler(self._api, self.objects, self.nodes, found, self._settings, plan, self._share)
+        namespace, cluster = key
+        family = Family(
+            self._api,
+            self.objects,
+            found,
+            wake=lambda branch: self._wake(namespace, cluster, branch),
+            is_lakebase=lambda name: (namespace, name) in self._reconcilers,
+        )
+        reconciler = self._reconciler(found, family)
         task = asyncio.create_task(reconciler.run())
         self._reconcilers[key] = (str(metadata(found)["uid"]), reconciler, task)
 
@@ -115,10 +130,10 @@ class Fleet(Collector):
                 _log.error(
                     "%s/%s: the reconciler crashed, and restarts in %g s",
                     *key,
-                    _RESTART_SECONDS,
+                    RESTART_SECONDS,
                     exc_info=task.exception(),
                 )
-                asyncio.get_running_loop().call_later(_RESTART_SECONDS, self._restart, key, task)
+                asyncio.get_running_loop().call_later(RESTART_SECONDS, self._restart, key, task)
 
         task.add_done_callback(ended)
 
@@ -126,30 +141,107 @@ class Fleet(Collector):
         if key in self._reconcilers and self._reconcilers[key][2] is ended:
             self._start(key, self._reconcilers[key][1].found)
 
+    def _reconciler(self, found: Object, family: Family, host: ClusterReconciler | None = None) -> ClusterReconciler:
+        shared = self._settings, plan, self._share
+        return ClusterReconciler(self._api, self.objects, self.nodes, found, *shared, family, host)
+
+    def _host(self, namespace: str, name: str) -> ClusterReconciler | None:
+        """Returns the reconciler of a lakebase. One that has crashed has removed its keys, so it counts as none."""
+        known = self._reconcilers.get((namespace, name))
+        return None if known is None or known[2].done() else known[1]
+
     def _changed(self, found: Object, is_gone: bool) -> None:
-        key = (str(metadata(found)["namespace"]), labels(found).get(naming.LABEL_CLUSTER, ""))
-        if key in self._reconcilers:
-            self._reconcilers[key][1].changed(found, is_gone)
+        if found["kind"] == BRANCH:
+            self._branch_changed(found, is_gone)
+            return
+        namespace, noted = str(metadata(found)["namespace"]), labels(found)
+        if naming.LABEL_BRANCH_OF not in noted:
+            host = self._host(namespace, noted.get(naming.LABEL_CLUSTER, ""))
+            if host is not None:
+                host.changed(found, is_gone)
+        elif (known := self._branches.get((namespace, noted.get(naming.LABEL_BRANCH, "")))) is not None:
+            known[0].changed(found, is_gone)
+        elif is_gone and found["kind"] == "Pod":
+            # The data of a deleted branch is removed when its page servers have stopped.
+            self._wake(namespace, noted[naming.LABEL_BRANCH_OF], "")
+
+    def _branch_changed(self, found: Object, is_gone: bool) -> None:
+        """Starts, notifies or stops the reconciler of a Branch, and tells its family."""
+        owner = owner_of(found)
+        key, hosts = (owner.namespace, owner.name), {owner.host}
+        # An event may be about a predecessor of the same name, so the cache decides.
+        present = self.objects.get(BRANCH, *key) if is_gone else found
+        wanted = None if present is None or "deletionTimestamp" in metadata(present) else owner_of(present)
+        known = self._branches.get(key)
+        if known is not None and known[0].owner != wanted:
+            del self._branches[key]
+            hosts.add(known[0].owner.host)
+            known[1].cancel()
+            self._ending.add(known[1])
+            known[1].add_done_callback(self._ending.discard)
+        if present is not None and key in self._branches:
+            self._branches[key][0].seen(present)
+        elif present is not None and wanted is not None and not self._is_closed:
+            self._start_branch(present)
+        for name in hosts:
+            if (host := self._host(owner.namespace, name)) is not None:
+                host.family.branches_changed()
+
+    def _start_branch(self, found: Object) -> None:
+        owner = owner_of(found)
+        _log.info("reconciling %s/%s", owner.namespace, owner.key)
+        reconciler = BranchReconciler(
+            self._api,
+            self.objects,
+            found,
+            host=lambda: self._host(owner.namespace, owner.host),
+            begin=lambda newest, host: self._reconciler(newest, host.family, host),
+        )
+        self._branches[owner.namespace, owner.name] = reconciler, asyncio.create_task(reconciler.run())
+
+    def _wake(self, namespace: str, cluster: str, branch: str) -> None:
+        """Starts a round of a lakebase's branch, or of the lakebase itself if `branch` is empty."""
+        if not branch and (host := self._host(namespace, cluster)) is not None:
+            host.wake()
+        elif (namespace, branch) in self._branches:
+            self._branches[namespace, branch][0].wake()
+
+    def _wake_branches(self, namespace: str, cluster: str) -> None:
+        for found in self.objects.of(BRANCH, namespace, cluster):
+            self._wake(namespace, cluster, str(metadata(found)["name"]))
+
+    def _running(self) -> dict[tuple[str, str], ClusterReconciler]:
+        """Returns the reconcilers that make rounds, by namespace and `Owner.key`. Safe to call from any thread."""
+        found = {key: entry[1] for key, entry in list(self._reconcilers.items())}
+        for branch, _ in list(self._branches.values()):
+            if (running := branch.running) is not None:
+                found[branch.owner.namespace, branch.owner.key] = running
+        return found
 
     def snapshots(self) -> dict[str, Snapshot]:
-        """Returns the snapshot of each lakebase, keyed by `namespace/name`. Safe to call from any thread."""
-        reconcilers = {f"{namespace}/{name}": entry[1] for (namespace, name), entry in list(self._reconcilers.items())}
+        """Returns the snapshot of each lakebase and branch, keyed by `shop/demo` or `shop/demo/pr-1`. Safe in any thread."""
+        reconcilers = {"/".join(key): reconciler for key, reconciler in self._running().items()}
         return {
             name: snapshot for name, reconciler in reconcilers.items() if (snapshot := reconciler.snapshot) is not None
         }
 
     async def close(self) -> None:
         """Stops all reconcilers; the lakebases keep running."""
-        tasks = {task for _, _, task in self._reconcilers.values()}
+        self._is_closed = True
+        tasks = {entry[-1] for entry in (*self._branches.values(), *self._reconcilers.values())}
         for task in tasks:
             task.cancel()
+        tasks |= self._ending
         if tasks:
             await asyncio.wait(tasks)
 
     def collect(self) -> Iterable[Metric]:
-        """Returns the metrics of all lakebases, labelled by namespace and cluster."""
+        """Returns the metrics of all lakebases, labelled by namespace and cluster; `demo/pr-1` is a branch of `demo`."""
         merged: dict[str, Metric] = {}
-        for (namespace, cluster), (_, reconciler, _) in list(self._reconcilers.items()):
+        for (namespace, cluster), reconciler in self._running().items():
+            if cast("Object", reconciler.found.get("status") or {}).get("phase") in OVER:
+                # The conditions of an expired branch would look like an outage to the alerts.
+                continue
             for metric in reconciler.registry.collect():
                 into = merged.setdefault(metric.name, Metric(metric.name, metric.documentation, metric.type))
                 for sample in metric.samples:

@@ -4,7 +4,8 @@ from collections.abc import Mapping
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
-from lakebase_operator.api.status import FailoverCause
+from lakebase_operator.api.branch_status import BranchState, RestoreKind
+from lakebase_operator.api.status import ClusterStatus, FailoverCause
 from lakebase_operator.plan.model import Observed, Outcome, Plan, Result, Step
 from lakebase_operator.plan.reports import ComputeRole
 
@@ -15,6 +16,7 @@ _STEP_BUCKETS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5
 _WRITES = ("POST", "PUT", "PATCH", "DELETE")
 """HTTP methods that count as writes, as in the API server's own metrics."""
 _GLANCES = {True: "same", False: "different"}
+_RESTORED = {True: "done", False: "failed"}
 
 
 class _ByMember:
@@ -85,7 +87,17 @@ class Metrics:
         self._lag_seconds = by_member("replica_lag_seconds", "Replay lag of a replica")
         self._lease = by_member("lease_remaining_seconds", "Read lease of a primary")
         self._page_lag = by_member("page_server_lag_bytes", "Committed WAL that a page server has not ingested")
-        self._last_failover_term: str | None = None
+        self._branches = gauge("branches", "Branches by state", "state")
+        self._history = gauge("history_bytes", "Layers in object storage that only the history needs")
+        self._restore = gauge("restore_under_way", "1 during a restore or an undo")
+        self._restores = Counter(
+            f"{_PREFIX}_restores", "Restores and undos that have ended", ["kind", "result"], registry=registry
+        )
+        for kind in RestoreKind:
+            for result in _RESTORED.values():
+                self._restores.labels(kind.value, result)
+        # The status of the previous plan; None before the first.
+        self._previous: ClusterStatus | None = None
 
     def round(self, seconds: float) -> None:
         """Records the duration of a round."""
@@ -127,7 +139,11 @@ class Metrics:
         self._running.show({name: member.running for name, member in observed.members.items()})
         answers = (*observed.safekeepers.items(), *observed.page_servers.items(), *observed.computes.items())
         self._silent.show({name: last.silent_ms / 1000 for name, last in answers})
-        computes = {name: last.report for name, last in observed.computes.items() if last.report is not None}
+        # Around a restore there are computes of another state, whose positions are those of another log.
+        own = {grant.name for grant in status.computes}
+        computes = {
+            name: last.report for name, last in observed.computes.items() if last.report is not None and name in own
+        }
         replicas = {name: report for name, report in computes.items() if report.role is ComputeRole.REPLICA}
         commit = max((report.commit_lsn for report in computes.values()), default=0)
         self._commit.set(commit)
@@ -142,14 +158,27 @@ class Metrics:
         )
         servers = observed.page_servers
         self._page_lag.show({name: last.report.lag_bytes for name, last in servers.items() if last.report is not None})
-        self._show_failovers(plan)
+        # A Branch lists only the children that it is making, which its lakebase lists, too.
+        states = [entry.state for entry in status.branches] if observed.host is None else []
+        for state in BranchState:
+            self._branches.labels(state.value).set(states.count(state))
+        self._history.set(status.history.size_bytes if status.history is not None else 0)
+        self._restore.set(status.restore is not None)
+        if self._previous is not None:
+            self._count_failover(self._previous, status)
+            self._count_restore(self._previous, status)
+        self._previous = status
 
-    def _show_failovers(self, plan: Plan) -> None:
-        """Counts a failover that is new since the previous plan. Failovers from before the operator started are not counted."""
-        records = plan.status.failovers
-        newest = f"{records[0].to.term}" if records else ""
-        if self._last_failover_term is not None and newest != self._last_failover_term and records:
-            self._failovers.labels(records[0].cause.value).inc()
-            for phase, milliseconds in records[0].milliseconds.items():
+    def _count_failover(self, before: ClusterStatus, status: ClusterStatus) -> None:
+        """Counts a failover that is new since the previous plan. A restore brings another state's records, which are not new."""
+        if not status.failovers or (before.identity is not None and before.identity != status.identity):
+            return
+        newest = status.failovers[0]
+        if not before.failovers or before.failovers[0].to.term != newest.to.term:
+            self._failovers.labels(newest.cause.value).inc()
+            for phase, milliseconds in newest.milliseconds.items():
                 self._failover_seconds.labels(phase).set(milliseconds / 1000)
-        self._last_failover_term = newest
+
+    def _count_restore(self, before: ClusterStatus, status: ClusterStatus) -> None:
+        if status.restores and status.restores[0].request not in (record.request for record in before.restores):
+            self._restores.labels(status.restores[0].kind.value, _RESTORED[not status.restores[0].problem]).inc()

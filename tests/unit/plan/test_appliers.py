@@ -14,7 +14,7 @@ from lakebase_operator.plan.model import EnsureMember, Observed, RemoveMember
 
 PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
-    "kubernetes/apply.py": 19,
+    "kubernetes/apply.py": 25,
     "kubernetes/apply_endpoints.py": 7,
     "kubernetes/apply_errors.py": 3,
     "kubernetes/apply_members.py": 40,

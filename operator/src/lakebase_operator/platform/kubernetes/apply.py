@@ -5,12 +5,13 @@ counts their branches.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.model import (
     DeclareDatabase,
     EnsureMember,
@@ -32,7 +33,7 @@ from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoint
 from lakebase_operator.platform.kubernetes.apply_errors import reporting_refusals
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.certificates import Authority
+from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.documents import read_status, with_status
 from lakebase_operator.platform.kubernetes.jobs import Jobs
 from lakebase_operator.platform.kubernetes.logins import SUPERUSER, Logins
@@ -41,7 +42,9 @@ from lakebase_operator.platform.kubernetes.ownership import (
     change_owner,
     is_kept,
     misplaced,
+    retains,
 )
+from lakebase_operator.platform.kubernetes.pods import members_of_branches
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.superuser import superuser_at
@@ -66,7 +69,7 @@ class Applier:
         api: Api,
         objects: Objects,
         owner: Owner,
-        authority: Authority,
+        authority: AnyAuthority,
         clients: Clients,
         newest: Clients,
         jobs: Jobs,
@@ -129,9 +132,7 @@ class Applier:
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted)
             case RenewAuthority(due_ms, members):
-                for name, role in members:
-                    await self._newest.of(name, role).status()
-                await self._authority.renew(due_ms)
+                await self._renew_authority(due_ms, members)
             case _:
                 return await call(self._clients, step)
         return None
@@ -145,6 +146,14 @@ class Applier:
         except ApiFailed as error:
             raise VersionConflict(str(error)) if error.is_conflict else error from error
 
+    async def _renew_authority(self, due_ms: int, members: Sequence[tuple[str, Role]]) -> None:
+        """Takes the step once all members have a certificate of the newest authority, those of the branches included."""
+        everybody = dict((*members, *members_of_branches(self._objects, self._owner)))
+        self._newest.keep_only(everybody)
+        for name, role in everybody.items():
+            await self._newest.of(name, role).status()
+        await self._authority.renew(due_ms)
+
     # --- Members -------------------------------------------------------------------------------------------------------
 
     async def _ensure(self, found: Object, cluster: LakebaseCluster, step: EnsureMember) -> None:
@@ -154,7 +163,7 @@ class Applier:
         finally:
             # Set owners and the removal note even if the pod is refused. Otherwise deleting the lakebase could delete retained
             # volumes, or leave data in the bucket.
-            await self._set_owners(kept=cluster.spec.deletion_policy is DeletionPolicy.RETAIN)
+            await self._set_owners(kept=retains(self._owner, cluster.spec))
             if self._authority.cluster():
                 await self._jobs.removal.ensure(cluster.spec, self._authority.cluster())
         if step.manifest.role is Role.SAFEKEEPER:
@@ -176,7 +185,9 @@ class Applier:
                         raise
 
     async def _put_budget(self, found: Object, cluster: LakebaseCluster) -> None:
-        """Writes the safekeepers' PodDisruptionBudget for the membership in the stored status."""
+        """Writes the safekeepers' PodDisruptionBudget for the membership in the stored status. A Branch has no safekeepers."""
+        if self._owner.host:
+            return
         stored = read_status(found)
         status = stored.status if stored is not None else None
         await self._writer.put(safekeeper_budget(self._owner, cluster.spec.safekeepers.count, status))
@@ -185,7 +196,10 @@ class Applier:
 
     async def _declare(self, found: Object, cluster: LakebaseCluster, step: DeclareDatabase) -> None:
         logins, stored = await self._logins.read(cluster.spec), read_status(found)
-        is_declared = stored is not None and stored.status.bootstrap.declared
+        first = step.first_start
+        # The status is about the state that serves, also while a restore prepares its successor.
+        is_declared = first is None and stored is not None and stored.status.bootstrap.declared
+        source = first.passwords_from if first is not None else ""
         if not is_declared or not all(kept.is_known for kept in logins.values()):
             where = superuser_at(self._objects, self._owner, self._authority, step.member)
             login, superuser = logins.get(step.owner), logins.get(SUPERUSER)
@@ -194,10 +208,15 @@ class Applier:
                 post_init_sql=step.post_init_sql,
                 superuser_password=superuser.login.password if superuser is not None else None,
                 knows_login=login is not None and login.is_known,
+                first_start=first,
+                previous=source and superuser_at(self._objects, self._owner, self._authority, source),
             )
             if step.lacks_operator:
                 await asyncio.to_thread(admit, make_conninfo(where, user="postgres"), FIRST_DATABASE, OPERATOR_ROLE)
             await asyncio.to_thread(declare, where, declaration)
+        if first is not None and first.kind is not StartKind.BRANCH:
+            # The state that serves may still lack a changed password, and the restore may yet fail.
+            return
         for kept in logins.values():
             # Write the Secrets last: a login that its Secret marks as known is not declared again, so PostgreSQL must have the
             # password.

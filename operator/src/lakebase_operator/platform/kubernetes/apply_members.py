@@ -9,15 +9,15 @@ from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.model import EnsureMember, RemoveMember
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_errors import is_refusal
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.certificates import Authority
+from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.objects import annotations, metadata
-from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours
+from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.pods import made_for, node_of, process_of
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.settings import Settings
@@ -36,7 +36,7 @@ class MemberApplier:
     def __init__(
         self,
         writer: ObjectWriter,
-        authority: Authority,
+        authority: AnyAuthority,
         unborn: set[str],
         accepted: Mapping[Role, Template],
         exits: ProcessExits,
@@ -72,7 +72,7 @@ class MemberApplier:
         if live is not None and not _matches(live, manifest, declared):
             await self._stop_outdated(step, declared, live)
             return
-        kept = cluster.spec.deletion_policy is DeletionPolicy.RETAIN
+        kept = retains(owner, cluster.spec)
         if role is not Role.COMPUTE:
             claim = volume_claim(name, owner, role, declared.volume, manifest.labels, kept)
             if not await self._writer.ensure_claim(claim, declared.volume):

@@ -86,6 +86,8 @@ class Authority:
         self.copy = ""
         """The advice for the user if the lakebase is a copy restored from a backup; otherwise empty."""
         self._lock = asyncio.Lock()
+        # Branches queue here first. Each round of the lakebase takes `_lock`, and so waits for one of their certificates at most.
+        self._branches_lock = asyncio.Lock()
 
     def cluster(self) -> str:
         """Returns the UUID of the lakebase that the authority is for; empty where there is none yet."""
@@ -99,9 +101,9 @@ class Authority:
         """Like `credentials`, but trusts only the authority that currently issues certificates."""
         return self._credentials("newest.pem")
 
-    def seen(self, members: Iterable[str]) -> Certificates:
-        """Returns the renewal times of these members' certificates and of the authority."""
-        secrets = {name: self._secret(certificate(name)) for name in members}
+    def seen(self, members: Iterable[str], branch: Owner | None = None) -> Certificates:
+        """Returns the renewal times of these members' certificates and of the authority. branch: the members' Branch, if any."""
+        secrets = {name: self._secret(certificate(name), branch) for name in members}
         own = self._secret(naming.authority(self._owner.name))
         return Certificates(
             members={name: _due_ms(found) for name, found in secrets.items() if found is not None},
@@ -133,15 +135,15 @@ class Authority:
             if self._content:
                 await self._signer.refresh(declared, self._directory / f"{OPERATOR}.pem")
 
-    def is_due(self, name: str) -> bool:
+    def is_due(self, name: str, branch: Owner | None = None) -> bool:
         """Whether a member's certificate is missing, due for renewal, or was issued under other authorities."""
-        found = self._secret(certificate(name))
+        found = self._secret(certificate(name), branch)
         if found is None:
             return True
         noted = annotations(found)
         own, _, signer = noted.get(naming.ANNOTATION_ISSUER, "").partition(".")
         # While the external signer is unusable, keep the certificates that it signed earlier.
-        is_current = own == self._issuer() and self._signer.name in (signer, None)
+        is_current = own == self._issuer(branch) and self._signer.name in (signer, None)
         return not is_current or 1000 * time.time() > _due_ms(found)
 
     async def ensure(self, cluster: str, manifest: Manifest, services: Sequence[str], *, kept: bool) -> None:
@@ -162,20 +164,16 @@ class Authority:
             elif known is None:
                 # The Secret was deleted. Recreate it from memory: the members trust only this authority.
                 self._objects.put(await self._put(self._content, kept=kept))
-            if not self.is_due(manifest.name):
-                return
-            where = self._owner.namespace, self._cluster_domain
-            reached_by = [host for service in services for host in hosts(service, *where)]
-            renew_after = await self._issue(manifest.role.value, manifest.name, reached_by)
-            files = {
-                "tls.crt": (self._directory / f"{manifest.name}.pem").read_text(),
-                "tls.key": (self._directory / f"{manifest.name}.key").read_text(),
-                "ca.crt": self._content["ca.crt"],
-            }
-            (self._directory / f"{manifest.name}.key").unlink()
-            issuer = f"{self._issuer()}.{self._signer.name or ''}"
-            document = secret(manifest, self._owner, files, renew_after, issuer)
-            await apply(self._api, self._objects, self._owner, document)
+            if self.is_due(manifest.name):
+                await apply(self._api, self._objects, self._owner, await self._certify(manifest, services))
+
+    async def certify_for_branch(self, branch: Owner, manifest: Manifest, services: Sequence[str]) -> None:
+        """Makes the certificate of a Branch's member. Arguments and errors are those of `ensure`, and ValueError."""
+        async with self._branches_lock, self._lock:
+            if not self._content:
+                raise ValueError("the lakebase's certificate authority is not loaded")
+            document = await self._certify(manifest, services, branch)
+        await apply(self._api, self._objects, branch, document)
 
     async def renew(self, due_ms: int) -> None:
         """Rotates to a new authority or, if a rotation has already happened, drops the old authority.
@@ -220,14 +218,27 @@ class Authority:
         files = [self._directory / name for name in (authority, f"{OPERATOR}.pem", f"{OPERATOR}.key")]
         return Credentials(*files) if self._content else None
 
-    def _secret(self, name: str) -> Object | None:
-        """Returns a Secret, unless it is left over from a deleted lakebase of the same name."""
+    def _secret(self, name: str, branch: Owner | None = None) -> Object | None:
+        """Returns a Secret, unless it is left over from a deleted lakebase or branch of the same name."""
         found = self._objects.get("Secret", self._owner.namespace, name)
-        return None if found is None or is_left_over(found, self._owner) else found
+        return None if found is None or is_left_over(found, branch or self._owner) else found
 
-    def _issuer(self) -> str:
-        """Returns a digest of what certificates depend on: the authorities, and the cluster's domain."""
-        return digest(self._content.get("ca.crt", ""), self._cluster_domain)
+    def _issuer(self, branch: Owner | None) -> str:
+        """Returns a digest of what certificates depend on: the authorities, the cluster's domain, and the Branch."""
+        return digest(self._content.get("ca.crt", ""), self._cluster_domain, *([branch.uid] if branch else []))
+
+    async def _certify(self, manifest: Manifest, services: Sequence[str], branch: Owner | None = None) -> Object:
+        """Issues a member's certificate, and returns its Secret."""
+        where = self._owner.namespace, self._cluster_domain
+        reached_by = [host for service in services for host in hosts(service, *where)]
+        renew_after = await self._issue(manifest.role.value, manifest.name, reached_by, manifest.branch)
+        issued, key = (self._directory / f"{manifest.name}.{end}" for end in ("pem", "key"))
+        files = {"tls.crt": issued.read_text(), "tls.key": key.read_text(), "ca.crt": self._content["ca.crt"]}
+        # Branches come and go, and the directory is in memory.
+        issued.unlink()
+        key.unlink()
+        issuer = f"{self._issuer(branch)}.{self._signer.name or ''}"
+        return secret(manifest, branch or self._owner, files, renew_after, issuer)
 
     async def _make(self, cluster: str) -> dict[str, str]:
         """Returns what the Secret of a new authority holds."""
@@ -273,9 +284,10 @@ class Authority:
         self._content, self._renew_after = content, 0
         self._renew_after = await self._issue(OPERATOR, OPERATOR, ())
 
-    async def _issue(self, role: str, name: str, reached_by: Sequence[str]) -> int:
-        """Issues a certificate into the directory; returns its renewal time in Unix seconds."""
+    async def _issue(self, role: str, name: str, reached_by: Sequence[str], branch: str = "") -> int:
+        """Issues a certificate into the directory; returns its renewal time in Unix seconds. branch: a UUID that confines it."""
         named = [argument for host in reached_by for argument in ("--host", host)]
+        named += ["--branch", branch] if branch else []
         await run([self._lakebase, "ca", "issue", str(self._directory), "--role", role, "--name", name, *named])
         chain = certificates_in(self._content.get("chain.crt", ""))
         if reached_by:

@@ -1,21 +1,25 @@
-"""Converts between a LakebaseCluster object and the planner's types: manifest, stored status and request."""
+"""Converts between a LakebaseCluster or a Branch and the planner's types: manifest, stored status and request."""
 
 import json
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import cast
+from typing import Generic, TypeVar, cast
 
 from pydantic import TypeAdapter, ValidationError
 
 from lakebase_operator import naming
+from lakebase_operator.api.branch import Branch, as_cluster
 from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
-from lakebase_operator.api.manifest import ManifestError, parse_cluster
-from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.manifest import ManifestError, parse_branch, parse_cluster
+from lakebase_operator.api.status import ClusterStatus, Condition, MemberCounts
+from lakebase_operator.plan.branch_model import DeclaredBranch
 from lakebase_operator.plan.conditions import manifest_refused
 from lakebase_operator.plan.model import Event, Request, RequestKind, Stored
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.kubernetes.objects import annotations, metadata
+from lakebase_operator.platform.kubernetes.objects import annotations, cluster_of, metadata
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
 from lakebase_operator.resources.manifest import digest
 
@@ -25,12 +29,26 @@ _SPEC_BYTES_MAX = 256 << 10
 that did not fit would block every failover.
 """
 _MISTAKE_CHARACTERS = 300
+OVER = ("Expired", "Refused")
+"""The phases of a Branch that has no data and no members."""
+
+_Manifest = TypeVar("_Manifest", LakebaseCluster, Branch)
+
+
+@dataclass(frozen=True)
+class Obstacle:
+    """Why no round of a Branch is planned: the reason and the message of its conditions."""
+
+    reason: str
+    message: str
+    ends_members: bool = False
+    """The branch's safekeepers are gone, so its members are deleted."""
 
 
 def owner_of(found: Object) -> Owner:
     """Returns a LakebaseCluster or a Branch as the owner of its objects."""
     meta = metadata(found)
-    host = str(cast("Object", found["spec"])["cluster"]) if found["kind"] == BRANCH else ""
+    host = cluster_of(found) if found["kind"] == BRANCH else ""
     return Owner(str(meta["name"]), str(meta["namespace"]), str(meta["uid"]), host)
 
 
@@ -39,13 +57,7 @@ def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluste
 
     Raises: ManifestError if the API server admitted a manifest that the operator rejects, as with outdated CRDs.
     """
-    meta = metadata(found)
-    kept = {key: meta[key] for key in _READ if key in meta}
-    manifest = parse_cluster(
-        {"apiVersion": found["apiVersion"], "kind": found["kind"], "metadata": kept, "spec": found["spec"]},
-        is_checked=True,
-        is_accepted=is_accepted,
-    )
+    manifest = parse_cluster(_as_written(found), is_checked=True, is_accepted=is_accepted)
     declared = manifest.spec.bootstrap.import_
     if declared is not None and declared.source.volume_claim is None:
         raise ManifestError(
@@ -54,13 +66,36 @@ def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluste
     return manifest
 
 
-class AcceptedManifest:
+def read_branch(found: Object, *, is_accepted: bool = False) -> Branch:
+    """Parses the user's manifest of a Branch, without its status. Arguments and errors are those of `read_manifest`."""
+    return parse_branch(_as_written(found), is_checked=True, is_accepted=is_accepted)
+
+
+def declared_branch(branch: Branch, found: Object, status: ClusterStatus | None) -> DeclaredBranch:
+    """Returns what the planner needs of a Branch; branch: the manifest in force; status: the one stored in `found`."""
+    created = datetime.fromisoformat(str(metadata(found)["creationTimestamp"]))
+    return DeclaredBranch.of(branch.model_copy(update={"status": status}), round(1000 * created.timestamp()))
+
+
+def branch_id(found: Object) -> str:
+    """Returns the UUID that a Branch names, as `DeclaredBranch.of` does, but also if its manifest or its status is invalid."""
+    identity = cast("dict[str, dict[str, str] | None]", found.get("status") or {}).get("identity") or {}
+    return cast("dict[str, str]", found["spec"]).get("id") or identity.get("branch") or str(metadata(found)["uid"])
+
+
+def _as_written(found: Object) -> Object:
+    meta = metadata(found)
+    kept = {key: meta[key] for key in _READ if key in meta}
+    return {"apiVersion": found["apiVersion"], "kind": found["kind"], "metadata": kept, "spec": found["spec"]}
+
+
+class _Accepted(ABC, Generic[_Manifest]):
     """The last valid manifest. The API server misses some mistakes, and an invalid edit must not block failovers."""
 
     def __init__(self, record: Callable[[Event], None]) -> None:
         """record: records an event; called once for each new mistake."""
         self._record = record
-        self._cluster: LakebaseCluster | None = None
+        self._manifest: _Manifest | None = None
         self.accepted_spec: Object | None = None
         """The accepted spec, stored in the status for the next operator. None if there is none or it is too large."""
         self.mistake = ""
@@ -71,36 +106,35 @@ class AcceptedManifest:
     @property
     def has_accepted(self) -> bool:
         """Whether any manifest has been accepted; without one, nothing is planned."""
-        return self._cluster is not None
+        return self._manifest is not None
 
-    def read(self, found: Object) -> LakebaseCluster:
+    @abstractmethod
+    def _parse(self, found: Object, *, is_accepted: bool) -> _Manifest:
+        """Raises: ManifestError."""
+
+    def _in_force(self, found: Object) -> _Manifest:
         """Returns the current manifest if valid, else the last accepted one. Raises: ManifestError if there is neither."""
         try:
-            cluster = self._accept(found)
+            manifest = self._accept(found)
         except ManifestError as error:
             self.refused_generation = cast("int", metadata(found)["generation"])
             if str(error) != self.mistake:
                 self.mistake = str(error)
                 self._record(Event("ManifestRefused", self.mistake, warning=True))
-            known = self._cluster or self._restore(found)
+            known = self._manifest or self._restore(found)
             if known is None:
                 raise
-            # Pausing, fencing and retaining volumes are protective, so they apply even while the manifest is invalid.
-            spec = cast("Object", found["spec"])
-            protection: Object = {name: True for name in ("paused", "fenced") if spec.get(name)}
-            if spec.get("deletionPolicy") != DeletionPolicy.DELETE:
-                protection["deletion_policy"] = DeletionPolicy.RETAIN
-            return known.model_copy(update={"spec": known.spec.model_copy(update=protection)})
+            return known
         self.mistake, self.refused_generation = "", 0
-        return cluster
+        return manifest
 
-    def _accept(self, found: Object, *, is_accepted: bool = False) -> LakebaseCluster:
+    def _accept(self, found: Object, *, is_accepted: bool = False) -> _Manifest:
         """Parses a manifest and makes it the accepted one. Raises: ManifestError."""
-        self._cluster, spec = read_manifest(found, is_accepted=is_accepted), cast("Object", found["spec"])
-        self.accepted_spec = spec if len(json.dumps(spec)) <= _SPEC_BYTES_MAX else None
-        return self._cluster
+        manifest, spec = self._parse(found, is_accepted=is_accepted), cast("Object", found["spec"])
+        self._manifest, self.accepted_spec = manifest, spec if len(json.dumps(spec)) <= _SPEC_BYTES_MAX else None
+        return manifest
 
-    def _restore(self, found: Object) -> LakebaseCluster | None:
+    def _restore(self, found: Object) -> _Manifest | None:
         """Restores the accepted manifest that a previous operator stored in the status; None if there is no usable one."""
         # Report the manifest's mistake first: clearing an unreadable status before fixing it would lose the accepted spec.
         with suppress(StatusUnreadable, ManifestError):
@@ -110,6 +144,47 @@ class AcceptedManifest:
                 accepted = {**found, "metadata": meta, "spec": stored.status.accepted_spec}
                 return self._accept(accepted, is_accepted=True)
         return None
+
+
+class AcceptedManifest(_Accepted[LakebaseCluster]):
+    """The last valid manifest of a lakebase."""
+
+    def read(self, found: Object) -> LakebaseCluster:
+        """Returns the current manifest if valid, else the last accepted one. Raises: ManifestError if there is neither."""
+        known = self._in_force(found)
+        if not self.mistake:
+            return known
+        # Pausing, fencing and retaining volumes are protective, so they apply even while the manifest is invalid.
+        spec = cast("Object", found["spec"])
+        protection: Object = {name: True for name in ("paused", "fenced") if spec.get(name)}
+        if spec.get("deletionPolicy") != DeletionPolicy.DELETE:
+            protection["deletion_policy"] = DeletionPolicy.RETAIN
+        return known.model_copy(update={"spec": known.spec.model_copy(update=protection)})
+
+    def _parse(self, found: Object, *, is_accepted: bool) -> LakebaseCluster:
+        return read_manifest(found, is_accepted=is_accepted)
+
+
+class AcceptedBranch(_Accepted[Branch]):
+    """The last valid manifest of a Branch."""
+
+    def __init__(self, record: Callable[[Event], None], host: Callable[[], LakebaseCluster]) -> None:
+        """host: returns the manifest in force of the branch's lakebase; raises ManifestError."""
+        super().__init__(record)
+        self._host = host
+
+    def read(self, found: Object) -> LakebaseCluster:
+        """Returns the manifest in force as the planner takes it. Raises: ManifestError if none was ever valid."""
+        return as_cluster(self._in_force(found), self._host())
+
+    def declared(self, found: Object, status: ClusterStatus | None) -> DeclaredBranch:
+        """Returns `Host.declared`; status: the one stored in `found`. Raises: ManifestError if no manifest was ever valid."""
+        declared = declared_branch(self._in_force(found), found, status)
+        # The refused change may have been meant to put off the expiry.
+        return replace(declared, expires_ms=0) if self.mistake else declared
+
+    def _parse(self, found: Object, *, is_accepted: bool) -> Branch:
+        return read_branch(found, is_accepted=is_accepted)
 
 
 def read_status(found: Object) -> Stored | None:
@@ -157,6 +232,32 @@ def with_mistake(found: Object, mistake: str, generation: int) -> Object | None:
     changes = {"refused_generation": generation, "phase": "Degraded", "conditions": (*others, refused)}
     changed = status.model_copy(update=changes)
     return None if changed == status else with_status(found, changed)
+
+
+def with_obstacle(found: Object, obstacle: Obstacle) -> Object | None:
+    """Returns a Branch with a status that reports the obstacle; None if it already does, or the branch is over anyway.
+
+    The grants stay. Raises: StatusUnreadable.
+    """
+    stored = read_status(found)
+    status = stored.status if stored is not None else ClusterStatus()
+
+    def condition(kind: str, answer: str) -> Condition:
+        return Condition(type=kind, status=answer, reason=obstacle.reason, message=obstacle.message)
+
+    changes: Object = {"summary": obstacle.message, "waiting": (obstacle.message,)}
+    if obstacle.ends_members or status.identity is None:
+        changes |= {
+            "phase": "Waiting" if status.identity is None else "Unavailable",
+            "conditions": (condition("Ready", "False"), condition("Available", "False"), condition("Degraded", "True")),
+            "members": MemberCounts(),
+            "replicas": 0,
+        }
+    else:
+        others = (known for known in status.conditions if known.type != "Degraded")
+        changes |= {"phase": "Degraded", "conditions": (*others, condition("Degraded", "True"))}
+    changed = status.model_copy(update=changes)
+    return None if changed == status or status.phase in OVER else with_status(found, changed)
 
 
 def read_request(found: Object) -> Request | None:

@@ -8,6 +8,7 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, metadata
+from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.platform.kubernetes.removal import Removal
 from lakebase_operator.platform.kubernetes.writing import create
@@ -63,7 +64,7 @@ class Jobs:
             await self._api.delete("Pod", self._owner.namespace, name, uid, force=force)
 
     def _pod(self) -> Object | None:
-        return self._objects.get("Pod", self._owner.namespace, naming.import_job(self._owner.name))
+        return own(self._objects, self._owner, "Pod", naming.import_job(self._owner.name))
 
 
 def job_of(pod: Object, now: datetime) -> ObservedJob | None:

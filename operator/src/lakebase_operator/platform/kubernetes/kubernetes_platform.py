@@ -1,4 +1,4 @@
-"""The `Platform` for Kubernetes: wires together the observer and the applier of one lakebase."""
+"""The `Platform` for Kubernetes: wires together the observer and the applier of one lakebase or branch."""
 
 import asyncio
 import contextlib
@@ -10,11 +10,19 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.model import Observed, Outcome, Step
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallRefused, StatusUnreadable
-from lakebase_operator.platform.clients import AdminAddress, Clients
+from lakebase_operator.platform.clients import AddressBook, AdminAddress, Clients
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply import Applier
+from lakebase_operator.platform.kubernetes.branch_certificates import BranchAuthority
 from lakebase_operator.platform.kubernetes.certificates import Authority
-from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, owner_of, with_mistake
+from lakebase_operator.platform.kubernetes.documents import (
+    AcceptedBranch,
+    AcceptedManifest,
+    owner_of,
+    read_status,
+    with_mistake,
+)
+from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.jobs import Jobs
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
@@ -27,14 +35,14 @@ from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port, Role
-from lakebase_operator.storage_api import Credentials
+from lakebase_operator.storage_api import Credentials, Safekeeper
 
 _LET_IN_SECONDS = 1.0
 """As long as a round waits for its steps: a slow admission webhook for network policies must not delay a failover."""
 
 
 class KubernetesPlatform:
-    """Observes one lakebase on Kubernetes and applies steps to it."""
+    """Observes one lakebase or branch on Kubernetes and applies steps to it."""
 
     def __init__(
         self,
@@ -43,19 +51,30 @@ class KubernetesPlatform:
         nodes: Nodes,
         found: Object,
         settings: Settings,
-        declared: AcceptedManifest,
+        declared: AcceptedManifest | AcceptedBranch,
+        family: Family,
+        host: "KubernetesPlatform | None" = None,
     ) -> None:
-        """found: the LakebaseCluster."""
+        """found: the LakebaseCluster or the Branch; host: the platform of a Branch's lakebase."""
         owner = owner_of(found)
         self._api = api
         self._found = found
         self._declared = declared
-        directory = settings.directory / owner.uid
-        authority = Authority(api, objects, owner, settings.lakebase, directory, settings.cluster_domain)
-        self._clients = Clients(_PodAddresses(objects, owner, authority.credentials))
+        self._objects = objects
+        self._family = family
+        self._host = host
+        if host is None:
+            directory = settings.directory / owner.uid
+            self._authority = Authority(api, objects, owner, settings.lakebase, directory, settings.cluster_domain)
+        else:
+            self._authority = host._authority
+        authority = self._authority if host is None else BranchAuthority(self._authority, owner)
+        addresses = _PodAddresses(objects, owner, authority.credentials)
+        self._clients = Clients(addresses) if host is None else _BranchClients(addresses, host._for_branches)
+        self._for_branches = Clients(addresses)
         self._newest = Clients(_PodAddresses(objects, owner, authority.newest))
         jobs = Jobs(api, objects, owner, settings.pods)
-        self._previous = PreviousSpec(found, settings.pods)
+        self._previous = PreviousSpec(found, settings.pods, host.found if host is not None else None)
         unborn, taken = set[str](), self._previous.templates
         self._ends, self._clocks = ProcessExits(), NodeClocks()
         seen = unborn, taken, self._ends, self._clocks
@@ -67,13 +86,18 @@ class KubernetesPlatform:
 
     @property
     def found(self) -> Object:
-        """The LakebaseCluster as it was last seen or written."""
+        """The LakebaseCluster or the Branch as it was last seen or written."""
         return self._found
 
     def seen(self, found: Object) -> None:
-        """Stores the LakebaseCluster, unless a newer version is already known."""
-        if version(found) > version(self._found):
-            self._found = found
+        """Stores the LakebaseCluster or the Branch, unless a newer version is already known, and tells its family."""
+        if version(found) <= version(self._found):
+            return
+        self._found = found
+        if self._host is None:
+            self._family.lakebase_changed(found)
+        else:
+            self._objects.put(found)
 
     def gone(self, found: Object) -> None:
         """Handles a deleted object: remembers how the process in a compute's pod exited."""
@@ -89,7 +113,12 @@ class KubernetesPlatform:
             with contextlib.suppress(ApiFailed, CallRefused, TimeoutError):
                 async with asyncio.timeout(_LET_IN_SECONDS):
                     await self._applier.let_in()
-        observed, declared = await self._observer.observe(self._found, cluster), self._declared
+        found, declared, host = self._found, self._declared, None
+        if isinstance(declared, AcceptedBranch):
+            stored = read_status(found)
+            host = self._family.host(declared.declared(found, stored.status if stored is not None else None))
+        observed = await self._observer.observe(found, cluster, host, self._family.declared())
+        self._for_branches.keep_only(observed.members)
         roles = (member.role for member in observed.members.values())
         return replace(
             observed,
@@ -120,6 +149,22 @@ class KubernetesPlatform:
         await self._observer.close()
         await self._clients.close()
         await self._newest.close()
+        await self._for_branches.close()
+
+
+class _BranchClients(Clients):
+    """The clients of a Branch. All branches of a lakebase share their connections to its safekeepers.
+
+    A safekeeper's admin port takes 64 connections. The lakebase has its own, so its failover never queues behind the branches.
+    """
+
+    def __init__(self, address_book: AddressBook, shared: Clients) -> None:
+        super().__init__(address_book)
+        self._shared = shared
+
+    def safekeeper(self, name: str) -> Safekeeper:
+        """Returns the client of one of the lakebase's safekeepers. Raises: CallFailed while there is no certificate."""
+        return self._shared.safekeeper(name)
 
 
 class _PodAddresses:

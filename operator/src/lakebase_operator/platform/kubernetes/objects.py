@@ -2,6 +2,8 @@
 
 kopf watches the LakebaseClusters, but misses objects deleted between two of its watches, and a pod that seems to exist would
 never be recreated. Here, each new list replaces the cache.
+
+Branches are cached, too, but nothing waits for them: an installation may lack their definition, or the right to read them.
 """
 
 import asyncio
@@ -9,6 +11,7 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterable
+from http import HTTPStatus
 from typing import cast
 
 import aiohttp
@@ -16,7 +19,7 @@ import aiohttp
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.resources.kubernetes.applied import is_as_applied
-from lakebase_operator.resources.kubernetes.meta import Object, owner_key
+from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, owner_key
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -26,7 +29,7 @@ METADATA_KINDS = ("ConfigMap", "Secret", "PodDisruptionBudget", "NetworkPolicy")
 """Only metadata is cached for these kinds: enough to know that an object exists, its hash, and whether it was edited."""
 _SECRETS = "Secret"
 """The API server is asked only for the metadata of Secrets, so keys and passwords never reach the cache."""
-_UNHASHED = ("Pod", "PersistentVolumeClaim", _SECRETS)
+_UNHASHED = ("Pod", "PersistentVolumeClaim", _SECRETS, BRANCH)
 """Kinds for which edits by other clients are not detected."""
 # A watch that is silent for this long counts as dead: the API server sends a bookmark each minute.
 _SILENCE_SECONDS = 75.0
@@ -63,18 +66,24 @@ class Objects:
             (kind, namespace): asyncio.Event() for kind in (*KINDS, *METADATA_KINDS) for namespace in self._namespaces
         }
         # For each kind and namespace, the resource version up to which the cache is complete.
-        self._synced_version = dict.fromkeys(self._listed, 0)
+        self._synced_version = dict.fromkeys((*self._listed, *((BRANCH, name) for name in self._namespaces)), 0)
+        # The kinds and namespaces that were listed, and whose watch has not failed since.
+        self._current: set[tuple[str, str]] = set()
 
     async def run(self) -> None:
         """Watches until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            for kind, namespace in self._listed:
+            for kind, namespace in self._synced_version:
                 tasks.create_task(self._list_and_watch(kind, namespace))
 
     async def ready(self) -> None:
         """Returns when everything was listed once."""
         for event in self._listed.values():
             await event.wait()
+
+    def has_branches(self, namespace: str) -> bool:
+        """Returns whether the Branches of a namespace are being watched. If not, the cached ones may be out of date."""
+        return any((BRANCH, where) in self._current for where in ("", namespace))
 
     def get(self, kind: str, namespace: str, name: str) -> Object | None:
         """Returns an object as it was last seen."""
@@ -98,7 +107,10 @@ class Objects:
         return time.monotonic() - self._written_at.get(key, -math.inf) < _CORRECTION_SECONDS
 
     def of(self, kind: str, namespace: str, owner: str) -> list[Object]:
-        """Returns all objects of a kind that belong to a lakebase or a branch; owner: its `Owner.key`."""
+        """Returns all objects of a kind that belong to a lakebase or a branch; owner: its `Owner.key`.
+
+        A Branch belongs to the lakebase that its manifest names.
+        """
         return list(self._by_lakebase.get((kind, namespace, owner), {}).values())
 
     def all(self, kind: str) -> list[Object]:
@@ -109,7 +121,7 @@ class Objects:
         """Caches the response to a request, unless the watch has already delivered a newer version or the deletion."""
         kind, namespace, _ = key = _key(found)
         synced = max(self._synced_version.get((kind, where), 0) for where in ("", namespace))
-        is_watched = labels(found).get(naming.LABEL_MANAGER) == naming.MANAGER
+        is_watched = kind == BRANCH or labels(found).get(naming.LABEL_MANAGER) == naming.MANAGER
         if is_watched and version(found) <= synced and key not in self._cache:
             # The object has been deleted since. No further event would come, so it would stay cached for ever.
             return
@@ -153,22 +165,30 @@ class Objects:
                 del self._by_lakebase[_owner(known)]
 
     async def _list_and_watch(self, kind: str, namespace: str) -> None:
-        pause = _RETRY_SECONDS
+        pause, said = _RETRY_SECONDS, ""
         while True:
             try:
                 await self._list(kind, namespace)
-                pause = _RETRY_SECONDS
+                pause, said = _RETRY_SECONDS, ""
                 await self._watch(kind, namespace)
             except (ApiFailed, aiohttp.ClientError, ValueError) as error:
-                # Warn if the first list fails, say for a missing permission: no lakebase is reconciled until it succeeds.
-                level = logging.INFO if self._listed[kind, namespace].is_set() else logging.WARNING
-                _log.log(level, "watch of %s: %s: restarting", kind, str(error) or type(error).__name__)
+                self._current.discard((kind, namespace))
+                text = str(error) or type(error).__name__
+                if kind != BRANCH or not _is_not_installed(error):
+                    # Warn if the first list fails, say for a missing permission: no lakebase is reconciled until it succeeds.
+                    is_first = kind != BRANCH and not self._listed[kind, namespace].is_set()
+                    _log.log(logging.WARNING if is_first else logging.INFO, "watch of %s: %s: restarting", kind, text)
+                elif text != said:
+                    _log.warning(
+                        "Branches are not managed until crds/ and the chart of this version are installed: %s", text
+                    )
+                said = text
             await asyncio.sleep(pause)
             pause = min(2 * pause, _RETRY_SECONDS_MAX)
 
     async def _list(self, kind: str, namespace: str) -> None:
         """Replaces the cached objects of a kind, except those created while the list was in flight."""
-        listed = await self._api.list(kind, namespace, SELECTOR, only_metadata=kind == _SECRETS)
+        listed = await self._api.list(kind, namespace, _selector(kind), only_metadata=kind == _SECRETS)
         items = cast("list[Object]", listed["items"])
         present = {str(metadata(item)["uid"]) for item in items}
         synced = self._synced_version[kind, namespace] = version(listed)
@@ -185,7 +205,9 @@ class Objects:
             self._store({**item, "kind": kind})
         for known in gone:
             self._drop(known)
-        self._listed[kind, namespace].set()
+        self._current.add((kind, namespace))
+        if kind != BRANCH:
+            self._listed[kind, namespace].set()
 
     async def _watch(self, kind: str, namespace: str) -> None:
         """Applies watch events, resuming whenever the stream ends. Raises: ApiFailed once the version is too old to resume."""
@@ -193,7 +215,7 @@ class Objects:
         while True:
             since = str(self._synced_version[kind, namespace])
             async with self._api.watch(
-                kind, namespace, SELECTOR, since, _SILENCE_SECONDS, only_metadata=only_metadata
+                kind, namespace, _selector(kind), since, _SILENCE_SECONDS, only_metadata=only_metadata
             ) as events:
                 async for event in events:
                     found = cast("Object", event["object"])
@@ -208,13 +230,28 @@ class Objects:
             await asyncio.sleep(_REWATCH_SECONDS)
 
 
+def _selector(kind: str) -> str:
+    """Users write Branches, so those have none of the operator's labels."""
+    return "" if kind == BRANCH else SELECTOR
+
+
+def _is_not_installed(error: Exception) -> bool:
+    return isinstance(error, ApiFailed) and error.status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
+
+
 def _key(found: Object) -> Key:
     return str(found["kind"]), str(metadata(found)["namespace"]), str(metadata(found)["name"])
 
 
 def _owner(found: Object) -> Key:
     """Returns the index key: kind, namespace and `Owner.key` (empty if the object's labels name no owner)."""
-    return str(found["kind"]), str(metadata(found)["namespace"]), owner_key(labels(found))
+    owner = cluster_of(found) if found["kind"] == BRANCH else owner_key(labels(found))
+    return str(found["kind"]), str(metadata(found)["namespace"]), owner
+
+
+def cluster_of(branch: Object) -> str:
+    """Returns the name of the LakebaseCluster that a Branch names."""
+    return str(cast("Object", branch["spec"])["cluster"])
 
 
 def metadata(found: Object) -> Object:

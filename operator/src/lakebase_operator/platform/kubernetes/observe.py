@@ -10,14 +10,15 @@ from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy, LakebaseCluster
+from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
+from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import read_description
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.certificates import Authority
+from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.copies import is_stray
 from lakebase_operator.platform.kubernetes.documents import read_request, read_status
 from lakebase_operator.platform.kubernetes.jobs import Jobs
@@ -25,7 +26,7 @@ from lakebase_operator.platform.kubernetes.logins import Logins
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
-from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced
+from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced, own, retains
 from lakebase_operator.platform.kubernetes.pods import (
     Process,
     is_over,
@@ -74,7 +75,7 @@ class Observer:
         objects: Objects,
         nodes: Nodes,
         owner: Owner,
-        authority: Authority,
+        authority: AnyAuthority,
         clients: Clients,
         jobs: Jobs,
         unborn: set[str],
@@ -108,8 +109,10 @@ class Observer:
         # Whether owner references and the removal note match the deletion policy, in the current observation.
         self._is_owned = False
 
-    async def observe(self, found: Object, cluster: LakebaseCluster) -> Observed:
-        """Returns a complete observation; found: the latest known LakebaseCluster.
+    async def observe(
+        self, found: Object, cluster: LakebaseCluster, host: Host | None, declared: tuple[DeclaredBranch, ...] | None
+    ) -> Observed:
+        """Returns a complete observation; found: the latest known LakebaseCluster or Branch; host, declared: as in `Observed`.
 
         Raises: StatusUnreadable.
         """
@@ -124,7 +127,7 @@ class Observer:
             raise StatusUnreadable(f"the lakebase's objects cannot be read: {error}") from error
         roles = {name: member.role for name, member in members.items()}
         site, hint = PodSite(cluster.spec.object_storage.url), self._authority.cluster()
-        polled = await self.poller.observe(cluster, site, stored, hint, roles, began_at)
+        polled = await self.poller.observe(cluster, site, stored, hint, roles, began_at, host=host, declared=declared)
         return replace(
             polled,
             members=members,
@@ -146,12 +149,12 @@ class Observer:
 
     async def _members(self, cluster: LakebaseCluster) -> dict[str, ObservedMember]:
         """Returns every member that still has a ConfigMap, a volume claim or a pod."""
-        kept, identity = cluster.spec.deletion_policy is DeletionPolicy.RETAIN, self._authority.cluster()
+        kept, identity = retains(self._owner, cluster.spec), self._authority.cluster()
         are_noted = self._jobs.removal.is_as_declared(cluster.spec, identity)
         self._is_owned = are_noted and not misplaced(self._objects, self._owner, kept=kept)
         found: dict[str, Role] = {}
         for kind in ("ConfigMap", "PersistentVolumeClaim", "Pod"):
-            for document in self._objects.of(kind, self._owner.namespace, self._owner.name):
+            for document in self._objects.of(kind, self._owner.namespace, self._owner.key):
                 name, role = labels(document).get(naming.LABEL_MEMBER), labels(document).get(naming.LABEL_ROLE)
                 if name is not None and role in set(Role):
                     found[name] = Role(role)
@@ -163,7 +166,7 @@ class Observer:
             pod = self._clocks.corrected(pod, now)
             # Even if its creation got no answer, the pod exists: only its exit can prove that the compute is not running.
             self._unborn.discard(name)
-        files = self._objects.get("ConfigMap", self._owner.namespace, name)
+        files = own(self._objects, self._owner, "ConfigMap", name)
         claim = None if role is Role.COMPUTE else await self._get_confirmed("PersistentVolumeClaim", name)
         process = process_of(pod, now) if pod is not None else None
         if pod is None and role is Role.COMPUTE:
@@ -211,7 +214,7 @@ class Observer:
         """Returns one of the lakebase's objects; a cache miss is confirmed with the API server. Raises: ApiFailed."""
         known = self._objects.get(kind, self._owner.namespace, name)
         if known is not None or (kind == "Pod" and self._exits.get(name, self._api.now()) is not None):
-            return known
+            return known if known is None or is_ours(known, self._owner) else None
         found = await self._api.get(kind, self._owner.namespace, name)
         if found is None or not is_ours(found, self._owner):
             # Do not cache a foreign object: the watch would never report its deletion.
@@ -231,8 +234,9 @@ class Observer:
 
     def _digest(self, name: str, role: Role, files: Object | None, claim: Object | None, spec: ClusterSpec) -> str:
         """Returns the digest of a member's files; empty if any related object needs repair, so that all are applied again."""
-        namespace, authority = self._owner.namespace, naming.authority(self._owner.name)
-        beside = [(KIND_OF[role], name), ("Service", name), ("ConfigMap", name), ("Secret", authority)]
+        namespace, beside = self._owner.namespace, [(KIND_OF[role], name), ("Service", name), ("ConfigMap", name)]
+        if not self._owner.host:
+            beside.append(("Secret", naming.authority(self._owner.name)))
         if files is None or not all(self._objects.is_in_place(kind, namespace, each) for kind, each in beside):
             return ""
         if claim is None and role is not Role.COMPUTE:
@@ -272,7 +276,7 @@ class Observer:
 
     def _listed(self, name: str) -> list[tuple[str, bool]]:
         """Returns the pods in an EndpointSlice, and whether each still exists with the same UID."""
-        document = self._objects.get("EndpointSlice", self._owner.namespace, name)
+        document = own(self._objects, self._owner, "EndpointSlice", name)
         found: list[tuple[str, bool]] = []
         for endpoint in cast("list[Object]", (document or {}).get("endpoints") or []):
             reference = cast("dict[str, str]", endpoint["targetRef"])
@@ -281,7 +285,7 @@ class Observer:
         return found
 
     async def _probe(self) -> bool:
-        service = self._objects.get("Service", self._owner.namespace, naming.read_write(self._owner.name))
+        service = own(self._objects, self._owner, "Service", naming.read_write(self._owner.name))
         if service is None:
             raise CallFailed(CallProblem.REFUSED, "there is no read-write endpoint yet")
         address = cast("dict[str, str]", service["spec"])["clusterIP"]
@@ -289,14 +293,16 @@ class Observer:
 
     # --- Object storage --------------------------------------------------------------------------------------------------
 
-    async def _describe(self, cluster: LakebaseCluster, identity: str, is_known: bool) -> Description:
+    async def _describe(self, cluster: LakebaseCluster, identity: str, is_known: bool, branch: str) -> Description:
         storage = cluster.spec.object_storage
         try:
             directory = self._settings.directory / self._owner.uid
             variables = await environment(self._api, self._owner, storage, directory)
         except ApiFailed as error:
             return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error), is_denied=error.reason == "NotFound")
-        return await read_description(self._settings.lakebase, storage.url, identity, variables, is_known=is_known)
+        return await read_description(
+            self._settings.lakebase, storage.url, identity, variables, is_known=is_known, branch=branch
+        )
 
 
 def _trouble(process: Process | None, claim: Object | None, now: datetime) -> str:

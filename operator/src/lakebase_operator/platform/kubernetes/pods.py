@@ -11,7 +11,7 @@ from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.endpoints import Target
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.site import Role
 
 QUICK_SECONDS = 5.0
@@ -64,6 +64,18 @@ def target_of(objects: Objects, namespace: str, name: str) -> Target:
     if found is None or address is None:
         raise CallFailed(CallProblem.UNREACHABLE, f"{name} has no pod with an address")
     return Target(name, address, str(metadata(found)["uid"]), node_of(found))
+
+
+def members_of_branches(objects: Objects, lakebase: Owner) -> list[tuple[str, Role]]:
+    """Returns the name and role of each member of a lakebase's Branches whose container runs, and is not being stopped."""
+    return sorted(
+        (labels(pod)[naming.LABEL_MEMBER], Role(labels(pod)[naming.LABEL_ROLE]))
+        for pod in objects.all("Pod")
+        if (metadata(pod)["namespace"], labels(pod).get(naming.LABEL_BRANCH_OF)) == (lakebase.namespace, lakebase.name)
+        and naming.LABEL_MEMBER in labels(pod)
+        and "running" in cast("Object", container_of(pod).get("state") or {})
+        and "deletionTimestamp" not in metadata(pod)
+    )
 
 
 def node_of(pod: Object) -> str:

@@ -6,10 +6,11 @@ If the API server refuses the declared pod of a lost member, the member starts w
 from collections.abc import Iterable
 from contextlib import suppress
 
+from lakebase_operator.api.branch import as_cluster
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.kubernetes.documents import read_manifest, read_status
+from lakebase_operator.platform.kubernetes.documents import read_branch, read_manifest, read_status
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import Defaults, Template, template
 from lakebase_operator.resources.site import Role
@@ -18,20 +19,25 @@ from lakebase_operator.resources.site import Role
 class PreviousSpec:
     """The source of `status.previousSpec`, and the accepted pod templates that follow from it."""
 
-    def __init__(self, found: Object, defaults: Defaults) -> None:
-        """found: the LakebaseCluster, whose status has what the previous operator knew."""
+    def __init__(self, found: Object, defaults: Defaults, host: Object | None = None) -> None:
+        """found: the LakebaseCluster or the Branch, whose status has what the previous operator knew.
+
+        host: the LakebaseCluster of a Branch, from which most of its pods' settings come.
+        """
         self._defaults = defaults
         self._spec: Object | None = None
         self.templates: dict[Role, Template] = {}
         """For each role, the last template that the API server accepted. The observer enters what it sees in pods."""
         # Without a usable status there is nothing to go back to. The rounds report an unreadable one.
         with suppress(StatusUnreadable, ManifestError):
-            stored = read_status(found)
-            spec = stored and (stored.status.previous_spec or stored.status.accepted_spec)
+            spec = _last_spec(found)
             if spec:
-                parsed = read_manifest({**found, "spec": spec}, is_accepted=True).spec
+                base = host or found
+                cluster = read_manifest({**base, "spec": _last_spec(base) or base["spec"]}, is_accepted=True)
+                if host is not None:
+                    cluster = as_cluster(read_branch({**found, "spec": spec}, is_accepted=True), cluster)
                 self._spec = spec
-                self.templates = {role: template(parsed, role, defaults) for role in Role}
+                self.templates = {role: template(cluster.spec, role, defaults) for role in Role}
 
     def update(self, declared: ClusterSpec, as_written: Object | None, roles: Iterable[Role]) -> Object | None:
         """Returns the spec to keep in the status; None once each role has had a pod of the declared spec.
@@ -47,3 +53,9 @@ class PreviousSpec:
         # A role that never had a pod has nothing to go back to.
         known = self.templates.get(role)
         return known is None or known.digest == template(declared, role, self._defaults).digest
+
+
+def _last_spec(found: Object) -> Object | None:
+    """Returns the last spec that pods were started with. Raises: StatusUnreadable."""
+    stored = read_status(found)
+    return None if stored is None else stored.status.previous_spec or stored.status.accepted_spec

@@ -1,18 +1,21 @@
-"""Reconciles one lakebase while its LakebaseCluster exists: runs rounds periodically, and at once after a change."""
+"""Reconciles one lakebase, or one branch whose lakebase is there: runs rounds periodically, and at once after a change."""
 
 import asyncio
 import logging
 import shutil
+from collections.abc import Callable
 from datetime import UTC, datetime
 
 from prometheus_client import CollectorRegistry
 
 from lakebase_operator import naming
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.model import Event
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, owner_of
+from lakebase_operator.platform.kubernetes.documents import AcceptedBranch, AcceptedManifest, owner_of
+from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWriter
 from lakebase_operator.platform.kubernetes.nodes import Nodes
@@ -27,10 +30,12 @@ _log = logging.getLogger("lakebase.operator")
 _ROUND_SECONDS = 0.3
 # The most events being posted at once; further events appear only in the log.
 _EVENTS_MAX = 32
+RESTART_SECONDS = 5.0
+"""The pause before a reconciler that has crashed begins again."""
 
 
 class ClusterReconciler:
-    """The reconcile loop of one lakebase, with its metrics and events."""
+    """The reconcile loop of one lakebase or branch, with its metrics and events."""
 
     def __init__(
         self,
@@ -41,22 +46,28 @@ class ClusterReconciler:
         settings: Settings,
         planner: Planner,
         share: TimeShare,
+        family: Family,
+        host: "ClusterReconciler | None" = None,
     ) -> None:
-        """found: the LakebaseCluster."""
+        """found: the LakebaseCluster or the Branch; host: the reconciler of a Branch's lakebase."""
+        self.family = family
         self.registry = CollectorRegistry()
         metrics = Metrics(self.registry)
         self._api = api.counting(metrics.wrote)
         self._owner = owner_of(found)
         self._directory = settings.directory / self._owner.uid
-        self._declared = AcceptedManifest(self._record)
-        self._platform = KubernetesPlatform(self._api, objects, nodes, found, settings, self._declared)
+        self._declared = AcceptedManifest(self._record) if host is None else AcceptedBranch(self._record, host.manifest)
+        of_host = host._platform if host is not None else None
+        self._platform = KubernetesPlatform(self._api, objects, nodes, found, settings, self._declared, family, of_host)
+        # The manifest in force, and the object that it was read from.
+        self._manifest: tuple[Object, LakebaseCluster] | None = None
         self._rounds = Rounds(self._platform, planner, metrics, self._record, _ROUND_SECONDS, share)
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()
 
     @property
     def found(self) -> Object:
-        """The LakebaseCluster as it was last seen."""
+        """The LakebaseCluster or the Branch as it was last seen."""
         return self._platform.found
 
     @property
@@ -64,8 +75,18 @@ class ClusterReconciler:
         """The last observation and recent events; None before the first round. Safe to read from any thread."""
         return self._rounds.snapshot
 
+    def manifest(self) -> LakebaseCluster:
+        """Returns a lakebase's manifest in force, for its branches. Raises: ManifestError if none was ever valid."""
+        if self._manifest is None or self._manifest[0] is not self.found:
+            self._manifest = self.found, self._declared.read(self.found)
+        return self._manifest[1]
+
+    def wake(self) -> None:
+        """Starts a round."""
+        self._rounds.wake()
+
     def seen(self, found: Object) -> None:
-        """Stores a changed LakebaseCluster and starts a round."""
+        """Stores a changed LakebaseCluster or Branch and starts a round."""
         self._platform.seen(found)
         self._rounds.wake()
 
@@ -75,11 +96,11 @@ class ClusterReconciler:
             self._platform.gone(found)
         self._rounds.wake()
 
-    async def run(self) -> None:
-        """Runs rounds until cancelled."""
+    async def run(self, goes_on: Callable[[], bool] = lambda: True) -> None:
+        """Runs rounds until cancelled, or until `goes_on` returns False."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
-            while True:
+            while goes_on():
                 await self._rounds.make(lambda: self._declared.read(self._platform.found))
                 if self.snapshot is not None:
                     self._member_statuses.tell(self.snapshot.observed)
@@ -89,10 +110,12 @@ class ClusterReconciler:
             self._rounds.close()
             await self._member_statuses.close()
             await self._platform.close()
+            if not self._owner.host:
+                await self.family.close()
             shutil.rmtree(self._directory, ignore_errors=True)
 
     def _record(self, event: Event, about: Object | None = None) -> None:
-        """Posts an event in the background. about: a member's resource; None for the LakebaseCluster."""
+        """Posts an event in the background. about: a member's resource; None for the LakebaseCluster or the Branch."""
         if len(self._posting) < _EVENTS_MAX:
             task = asyncio.ensure_future(self._post(event, about or self._platform.found))
             self._posting.add(task)

@@ -39,6 +39,9 @@ class Removal:
 
     def is_as_declared(self, spec: ClusterSpec, identity: str) -> bool:
         """Returns whether the note is current with `Delete`, or absent with `Retain`. identity: the lakebase's UUID."""
+        if self._owner.host:
+            # A Branch never has a note: the Job would remove the objects of its whole lakebase.
+            return True
         found, kept = self._present(identity), spec.deletion_policy is DeletionPolicy.RETAIN
         if found is None or kept:
             return kept == (found is None)
@@ -115,6 +118,10 @@ async def _is_anything_left(api: Api, objects: Objects, settings: Settings, owne
     # Includes pods on unreachable nodes: objects that they write after the removal would stay for ever.
     pods = objects.of("Pod", owner.namespace, owner.name)
     if any(labels(pod).get(naming.LABEL_ROLE) != REMOVAL and not is_left_over(pod, owner) for pod in pods):
+        return True
+    # The pods of its Branches do not go with the lakebase, but when the operator deletes them.
+    of_branches = (pod for pod in objects.all("Pod") if metadata(pod)["namespace"] == owner.namespace)
+    if any(annotations(pod).get(naming.ANNOTATION_LAKEBASE) == remains.identity for pod in of_branches):
         return True
     # Check all lakebases, whatever their names: a copy restored from a backup uses the same object storage.
     for namespace in settings.namespaces or ("",):

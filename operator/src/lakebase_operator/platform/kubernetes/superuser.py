@@ -4,7 +4,7 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.kubernetes.certificates import Authority
+from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.objects import Objects
 from lakebase_operator.platform.kubernetes.pods import target_of
 from lakebase_operator.resources.kubernetes.meta import Owner
@@ -12,7 +12,7 @@ from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
 from lakebase_operator.resources.site import Port
 
 
-def superuser_at(objects: Objects, owner: Owner, authority: Authority, member: str) -> str:
+def superuser_at(objects: Objects, owner: Owner, authority: AnyAuthority, member: str) -> str:
     """Returns libpq's connection string, without a database. Raises: CallFailed."""
     files, target = authority.credentials(), target_of(objects, owner.namespace, member)
     if files is None:

@@ -1,0 +1,92 @@
+"""Asks the API server whether a Branch that the watch does not have was deleted on its own. Only then its data may go.
+
+Branches also vanish when their namespace or their CustomResourceDefinition is deleted, perhaps before their lakebase does. With
+`deletionPolicy: Retain` their data has to stay then.
+"""
+
+import asyncio
+import logging
+from collections.abc import Callable, Mapping
+
+from lakebase_operator import naming
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.documents import branch_id
+from lakebase_operator.platform.kubernetes.objects import cluster_of, metadata
+from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
+
+_log = logging.getLogger("lakebase.operator")
+
+_INVALID = 422
+_RETRY_SECONDS = 2.0
+
+
+class DeletedBranches:
+    """The proofs of deletion for the branches of one lakebase. Requests run in the background, so they delay no failover."""
+
+    def __init__(self, api: Api, lakebase: Owner, proven: Callable[[], None]) -> None:
+        """proven: called when `are_gone` has a new answer."""
+        self._api = api
+        self._lakebase = lakebase
+        self._proven = proven
+        self._gone: set[str] = set()
+        self._asking: asyncio.Task[None] | None = None
+        self._doubt = ""
+
+    def are_gone(self, names: Mapping[str, str]) -> bool:
+        """Returns whether all these branches are proven to be deleted, and begins to ask if not. names: by the branch's UUID."""
+        self._gone &= names.keys()
+        unproven = {branch: name for branch, name in names.items() if branch not in self._gone}
+        if unproven and (self._asking is None or self._asking.done()):
+            self._asking = asyncio.create_task(self._ask(unproven))
+        return not unproven
+
+    async def close(self) -> None:
+        """Cancels the requests in flight."""
+        if self._asking is not None:
+            self._asking.cancel()
+            await asyncio.wait({self._asking})
+
+    async def _ask(self, names: Mapping[str, str]) -> None:
+        try:
+            doubt = await self._find_doubt(names)
+        except ApiFailed as error:
+            doubt = str(error)
+        if doubt and doubt != self._doubt:
+            where = self._lakebase.namespace, self._lakebase.name
+            _log.warning("%s/%s: no branch is made or removed for now: %s", *where, doubt)
+        self._doubt = doubt
+        if doubt:
+            # The next observation after this pause asks again.
+            await asyncio.sleep(_RETRY_SECONDS)
+            return
+        self._gone |= names.keys()
+        self._proven()
+
+    async def _find_doubt(self, names: Mapping[str, str]) -> str:
+        """Returns why the data of these Branches has to stay; empty if it may go. Raises: ApiFailed."""
+        owner = self._lakebase
+        for branch, name in names.items():
+            found = await self._api.get(BRANCH, owner.namespace, name)
+            # The name may belong to a later Branch.
+            if found is not None and (cluster_of(found), branch_id(found)) == (owner.name, branch):
+                return f"Branch {name} exists, and the watch has not reported it yet"
+        # The order matters: what has deleted the Branches began before they were seen to be gone, and so shows now.
+        lakebase = await self._api.get(LAKEBASE, owner.namespace, owner.name)
+        if lakebase is None or metadata(lakebase)["uid"] != owner.uid or "deletionTimestamp" in metadata(lakebase):
+            return "the lakebase is being deleted"
+        await self._check_admits_branches(min(names.values()))
+        return ""
+
+    async def _check_admits_branches(self, name: str) -> None:
+        """Raises: ApiFailed unless both the namespace and the definition of Branches exist, and are not being deleted.
+
+        An operator with rights in some namespaces may read neither. But the API server checks both before it validates a new
+        object, and asks quotas and validating policies only after that. So the refusal of a Branch without a spec is the proof.
+        """
+        meta = {"name": name, "namespace": self._lakebase.namespace}
+        empty: Object = {"apiVersion": f"{naming.API_GROUP}/{naming.API_VERSION}", "kind": BRANCH, "metadata": meta}
+        try:
+            await self._api.create(empty, dry_run=True)
+        except ApiFailed as error:
+            if error.status != _INVALID:
+                raise
