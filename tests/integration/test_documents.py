@@ -91,7 +91,7 @@ def test_a_first_lakebase_on_this_machine(place: Path) -> None:
     """Checks the promise of docs/getting-started.md: the row is there after the primary was killed, and the last command removes
     everything.
 
-    Before that, the test deletes the row and recovers it as docs/import-export.md describes.
+    Before that, the test deletes the row and recovers it, first as docs/branches.md and then as docs/import-export.md describes.
     """
     script = "".join(commands("docs/getting-started.md", "On this machine"))
     _on_kubernetes, back_in_time = commands("docs/import-export.md", "Back in time")
@@ -101,8 +101,9 @@ def test_a_first_lakebase_on_this_machine(place: Path) -> None:
 BEFORE=$(date --utc +%FT%T.%NZ)
 psql "$(lakebase-operator local dsn)" -c 'DELETE FROM visits' -c 'TABLE visits'
 """
+    (restore,) = commands("docs/branches.md", "Try it")
     try:
-        seen = typed(f"set -e\nsource build/env.sh\n{begin}{mistake}{back_in_time}{down}{end}", place)
+        seen = typed(f"set -e\nsource build/env.sh\n{begin}{restore}{mistake}{back_in_time}{down}{end}", place)
     finally:
         for name in (".before", ".lakebase"):
             if (place / name).exists():
@@ -111,7 +112,8 @@ psql "$(lakebase-operator local dsn)" -c 'DELETE FROM visits' -c 'TABLE visits'
     assert "kill primary" in script
     first, deleted, found = seen.partition(" place \n-------\n(0 rows)")
     assert deleted, seen
-    assert " Lisbon\n(1 row)" in first
+    # After the failover, in the branch, and after the restore.
+    assert first.count(" Lisbon\n(1 row)") == 3
     assert " Lisbon\n(1 row)" in found
 
 

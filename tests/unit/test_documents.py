@@ -8,7 +8,7 @@ from typing import cast
 import pytest
 import yaml
 
-from lakebase_operator.api.manifest import parse_cluster
+from lakebase_operator.api.manifest import parse_branch, parse_cluster
 from lakebase_operator.naming import API_GROUP
 from lakebase_testing.documents import TOP, anchors, blocks, documents, headings, prose
 
@@ -73,7 +73,7 @@ def test_named_headings_exist(path: Path) -> None:
 
 
 def manifests() -> Iterator[tuple[str, dict[str, object]]]:
-    """Yields every LakebaseCluster in the documents. A partial spec is merged into examples/cluster.yaml."""
+    """Yields every LakebaseCluster and Branch in the documents. A partial spec is merged into examples/cluster.yaml."""
     example = (TOP / "examples" / "cluster.yaml").read_text()
     for path in documents():
         for block in blocks(path, "yaml"):
@@ -84,9 +84,13 @@ def manifests() -> Iterator[tuple[str, dict[str, object]]]:
                 yield name(path), written if "kind" in written else cast("dict[str, object]", whole)
 
 
+def _parse(manifest: dict[str, object]) -> object:
+    return parse_branch(manifest) if manifest["kind"] == "Branch" else parse_cluster(manifest)
+
+
 def test_manifests_in_documents_are_valid() -> None:
     """Readers copy these manifests. `test_examples.py` validates the complete manifests that documents link to."""
-    taken = [file for file, manifest in manifests() if parse_cluster(manifest)]
+    taken = [file for file, manifest in manifests() if _parse(manifest)]
 
     assert {"docs/local.md", "docs/security.md"} <= set(taken)
 

@@ -25,7 +25,12 @@ SHOP = "/apis/lakebase.dev/v1alpha1/namespaces/shop"
 DEMO, BRANCHES = f"{SHOP}/lakebaseclusters/demo", f"{SHOP}/branches"
 ORIGIN = {"parent": "demo", "lsn": "0/30", "at": "2026-12-22T07:00:00Z", "expires": "2026-12-29T07:00:00Z"}
 READY: Object = {"phase": "Ready", "primary": "pr-1-0", "origin": ORIGIN, "observedGeneration": 1}
-EXPIRED: Object = {"phase": "Expired", "summary": "it has expired", "origin": ORIGIN, "observedGeneration": 1}
+EXPIRED: Object = {
+    "phase": "Expired",
+    "summary": f"Expired: it expired at {ORIGIN['expires']}",
+    "origin": ORIGIN,
+    "observedGeneration": 1,
+}
 
 
 class Cluster(ApiInMemory):
@@ -119,7 +124,7 @@ def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster
     cluster.add_branch("old", EXPIRED)
     cluster.add_branch("theirs", EXPIRED, cluster="other")
     cluster.add(f"{SHOP}/lakebaseclusters/other", "LakebaseCluster", {}, {})
-    cluster.fate = {"phase": "Refused", "summary": "the history begins later"}
+    cluster.fate = {"phase": "Refused", "summary": "Refused: the history begins later"}
     before = dict(cluster.objects)
     sentences = {
         "--name pr-1": "there is a branch pr-1 already",
@@ -139,6 +144,9 @@ def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster
 
     for options, sentence in sentences.items():
         assert sentence in cluster.type(f"branch demo {options}", 1)
+    failed = {"type": "Degraded", "status": "True", "reason": "StatementFails", "message": "syntax error"}
+    cluster.fate = {"phase": "Bootstrapping", "conditions": [failed]}
+    assert "does not open: syntax error" in cluster.type("branch demo --name new --on-create-sql SELEC", 1)
     cluster.refused, cluster.refusal = BRANCHES, {"code": 404}
     assert "lacks the CustomResourceDefinition branches.lakebase.dev" in cluster.type("branch demo --name new", 1)
 
@@ -194,7 +202,7 @@ def test_other_verbs_take_the_name_of_a_branch(cluster: Cluster, monkeypatch: py
 
     assert (run[run.index("--") - 1], run[-1]) == ("pr-1-0", "shop")
     assert cluster.type("status pr-1").startswith("branch pr-1  Ready  primary pr-1-0")
-    assert cluster.type("status old", 1) == "branch old  Expired\nit has expired\n"
+    assert cluster.type("status old", 1) == "branch old  Expired\nit expired at 2026-12-29T07:00:00Z\n"
     for verb in ("psql", "logs", "switchover"):
         assert "branch old has expired" in cluster.type(f"{verb} old", 1)
     assert "`fence` works only on a lakebase" in cluster.type("fence pr-1", 1)

@@ -65,7 +65,7 @@ def ended(request: Request, problem: str = "") -> Changes:
         end_of_log="0/3D00000",
         standstill_ms=120,
         milliseconds=2100,
-        finished_ms=NOW_MS,
+        finished_ms=NOW_MS - 59_950,
     )
     kept = KeptState(branch="present", until_ms=NOW_MS + 86_400_000)
     return {"restore": None, "restores": (record,), "kept": (kept,)}
@@ -192,7 +192,9 @@ def test_refusals_and_failures_give_the_operators_reason() -> None:
 
 def test_a_slow_restore_goes_on_and_keeps_a_second_one_out() -> None:
     """A second command must not replace the first one's request."""
-    scene = Scene(lambda request: [{**phase(request, RestorePhase.START), "waiting": ("demo-3: no node",)}])
+    scene = Scene(
+        lambda request: [{**phase(request, RestorePhase.START), "waiting": ("other", "restore: demo-3: no node")}]
+    )
 
     assert scene.failure("--to 0/1 -y --timeout 9").endswith(
         "goes on: starting the members of the new state; demo-3: no node"
@@ -207,6 +209,18 @@ def test_an_unanswered_restore_is_withdrawn() -> None:
 
     assert scene.failure("--to 0/1 -y").startswith("the request is withdrawn: the operator has not answered")
     assert scene.kinds() == ["preview", "restore", "preview"]
+
+
+def test_a_request_that_the_operator_postpones_is_awaited_until_the_timeout() -> None:
+    """An operator that says what it waits for is not silent. An undo waits for the pods of the last restore, for example."""
+
+    def late(request: Request) -> Iterable[Changes]:
+        return [*[{"waiting": ("restore: waits for a majority",)}] * 60, *carried_out(request)]
+
+    Scene(late).type("--to 0/1 -y")
+
+    failure = Scene(late).failure("--to 0/1 -y --timeout 40")
+    assert failure == "the request is withdrawn: the operator still waits for a majority"
 
 
 def test_a_restore_that_begins_as_it_is_withdrawn_is_followed(capsys: pytest.CaptureFixture[str]) -> None:
@@ -257,13 +271,14 @@ def test_an_undo_names_its_state_and_needs_no_page_server(
 ) -> None:
     """A restored state that is broken is a reason for an undo, so the count of lost transactions is optional."""
     scene = Scene()
-    scene.status = scene.status.model_copy(update={"kept": KEPT})
+    scene.status = scene.status.model_copy(update={**ended(Request("earlier", RequestKind.RESTORE)), "kept": KEPT})
     if not is_counted:
         scene.previews = lambda _: []
 
     scene.type(f"--undo {state} --yes")
 
-    done = scene.requests[-1]
+    count, done = scene.requests
+    assert count.to == "2026-12-22T07:59:00.050Z"
     assert (done.kind, done.to, done.from_branch) == (RequestKind.UNDO, chosen, "present")
     lost = capsys.readouterr().out.splitlines()[1]
     assert "since 2026-12-22 07:59:00 UTC" in lost
@@ -276,6 +291,6 @@ def test_an_undo_without_one_kept_state_is_refused() -> None:
 
     assert scene.failure("--undo -y") == "demo has nothing to undo: it was never restored"
     scene.status = scene.status.model_copy(update={"kept": KEPT})
-    assert "write one of aaaa1111 (left at 2026-12-22 07:59:00 UTC), aaaa2222" in scene.failure("--undo aaaa -y")
+    assert "write one of aaaa1111 of 2026-12-22 07:59:00 UTC, aaaa2222" in scene.failure("--undo aaaa -y")
     assert "does not name one kept state" in scene.failure("--undo b -y")
     assert scene.requests == []

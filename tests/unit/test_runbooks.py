@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from lakebase_operator.api.branch_status import RestoreKind
 from lakebase_operator.api.status import FailoverCause, Signal
 from lakebase_testing.documents import TOP
 
@@ -20,6 +21,14 @@ TOOLS = {"append-load", "page-load", "redo-load", "sim", "xtask"}
 LOGS = re.compile(r"\b(?:(?:warn|error)!|note|report::(?:line|refuse|end))\(")
 # A page server's ongoing problems are logged by name, both when they begin and when they are solved.
 REPORTED = re.compile(r'const (?:TROUBLE|FULL|NO_ROOM): &str = "(.+)";|\breport\("([^"]+)"')
+
+
+# The constant parts of reasons that the planner composes, and the reasons that they stand for.
+COMPOSED = {
+    "Branch": ("BranchRefused", "BranchExpired", "Refused", "Expired"),
+    "Finished": tuple(f"{kind.value}Finished" for kind in RestoreKind),
+    "Failed": tuple(f"{kind.value}Failed" for kind in RestoreKind),
+}
 
 
 def words(node: ast.AST) -> set[str]:
@@ -41,7 +50,7 @@ def said_by_the_operator() -> set[str]:
                     found |= words(reason)
                 case _:
                     pass
-    return found
+    return {reason for word in found for reason in COMPOSED.get(word, (word,))}
 
 
 def test_every_reason_of_a_condition_or_event_is_explained() -> None:

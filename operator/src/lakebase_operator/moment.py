@@ -220,6 +220,7 @@ class Kept:
     state: str
     """The beginning of its UUID, as `restore --undo` takes it."""
     left_ms: int
+    """0 if unknown, after the loss of a status."""
     until_ms: int
     alone_bytes: int | None
 
@@ -282,7 +283,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         changes=tuple(finished(record) for record in status.failovers),
         branches=_tree(name, status.branches),
         origin=origin and Origin(origin.parent, origin.lsn, origin.at, origin.expires, origin.holds_alone),
-        end=status.summary or status.phase if status.phase in ENDED_PHASES else "",
+        end=(status.summary or status.phase).removeprefix(f"{status.phase}: ") if status.phase in ENDED_PHASES else "",
         history=history and History(history.begins_ms, history.size_bytes),
         restore=_restoring(status.restore) if status.restore else next(map(_restored, status.restores), None),
         kept=tuple(map(_kept, status.kept)),

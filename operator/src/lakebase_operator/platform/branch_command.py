@@ -142,11 +142,13 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
             return status
         if status is not None and found.is_over:
             raise CommandFailed(over(name, status))
+        if failed := _failed_statement(found):
+            raise CommandFailed(f"branch {name} does not open: {failed}")
         if status is None and waited > min(seconds, ANSWER_SECONDS):
             raise CommandFailed(
                 f"branch {name} is declared, but the operator has not answered: does it run, and can its release branch?"
             )
-        waits_for = "" if status is None else "; ".join(status.waiting[:1]) or status.summary
+        waits_for = "" if status is None else _waits_for(status)
         if waited > seconds:
             raise CommandFailed(f"branch {name} is not ready after {seconds:g} s, but stays declared: {waits_for}")
         person.progress(waits_for)
@@ -155,9 +157,12 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
 
 def over(name: str, status: ClusterStatus) -> str:
     """Returns the sentence for a branch that has expired or was refused."""
+    why = from_status(name, status).end
     if status.phase == BranchState.REFUSED:
-        return f"branch {name} is refused: {status.summary}"
-    when = f" at {status.origin.expires}" if status.origin is not None and status.origin.expires else ""
+        return f"branch {name} is refused: {why}"
+    # A branch whose data was removed by hand has expired before its time.
+    expires = status.origin.expires if status.origin is not None else ""
+    when = f" at {expires}" if expires and expires in why else ""
     return f"branch {name} has expired{when}, and its data is removed: make a new branch, which may have the same name"
 
 
@@ -167,6 +172,18 @@ def parse_name(text: str) -> str:
         return naming.check_cluster_name(text)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error).removeprefix("cluster name ")) from error
+
+
+def _waits_for(status: ClusterStatus) -> str:
+    """The trouble that keeps a branch from starting, such as a missing image; otherwise the next step."""
+    trouble = (known.message for known in status.conditions if (known.type, known.status) == ("Degraded", "True"))
+    return next(trouble, "") or "; ".join(status.waiting[:1])
+
+
+def _failed_statement(found: FoundBranch) -> str:
+    """Why `onCreateSQL` fails, which waiting does not mend; otherwise empty."""
+    failed = found.status.reason("StatementFails") if found.status is not None else None
+    return "" if failed is None else failed.message.removesuffix(" in the manifest")
 
 
 def _lifetime_ms(text: str) -> int:
@@ -223,8 +240,9 @@ def _make(branches: Branches, person: Person, branch: Branch, seconds: float) ->
         person.remark(f"branch {name} is made without this command: `{delete}` deletes it")
         raise
     except CommandFailed:
-        if (found := branches.find(name)) is not None and found.is_over:
+        if (found := branches.find(name)) is not None and (found.is_over or _failed_statement(found)):
             branches.delete(name)
+            person.remark(f"nothing is left of branch {name}")
         raise
     origin, ready = (
         from_status(name, status).origin,

@@ -75,4 +75,5 @@ def _restore(restore: Restore) -> Text:
 
 def _kept(kept: Kept) -> Text:
     size = "" if kept.alone_bytes is None else f", holds {size_text(kept.alone_bytes)} alone"
-    return Text(f"kept state {kept.state}: left at {time_text(kept.left_ms)}, until {time_text(kept.until_ms)}{size}")
+    left = f"left at {time_text(kept.left_ms)}, " if kept.left_ms else ""
+    return Text(f"kept state {kept.state}: {left}until {time_text(kept.until_ms)}{size}")

@@ -6,6 +6,7 @@ The operator decides and carries out (`plan/`). A platform supplies `Restorable`
 import argparse
 import uuid
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 
 from lakebase_operator.api.branch_status import KeptState, RestoreAnswer, RestoreKind, RestoreRecord
@@ -28,6 +29,8 @@ HELP = "take the database back to an earlier moment, in place, or undo that"
 
 _LATE_SECONDS = 3.0
 """The operator may have read a request just before it was replaced. Its answer is awaited for this long."""
+_WAITS = "restore: "
+"""The beginning of the lines of `status.waiting` that are about a request or a restore."""
 _COUNT_SECONDS = 3.0
 """An undo waits this long for the number of transactions that it loses. It must also work when no page server answers."""
 
@@ -71,7 +74,7 @@ def run(arguments: argparse.Namespace, lakebase: Restorable, person: Person) -> 
     if status.identity is None:
         raise CommandFailed(f"{lakebase.name} is not made yet: `{lakebase.command('status')}` shows what it waits for")
     if arguments.to is not None:
-        kind, from_branch, to = RequestKind.RESTORE, *_show_restore(lakebase, person, arguments.to)
+        kind, from_branch, to = RequestKind.RESTORE, *_show_restore(lakebase, person, arguments.to, arguments.timeout)
     else:
         kind, from_branch = RequestKind.UNDO, status.identity.branch
         to = _show_undo(lakebase, person, status, arguments.undo)
@@ -91,12 +94,12 @@ def run(arguments: argparse.Namespace, lakebase: Restorable, person: Person) -> 
     person.tell(_closing(lakebase, status, record))
 
 
-def _show_restore(lakebase: Restorable, person: Person, typed: str) -> tuple[str, str]:
+def _show_restore(lakebase: Restorable, person: Person, typed: str, seconds: float) -> tuple[str, str]:
     """Shows what a restore would lose. Returns the state that serves, and the position to restore to."""
     moment = person.moment("--to", typed)
     if not moment:
         raise CommandFailed(f"--to: a restore to now would change nothing: write {EXAMPLES}")
-    answer = _preview(lakebase, person, moment, ANSWER_SECONDS)
+    answer = _preview(lakebase, person, moment, seconds)
     if answer.problem:
         raise CommandFailed(f"cannot restore {lakebase.name}: {answer.problem}")
     parsed = parse_moment(moment)
@@ -112,18 +115,26 @@ def _show_undo(lakebase: Restorable, person: Person, status: ClusterStatus, type
     """Shows what an undo would lose. Returns the kept state to return to."""
     kept = _kept_state(lakebase, status, typed)
     end = f" (position {kept.end_of_log})" if kept.end_of_log else ""
-    state = kept.branch[:STATE_CHARACTERS]
-    person.tell(f"{lakebase.name} returns to the kept state {state}, as it was left at {time_text(kept.left_ms)}{end}.")
-    since_ms = status.kept[0].left_ms
-    try:
-        answer = _preview(lakebase, person, format_time(since_ms), _COUNT_SECONDS)
-    except CommandFailed as error:
-        answer = RestoreAnswer(request="", problem=str(error))
-    if answer.problem:
-        person.tell(f"Lost: all that was committed since {time_text(since_ms)}, and until the undo is done.")
-    else:
-        person.tell(_loss(answer, f"since {time_text(since_ms)}"))
+    person.tell(f"{lakebase.name} returns to the kept state {_kept_text(kept)}{end}.")
+    person.tell(_undo_loss(lakebase, person, _last_done(status)))
     return kept.branch
+
+
+def _undo_loss(lakebase: Restorable, person: Person, last: RestoreRecord | None) -> str:
+    if last is None:
+        return "Lost: all that was committed since that state was left, and until it is done."
+    since = f"since {time_text(last.finished_ms)}"
+    # With milliseconds: the beginning of that second still belongs to the state before.
+    moment = f"{format_time(last.finished_ms).removesuffix('Z')}.{last.finished_ms % 1000:03d}Z"
+    with suppress(CommandFailed):
+        answer = _preview(lakebase, person, moment, _COUNT_SECONDS)
+        if not answer.problem:
+            return _loss(answer, since)
+    return f"Lost: all that was committed {since}, and until it is done."
+
+
+def _kept_text(kept: KeptState) -> str:
+    return kept.branch[:STATE_CHARACTERS] + (f" of {time_text(kept.left_ms)}" if kept.left_ms else "")
 
 
 def _kept_state(lakebase: Restorable, status: ClusterStatus, typed: str) -> KeptState:
@@ -132,9 +143,7 @@ def _kept_state(lakebase: Restorable, status: ClusterStatus, typed: str) -> Kept
         raise CommandFailed(f"{lakebase.name} has nothing to undo: {why}")
     found = [each for each in status.kept if each.branch.startswith(typed.strip().lower())]
     if not found or (typed and len(found) > 1):
-        states = ", ".join(
-            f"{each.branch[:STATE_CHARACTERS]} (left at {time_text(each.left_ms)})" for each in status.kept
-        )
+        states = ", ".join(map(_kept_text, status.kept))
         raise CommandFailed(f"--undo: {typed!r} does not name one kept state: write one of {states}")
     return found[0]
 
@@ -157,25 +166,30 @@ def _preview(lakebase: Restorable, person: Person, moment: str, seconds: float) 
     lakebase.write_request(request)
     status = _await_answer(lakebase, person, request, seconds)
     if status.restore_answer is None or status.restore_answer.request != request.id:
-        raise CommandFailed(f"nothing was changed: {_silence(status, seconds)}")
+        raise CommandFailed(f"nothing was changed: {_silence(status)}")
     return status.restore_answer
 
 
 def _await_answer(lakebase: Restorable, person: Person, request: Request, seconds: float) -> ClusterStatus:
-    """Returns the first status that mentions the request, or the last one after `seconds`.
+    """Returns the first status that mentions the request, or the last one after `seconds`, or earlier if the operator is silent.
 
     Raises: CommandFailed if another request has taken its place.
     """
-    deadline, is_replaced = person.seconds() + seconds, False
+    began_at, replaced_at = person.seconds(), None
+    heard_at = began_at
     while not _mentions(status := lakebase.read_status(), request.id):
-        if person.seconds() > deadline:
-            if is_replaced:
-                raise CommandFailed(
-                    f"another request took the place of this one: look at `{lakebase.command('status')}`, and try again"
-                )
+        now = person.seconds()
+        if waits := _waits(status):
+            heard_at = now
+            person.progress(waits)
+        if replaced_at is None and (stored := lakebase.read_request()) is not None and stored.id != request.id:
+            replaced_at = now
+        if replaced_at is None and (now - began_at > seconds or now - heard_at > ANSWER_SECONDS):
             break
-        if not is_replaced and (stored := lakebase.read_request()) is not None and stored.id != request.id:
-            deadline, is_replaced = person.seconds() + _LATE_SECONDS, True
+        if replaced_at is not None and now - replaced_at > _LATE_SECONDS:
+            raise CommandFailed(
+                f"another request took the place of this one: look at `{lakebase.command('status')}`, and try again"
+            )
         person.pause()
     return status
 
@@ -185,7 +199,7 @@ def _await_record(
 ) -> tuple[ClusterStatus, RestoreRecord]:
     """Raises: CommandFailed."""
     deadline, kind = person.seconds() + seconds, request.kind.value
-    status = _await_answer(lakebase, person, request, ANSWER_SECONDS)
+    status = _await_answer(lakebase, person, request, seconds)
     if not _mentions(status, request.id):
         status = _withdraw(lakebase, person, request)
     while (record := next((each for each in status.restores if each.request == request.id), None)) is None:
@@ -193,7 +207,7 @@ def _await_record(
             raise CommandFailed(f"the {kind} is refused, and nothing was changed: {status.restore_answer.problem}")
         if status.restore is None or status.restore.request != request.id:
             raise CommandFailed(f"the status no longer tells of this {kind}: look at `{lakebase.command('status')}`")
-        doing = "; ".join((RESTORE_PHASES[status.restore.phase], *status.waiting[:1]))
+        doing = "; ".join(filter(None, (RESTORE_PHASES[status.restore.phase], _waits(status))))
         if person.seconds() > deadline:
             raise CommandFailed(f"not done within {seconds:g} s, but the {kind} goes on: {doing}")
         person.progress(doing)
@@ -212,7 +226,7 @@ def _withdraw(lakebase: Restorable, person: Person, request: Request) -> Cluster
     deadline = person.seconds() + _LATE_SECONDS
     while not _mentions(status := lakebase.read_status(), request.id):
         if person.seconds() > deadline:
-            raise CommandFailed(f"the request is withdrawn: {_silence(status, ANSWER_SECONDS)}")
+            raise CommandFailed(f"the request is withdrawn: {_silence(status)}")
         person.pause()
     return status
 
@@ -221,11 +235,14 @@ def _mentions(status: ClusterStatus, request: str) -> bool:
     return any(each and each.request == request for each in (status.restore_answer, status.restore, *status.restores))
 
 
-def _silence(status: ClusterStatus, seconds: float) -> str:
-    why = (
-        f"it waits for: {'; '.join(status.waiting)}" if status.waiting else "does it run, and can its release restore?"
-    )
-    return f"the operator has not answered within {seconds:g} s: {why}"
+def _waits(status: ClusterStatus) -> str:
+    return next((line.removeprefix(_WAITS) for line in status.waiting if line.startswith(_WAITS)), "")
+
+
+def _silence(status: ClusterStatus) -> str:
+    if waits := _waits(status):
+        return f"the operator still {waits}"
+    return "the operator has not answered: does it run, and is its release one that can restore?"
 
 
 def _closing(lakebase: Restorable, status: ClusterStatus, record: RestoreRecord) -> str:

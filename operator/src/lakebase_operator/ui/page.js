@@ -166,7 +166,8 @@ function pastLines({ origin, history, restore, kept }) {
   if (restore) lines.push(restoreText(restore));
   for (const state of kept) {
     const size = state.alone_bytes === null ? "" : `, holds ${bytes(state.alone_bytes)} alone`;
-    lines.push(`Kept state ${state.state}: left at ${timeOf(state.left_ms)}, until ${timeOf(state.until_ms)}${size}.`);
+    const left = state.left_ms ? `left at ${timeOf(state.left_ms)}, ` : "";
+    lines.push(`Kept state ${state.state}: ${left}until ${timeOf(state.until_ms)}${size}.`);
   }
   return lines;
 }
