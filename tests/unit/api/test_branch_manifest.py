@@ -40,6 +40,7 @@ def test_a_file_may_have_a_lakebase_and_its_branches() -> None:
         (branch("expiresAfter: 7"), "spec.expiresAfter: 7 is no duration"),
         (branch("onCreateSql: [a]"), "spec.onCreateSql: there is no such field"),
         (branch("onCreateSQL: SELECT 1"), "spec.onCreateSQL: 'SELECT 1': write a list, as in ['SELECT 1']"),
+        (branch().replace("Branch", "branch"), "kind: 'branch': write 'Branch'"),
         (branch("parent: pr-1"), "spec.parent: 'pr-1': name another Branch"),
         (branch("parent: demo"), "leave it out for the lakebase"),
         (branch(name="demo"), "metadata.name: 'demo' is the name of the lakebase"),

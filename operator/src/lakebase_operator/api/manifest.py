@@ -1,5 +1,6 @@
 """Parses the text of a manifest into models. Each problem is reported with the path of its field and what to write."""
 
+import unicodedata
 from collections.abc import Sequence
 from typing import cast
 
@@ -71,14 +72,14 @@ def read_manifests(text: str | bytes, *, storage_url: str | None = None) -> tupl
     Raises: ManifestError, the user's fault.
     """
     documents = _documents(text)
-    others = [document for document in documents if _kind(document) != "Branch"]
+    others = [document for document in documents if not _is_branch(document)]
     if len(others) > 1 or not documents:
         raise ManifestError([f"{len(others)} documents: write exactly one LakebaseCluster, or Branches, or both"])
     if others and storage_url is not None:
         _add_missing_storage(others[0], storage_url)
     cluster, branches = parse_cluster(others[0]) if others else None, dict[str, Branch]()
     for number, document in enumerate(documents, 1):
-        if _kind(document) != "Branch":
+        if not _is_branch(document):
             continue
         where = f"document {number}: " if len(documents) > 1 else ""
         try:
@@ -98,8 +99,8 @@ def parse_branch(document: object, *, is_checked: bool = False, is_accepted: boo
     if not isinstance(document, dict):
         raise ManifestError(["a manifest is a mapping that begins with apiVersion, kind, metadata and spec"])
     fields = cast("dict[object, object]", document)
-    if _kind(fields) not in (None, "Branch"):
-        raise ManifestError([f"this is a {_kind(fields)}: name a file that has a Branch"])
+    if fields.get("kind") is not None and not _is_branch(fields):
+        raise ManifestError([f"this is a {fields['kind']}: name a file that has a Branch"])
     try:
         extra, context = "ignore" if is_checked else None, ACCEPTED if is_accepted else None
         branch = Branch.model_validate(fields, extra=extra, context=context)
@@ -121,8 +122,10 @@ def _documents(text: str | bytes) -> list[object]:
         raise ManifestError([f"this is no YAML: {_yaml_problem(error)}"]) from error
 
 
-def _kind(document: object) -> object:
-    return cast("dict[object, object]", document).get("kind") if isinstance(document, dict) else None
+def _is_branch(document: object) -> bool:
+    """Whether a document is meant as a Branch. With a misspelt kind, its fields would otherwise all be reported as unknown."""
+    kind = cast("dict[object, object]", document).get("kind") if isinstance(document, dict) else None
+    return unicodedata.normalize("NFKC", str(kind)).lower().startswith("branch")
 
 
 def _add_missing_storage(document: object, url: str) -> None:
