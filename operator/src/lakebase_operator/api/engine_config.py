@@ -182,6 +182,7 @@ KEYS: Mapping[str, Mapping[str, str]] = {
         "log_format": "restart",
         "object_storage": "restart",
         "retention": "restart",
+        "retention.history": "restart",
         "retention.history_bytes": "restart",
         "retention.lease_period": "restart",
         "safekeepers": "restart",
