@@ -4,8 +4,10 @@ count.
 
 from dataclasses import dataclass, field
 
-from lakebase_operator.api.status import Configuration
+from lakebase_operator.api.quantities import Lsn
+from lakebase_operator.api.status import Configuration, Identity
 from lakebase_operator.plan.quorum import all_members
+from lakebase_operator.plan.reports import LogReport, ShardOwner
 
 LEASE_MS = 1500
 START_LSN = 1000
@@ -74,6 +76,30 @@ class Acceptor:
         """The position that elections compare: the last ballot, then the length of the log."""
         last = self.entries[-1].ballot if self.entries else (0, 0)
         return max(last, self.elected), self.flush
+
+    def report(self, identity: Identity, now: int) -> LogReport:
+        """What the safekeeper says of the log, which must exist."""
+        assert self.configuration is not None
+        return LogReport(
+            identity=identity,
+            serving=not self.failed,
+            failed=self.failed,
+            term=self.ballot[0],
+            attempt=self.ballot[1],
+            writer=self.writer,
+            configuration=self.configuration,
+            flush_lsn=Lsn(self.flush),
+            commit_lsn=Lsn(self.commit),
+            oldest_lsn=Lsn(0),
+            start_lsn=Lsn(START_LSN),
+            timeline=1,
+            timelines=((1, Lsn(0)),),
+            system_id="7",
+            segment_bytes=16 << 20,
+            max_full_xid="1",
+            shards=tuple(ShardOwner(s, g, connected=True) for s, g in sorted(self.shards.items())),
+            writer_silent_ms=now - self.heard_ms if self.heard_ms is not None else None,
+        )
 
     def create(self, configuration: Configuration) -> None:
         """Creates the log; does nothing if it exists."""

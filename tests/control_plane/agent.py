@@ -4,9 +4,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from control_plane.acceptor import LEASE_MS, START_LSN, Acceptor, Entry, Refused
+from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import Configuration
 from lakebase_operator.plan.quorum import is_majority
-from lakebase_operator.plan.reports import ComputeRole
+from lakebase_operator.plan.reports import ComputeReport, ComputeRole
 
 
 @dataclass
@@ -58,6 +59,26 @@ class Agent:
     def answers_reads(self, now: int) -> bool:
         """Whether a backend of this writer may answer. It may until the lease ends, even while its agent is frozen."""
         return self.running and self.role is ComputeRole.PRIMARY and now < self.lease_ms
+
+    def report(self, now: int) -> ComputeReport | None:
+        """The agent's status; None if it does not answer an operator."""
+        if not self.awake or self.lost:
+            return None
+        return ComputeReport(
+            writer=self.writer,
+            state=self.state,
+            # The role that PostgreSQL has, or is about to have.
+            role=ComputeRole.PRIMARY if self.term else self.role,
+            term=self.term,
+            attempt=self.attempt,
+            end_of_log=Lsn(self.end_of_log) if self.end_of_log is not None else None,
+            commit_lsn=Lsn(self.commit if self.role is ComputeRole.PRIMARY else self.replay),
+            quorum=self.quorum,
+            lease_remaining_ms=max(0, self.lease_ms - now),
+            replay_lsn=Lsn(self.replay),
+            shard_map_version=self.shard_map_version,
+            shards=self.shards,
+        )
 
     def start(self, now: int) -> None:
         """Starts the process with the state on its disk."""

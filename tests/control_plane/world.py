@@ -53,14 +53,9 @@ from lakebase_operator.plan.model import (
 )
 from lakebase_operator.plan.quorum import NOBODY, all_members, is_majority
 from lakebase_operator.plan.reports import (
-    ComputeReport,
-    ComputeRole,
     LastReport,
-    LogReport,
     PageServerReport,
-    SafekeeperReport,
-    ShardOwner,
-)
+    SafekeeperReport)
 from lakebase_operator.plan.shards import QUICK_ENDS_MAX
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role
@@ -102,6 +97,18 @@ class Operator:
         self.life += 1
         self.stored, self.has_read, self.observed = None, False, None
         self.outcomes, self.said, self.silent_since, self.failures = [], {}, {}, {}
+
+    def hear(self, name: str, said: Report | None, now: int) -> LastReport[Report]:
+        """Polls a member that answers `said`, or with None does not answer."""
+        if said is None or name in self.cut_off:
+            self.silent_since.setdefault(name, now)
+            self.failures[name] = self.failures.get(name, 0) + 1
+            silent = now - self.silent_since[name]
+            return LastReport(self.said.get(name), silent + TICK_MS, silent, self.failures[name])  # pyright: ignore[reportReturnType]  # Stored reports are of every kind.
+        self.silent_since.pop(name, None)
+        self.failures.pop(name, None)
+        self.said[name] = said
+        return LastReport(said)
 
 
 @dataclass
@@ -249,12 +256,12 @@ class World:
             stored=stored,
             members={**self._acceptors_seen(), **self._agents_seen(), **self._page_servers_seen()},
             safekeepers={
-                name: self._hear(operator, name, self._safekeeper_said(a)) for name, a in self.acceptors.items()
+                name: operator.hear(name, self._safekeeper_said(a), self.now) for name, a in self.acceptors.items()
             },
             page_servers={
-                name: self._hear(operator, name, self._page_server_said(p)) for name, p in self.page_servers.items()
+                name: operator.hear(name, self._page_server_said(p), self.now) for name, p in self.page_servers.items()
             },
-            computes={name: self._hear(operator, name, self._compute_said(a)) for name, a in self.agents.items()},
+            computes={name: operator.hear(name, a.report(self.now), self.now) for name, a in self.agents.items()},
             identity_hint=self.imported.cluster if self.imported else "",
             store=StoreAnswer.FOUND if is_found else StoreAnswer.ABSENT,
             description=description,
@@ -511,18 +518,6 @@ class World:
 
     # ---- what is seen ----
 
-    def _hear(self, operator: Operator, name: str, said: Report | None) -> LastReport[Report]:
-        if said is None or name in operator.cut_off:
-            operator.silent_since.setdefault(name, self.now)
-            operator.failures[name] = operator.failures.get(name, 0) + 1
-            silent = self.now - operator.silent_since[name]
-            last = operator.said.get(name)
-            return LastReport(last, silent + TICK_MS, silent, operator.failures[name])  # pyright: ignore[reportReturnType]  # Stored reports are of every kind.
-        operator.silent_since.pop(name, None)
-        operator.failures.pop(name, None)
-        operator.said[name] = said
-        return LastReport(said)
-
     def _seen(self, name: str, role: Role, running: bool, instance: int, disk: str, since_ms: int) -> ObservedMember:
         manifest = self.manifests.get(name)
         return ObservedMember(
@@ -571,30 +566,7 @@ class World:
     def _safekeeper_said(self, acceptor: Acceptor) -> SafekeeperReport | None:
         if not acceptor.up or acceptor.lost:
             return None
-        logs = ()
-        if acceptor.has_log and acceptor.configuration is not None and self.imported is not None:
-            logs = (
-                LogReport(
-                    identity=self.imported,
-                    serving=not acceptor.failed,
-                    failed=acceptor.failed,
-                    term=acceptor.ballot[0],
-                    attempt=acceptor.ballot[1],
-                    writer=acceptor.writer,
-                    configuration=acceptor.configuration,
-                    flush_lsn=Lsn(acceptor.flush),
-                    commit_lsn=Lsn(acceptor.commit),
-                    oldest_lsn=Lsn(0),
-                    start_lsn=Lsn(START_LSN),
-                    timeline=1,
-                    timelines=((1, Lsn(0)),),
-                    system_id="7",
-                    segment_bytes=16 << 20,
-                    max_full_xid="1",
-                    shards=tuple(ShardOwner(s, g, connected=True) for s, g in sorted(acceptor.shards.items())),
-                    writer_silent_ms=self.now - acceptor.heard_ms if acceptor.heard_ms is not None else None,
-                ),
-            )
+        logs = (acceptor.report(self.imported, self.now),) if acceptor.has_log and self.imported is not None else ()
         return SafekeeperReport(acceptor.member, acceptor.disk, "io_uring", logs)
 
     def _page_server_said(self, server: PageServer) -> PageServerReport | None:
@@ -602,25 +574,6 @@ class World:
             return None
         report = PageServerReport(server.shard, server.generation, Lsn(0), Lsn(0))
         return replace(report, standing=server.standing, shard_map=server.known, is_ready=not server.is_cold)
-
-    def _compute_said(self, agent: Agent) -> ComputeReport | None:
-        if not agent.awake or agent.lost:
-            return None
-        return ComputeReport(
-            writer=agent.writer,
-            state=agent.state,
-            # The role that PostgreSQL has, or is about to have.
-            role=ComputeRole.PRIMARY if agent.term else agent.role,
-            term=agent.term,
-            attempt=agent.attempt,
-            end_of_log=Lsn(agent.end_of_log) if agent.end_of_log is not None else None,
-            commit_lsn=Lsn(agent.commit if agent.role.value == "primary" else agent.replay),
-            quorum=agent.quorum,
-            lease_remaining_ms=max(0, agent.lease_ms - self.now),
-            replay_lsn=Lsn(agent.replay),
-            shard_map_version=agent.shard_map_version,
-            shards=agent.shards,
-        )
 
     # ---- judges ----
 
