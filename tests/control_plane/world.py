@@ -52,10 +52,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.quorum import NOBODY, all_members, is_majority
-from lakebase_operator.plan.reports import (
-    LastReport,
-    PageServerReport,
-    SafekeeperReport)
+from lakebase_operator.plan.reports import LastReport, PageServerReport, SafekeeperReport
 from lakebase_operator.plan.shards import QUICK_ENDS_MAX
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role

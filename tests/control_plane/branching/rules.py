@@ -168,7 +168,9 @@ class Rules:
             if after.identity is None or not (after.identity.branch == record.from_branch == self.storage.list.main):
                 raise Violation(f"a restore has failed, but the database is not as it was: {record.problem}")
         elif max(self.acknowledged[record.from_branch].values(), default=0) > parse_lsn(record.end_of_log or "0/0"):
-            raise Violation(f"the record says that the old log ends at {record.end_of_log!r}, below acknowledged commits")
+            raise Violation(
+                f"the record says that the old log ends at {record.end_of_log!r}, below acknowledged commits"
+            )
         elif record.kind is RestoreKind.RESTORE:
             staying = {it for it, lsn in self.acknowledged[record.from_branch].items() if lsn <= parse_lsn(record.lsn)}
             if staying != self.storage.data[record.branch].inherited & set(self.acknowledged[record.from_branch]):
@@ -188,7 +190,10 @@ class Rules:
             self._have_been_main.add(after.main)
         for listed in after.branches:
             expected = self._expected.pop(listed.branch, frozenset())
-            if listed.parent == self._parents.get(listed.branch) and expected - self.storage.data[listed.branch].inherited:
+            if (
+                listed.parent == self._parents.get(listed.branch)
+                and expected - self.storage.data[listed.branch].inherited
+            ):
                 raise Violation(f"{listed.name} lacks commits that were acknowledged before it was declared")
         for listed in before.branches:
             if after.get(listed.branch) is None and (why := self._why_needed(listed, now)):
@@ -272,13 +277,15 @@ class Rules:
         elif now < agent.acknowledge_from_ms or loop.endpoints.read_write != agent.name:
             yield f"{agent.name} does not acknowledge commits to clients"
         newest, own = self.storage.data[branch].maps.newest, self._configuration(branch)
-        servers = [it for it in self.members.by_name.values() if (it.branch, it.manifest.role) == (branch, Role.PAGE_SERVER)]
+        servers = [
+            it for it in self.members.by_name.values() if (it.branch, it.manifest.role) == (branch, Role.PAGE_SERVER)
+        ]
         if newest.joining or newest.leaving or not (len(numbers(newest.serving)) == len(servers) == shards):
             yield f"the shards of {loop.name} are not as declared"
         lent = self._configuration(self.storage.list.main)
         if own is None or lent is None or own.new_members or len(own.members) != safekeepers:
             yield f"the log of {loop.name} has the members {own}"
-        elif not ({it.disk for it in lent.members} == {it.disk for it in own.members}):
+        elif {it.disk for it in lent.members} != {it.disk for it in own.members}:
             yield f"the log of {loop.name} has other members than that of the lakebase"
         elif {it.disk for it in own.members} - {it.disk for it in self.members.acceptors(branch)}:
             yield f"a member lacks the log of {loop.name}"

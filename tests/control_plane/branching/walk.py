@@ -35,6 +35,23 @@ def ready(planner: Planner = plan, **spec: object) -> BranchWorld:
     return world
 
 
+def rounds(world: BranchWorld, count: int, operator: int = 0) -> None:
+    """Has one operator run rounds of all loops, without faults."""
+    for _ in range(count):
+        for loop in world.loops:
+            world.round(loop, loop.operators[operator])
+        world.tick()
+
+
+def until(world: BranchWorld, holds: Callable[[], bool]) -> None:
+    """Runs rounds until the condition holds."""
+    for _ in range(100):
+        if holds():
+            return
+        rounds(world, 1)
+    raise AssertionError(f"it does not come to that: {[loop.status.waiting for loop in world.loops]}")
+
+
 def run(walk: Walk, planner: Planner = plan) -> BranchWorld:
     """Runs the acts on a ready lakebase, repairs the faults, and waits until all has settled. Raises: Violation."""
     world = ready(planner)
@@ -49,7 +66,7 @@ def draw(seed: int, length: int) -> list[Act]:
     """The random walk of a seed. Each walk leaves out some kinds of acts, so that the others get far."""
     random = Random(seed)
     weights = {
-        name: weight * (1 if name in _ALWAYS else random.choice((0, 0, 1, 2))) for name, (weight, _) in ACTS.items()
+        name: weight * (1 if name in _ALWAYS else random.choice((0, 0, 1, 3))) for name, (weight, _) in ACTS.items()
     }
     names = random.choices(list(weights), weights=list(weights.values()), k=length)
     return [(name, random.randrange(1 << 16), random.randrange(1 << 16)) for name in names]
@@ -79,11 +96,7 @@ def _poller(world: BranchWorld, first: int) -> tuple[Loop, Poller]:
 
 
 def _rounds(world: BranchWorld, first: int, second: int) -> None:
-    """One operator runs rounds of all loops."""
-    for _ in range(1 + second % 10):
-        for loop in world.loops:
-            world.round(loop, loop.operators[first & 1])
-        world.tick()
+    rounds(world, 1 + second % 10, first & 1)
 
 
 def _rough_rounds(world: BranchWorld, first: int, second: int) -> None:

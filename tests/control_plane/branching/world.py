@@ -404,5 +404,3 @@ class BranchWorld:
                 self.tick()
         waiting = {loop.name: loop.status.waiting for loop in self.loops}
         raise Violation(f"does not end: {why[:600]}; {waiting}")
-
-

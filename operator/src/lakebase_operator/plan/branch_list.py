@@ -17,11 +17,22 @@ _NOT_REMOVABLE = ("is_main", "is_own")
 
 
 def current_list(draft: Draft) -> BranchList | None:
-    """The newest known list, if it is as new as the status and names the status' state as main; otherwise None."""
+    """The newest known list, if it names the status' state as main and nothing shows that it is out of date; otherwise None.
+
+    The page server has to confirm it: a status from a backup may be as old as the list that an idle operator has kept.
+    """
     found, stored = _newest_list(draft), draft.stored
-    if found is None or stored.identity is None or found.version < stored.branch_list_version:
+    last = draft.observed.page_servers.get(metadata_server(draft))
+    if found is None or stored.identity is None or last is None or last.now is None:
         return None
-    return found if found.main == stored.identity.branch else None
+    is_newest = found.version >= max(stored.branch_list_version, newest_main(draft)[0])
+    return found if is_newest and found.main == stored.identity.branch else None
+
+
+def is_removed(draft: Draft, branch: str) -> bool:
+    """Whether a list says that the branch is removed. Any list will do, since a removal is final."""
+    found = _newest_list(draft)
+    return found is not None and branch in found.removed
 
 
 def newest_main(draft: Draft) -> tuple[int, str]:
@@ -66,11 +77,23 @@ def adopt_main(draft: Draft, log: Log) -> None:
         **grants_in(adopted),
         branch_list_version=version,
         restore=None,
+        removing=tuple(branch for branch in stored.removing if branch != main),
         kept=tuple(state for state in stored.kept if state.branch != main),
         last_request=request_to_skip(draft),
     )
     text = f"object storage has {main} as the main branch; the status said {stored.identity.branch}"
     draft.event("MainFromObjectStorage", text, warning=True)
+
+
+def drop_outdated_restore(draft: Draft, log: Log) -> None:
+    """Forgets the restore in a status that is behind the log. It may have been done and undone, and must not be repeated."""
+    stored, restore = draft.stored, draft.stored.restore
+    if restore is None or restore.phase is RestorePhase.FENCE or log.term <= stored.term:
+        return
+    if newest_main(draft)[1] != restore.branch:
+        draft.grant(restore=None)
+        text = f"the status is older than the log, so it does not go on to the state {restore.branch}"
+        draft.event("RestoreDropped", text, warning=True)
 
 
 def remove_data(draft: Draft) -> None:
@@ -102,10 +125,9 @@ def remove_remains(draft: Draft) -> None:
             draft.do(DeleteLog(name, removed[0]))
     restore = stored.restore
     needed = ("", stored.identity.branch, *((restore.branch, restore.from_branch) if restore else ()))
-    if newest_main(draft)[1] == stored.identity.branch:
-        for name in sorted(draft.whole.members):
-            if state_of(draft.whole, name) not in needed:
-                draft.do(RemoveMember(name, volume=True))
+    for name in sorted(draft.whole.members):
+        if state_of(draft.whole, name) not in needed:
+            draft.do(RemoveMember(name, volume=True))
 
 
 def keep_default_log(draft: Draft) -> None:

@@ -38,6 +38,8 @@ class DeclaredBranch:
     """The manifest names the UUID of a branch that object storage has already, so none is made."""
     mistake: str = ""
     """Why the manifest is refused, for people. Such a branch is neither made nor removed, and does not expire."""
+    refusal: str = ""
+    """Why the branch was refused, from its own status. So the host learns what a parent has decided."""
 
     @staticmethod
     def of(branch: Branch, created_ms: int) -> "DeclaredBranch":
@@ -46,6 +48,7 @@ class DeclaredBranch:
         The UUID is `spec.id`, or else that in the stored status, or else `metadata.uid`, which must be a UUID.
         """
         spec, identity = branch.spec, branch.status.identity if branch.status else None
+        refused = branch.status.reason(BranchState.REFUSED.value) if branch.status and identity is None else None
         return DeclaredBranch(
             name=branch.metadata.name,
             branch=spec.id or (identity.branch if identity else branch.metadata.uid),
@@ -55,6 +58,7 @@ class DeclaredBranch:
             shards=spec.page_servers.shards,
             on_create_sql=spec.on_create_sql,
             exists=bool(spec.id) or identity is not None,
+            refusal=refused.message if refused is not None else "",
         )
 
 

@@ -148,9 +148,12 @@ def _declared_entry(
         return _ended(
             entry, BranchState.EXPIRED, "its data was removed from object storage: delete it, or make it anew"
         )
+    if branch.refusal:
+        return _ended(entry, BranchState.REFUSED, branch.refusal)
     if listed is not None and listed.is_made:
         return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE, "problem": ""})
-    if entry.state is not BranchState.WAITING or not branch.parent:
+    # A branch that has begun is made, whatever an older list says.
+    if entry.state is not BranchState.WAITING or not branch.parent or branch.exists:
         return entry
     ended = {each.name for each in draft.stored.branches if each.state in ENDED}
     has_parent = branch.parent not in ended and any(each.name == branch.parent != branch.name for each in declared)
@@ -240,7 +243,7 @@ def _position(draft: Draft, log: Log, branch: DeclaredBranch) -> tuple[str, int]
     """The position at which a branch begins, and its time."""
     if not branch.at:
         lsn = committed_now(draft, log)
-        return NotYet(f"a primary of {draft.name}") if lsn is None else (format_lsn(lsn), draft.observed.now_ms)
+        return lsn if isinstance(lsn, Impossible | NotYet) else (format_lsn(lsn), draft.observed.now_ms)
     moment = parse_moment(branch.at)
     found = find_moment(draft, log, moment, branch.branch)
     return found if isinstance(found, Impossible | NotYet) else (format_lsn(found.lsn), time_of(moment, found))
@@ -262,7 +265,7 @@ def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEnt
     match make(draft, step):
         case Impossible(why):
             return _ended(entry, BranchState.REFUSED, why)
-        case NotYet():
-            return entry
+        case NotYet(why):
+            return entry.model_copy(update={"problem": why})
         case listed:
-            return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE})
+            return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE, "problem": ""})

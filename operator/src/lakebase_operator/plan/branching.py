@@ -1,5 +1,6 @@
 """Makes a branch of the status' state in object storage: the part that named branches and restores have in common."""
 
+import re
 from dataclasses import dataclass
 
 from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
@@ -17,14 +18,16 @@ from lakebase_operator.plan.branch_model import (
 )
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import HASHES, Outcome
-from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.model import HASHES, Applied, Result
+from lakebase_operator.plan.quorum import NOBODY, Log
 from lakebase_operator.plan.reports import ShardRange
 
-_FINAL = ("before_history", "in_future", "name_taken", "removed", "too_many", "lost_layers", "bad_branch")
+_FINAL = ("before_history", "in_future", "name_taken", "removed", "too_many", "lost_layers", "bad_branch", "damaged")
 """Error codes of page servers after which asking again is useless."""
 _CLOCKS_DIFFER_MS_MAX = 5_000
 _MESSAGE_CHARACTERS = 400
+_TROUBLE = re.compile(r"\S+, whose last call failed \(.*", re.DOTALL)
+"""Finds a text of `_trouble` in the status."""
 
 
 @dataclass(frozen=True)
@@ -64,16 +67,20 @@ def obstacle(draft: Draft, log: Log) -> Impossible | NotYet | None:
     return NotYet(f"a newer engine on {', '.join(older)}: this one cannot make branches") if older else None
 
 
-def committed_now(draft: Draft, log: Log) -> Lsn | None:
-    """A committed position behind every commit acknowledged before this observation; None while there is no writer to ask.
-
-    In a fenced lakebase it is what the safekeepers know to be committed.
-    """
+def committed_now(draft: Draft, log: Log) -> Lsn | Impossible | NotYet:
+    """A committed position behind every commit that was acknowledged before this observation."""
     stored, report = draft.stored, current_report(draft, draft.stored.primary)
-    if stored.is_fenced:
-        return log.commit_lsn
+    if stored.is_fenced and log.is_fenced(stored.term, NOBODY):
+        # Safekeepers hear of a commit after the client does, and only the next writer settles the rest of the log.
+        if log.majority(lambda it: it.term == stored.term and it.flush_lsn <= log.commit_lsn):
+            return log.commit_lsn
+        known = format_lsn(log.commit_lsn)
+        return Impossible(
+            f"{draft.name} is fenced, and its log may have commits after {known} that only a writer can confirm: "
+            f"release it first, or make the branch at {known}"
+        )
     if stored.failover is not None or log.term != stored.term or report is None or not is_primary(report, stored.term):
-        return None
+        return NotYet(f"a primary of {draft.name}")
     return max(report.commit_lsn, log.commit_lsn)
 
 
@@ -83,29 +90,29 @@ def find_moment(draft: Draft, log: Log, moment: Moment, purpose: str) -> FoundMo
     if mistake:
         return Impossible(mistake)
     step = FindMoment(metadata_server(draft), moment, purpose)
-    outcomes = [applied.outcome for applied in draft.observed.outcomes if applied.step == step]
-    found = next((outcome.answer for outcome in outcomes if isinstance(outcome.answer, FoundMoment)), None)
-    result = found or _refusal(outcomes)
+    calls = [applied for applied in draft.observed.outcomes if applied.step == step]
+    found = next((it.outcome.answer for it in calls if isinstance(it.outcome.answer, FoundMoment)), None)
+    result = found or _refusal(calls)
     if result is not None:
         return result
     draft.do(step)
-    return NotYet()
+    return _trouble(draft, calls)
 
 
 def make(draft: Draft, step: MakeBranch) -> ListedBranch | Impossible | NotYet:
     """Has the parent's page servers make a branch, or returns their answer."""
     shares = [ShareLayers(page_server(draft.name, shard.shard), step.lsn) for shard in draft.stored.serving_shards]
-    outcomes = [applied.outcome for applied in draft.observed.outcomes if applied.step == step]
-    for outcome in outcomes:
+    calls = [applied for applied in draft.observed.outcomes if applied.step in (step, *shares)]
+    for outcome in (applied.outcome for applied in calls):
         listed = outcome.answer.get(step.branch) if isinstance(outcome.answer, BranchList) else None
         if listed is not None and listed.is_made:
             return listed
-    refusal = _refusal([*outcomes, *(it.outcome for it in draft.observed.outcomes if it.step in shares)])
+    refusal = _refusal(calls)
     if refusal is not None:
         return refusal
     for each in (*shares, step):
         draft.do(each)
-    return NotYet()
+    return _trouble(draft, calls)
 
 
 def even_shards(count: int, first: int = 0) -> tuple[ShardRange, ...]:
@@ -118,9 +125,26 @@ def time_of(moment: Moment, found: FoundMoment) -> int:
     return moment.unix_ms if isinstance(moment, Time) else found.commit_ms
 
 
-def _refusal(outcomes: list[Outcome]) -> Impossible | None:
-    final = next((outcome for outcome in outcomes if outcome.word in _FINAL), None)
+def _refusal(calls: list[Applied]) -> Impossible | None:
+    final = next((applied.outcome for applied in calls if applied.outcome.word in _FINAL), None)
     return None if final is None else Impossible(final.message[:_MESSAGE_CHARACTERS])
+
+
+def _trouble(draft: Draft, calls: list[Applied]) -> NotYet:
+    """Says why calls that are repeated have failed.
+
+    Messages have positions in them, and each new text is a write. So the status keeps its text while the error code stays.
+    """
+    texts = (*draft.stored.waiting, *(entry.problem for entry in draft.stored.branches))
+    known = [found[0] for text in texts if (found := _TROUBLE.search(text))]
+    failed = {
+        f"{getattr(it.step, 'member', '')}, whose last call failed ({it.outcome.word or 'no answer'})": it.outcome.message
+        for it in calls
+        if it.outcome.result is not Result.DONE
+    }
+    same = [text for text in known if not calls or text.startswith(tuple(failed))]
+    new = sorted(f"{start}: {message[:_MESSAGE_CHARACTERS]}" for start, message in failed.items())
+    return NotYet(next(iter((*same, *new)), ""))
 
 
 def _mistake_in(draft: Draft, log: Log, moment: Moment) -> str:
@@ -152,7 +176,7 @@ def _restore_that_left(draft: Draft, time_ms: int) -> RestoreRecord | None:
     for record in draft.stored.restores:
         if record.problem or record.branch != branch:
             continue
-        if record.at_ms < time_ms < record.finished_ms - record.standstill_ms:
+        if 0 < record.at_ms < time_ms < record.finished_ms - record.standstill_ms:
             return record
         if record.kind is RestoreKind.RESTORE:
             branch = record.from_branch

@@ -22,7 +22,7 @@ from lakebase_operator.api.status import Grants, RestorePhase
 from lakebase_operator.plan.addresses import keep_addresses
 from lakebase_operator.plan.adopt import adopt, find_identity
 from lakebase_operator.plan.bootstrap import bootstrap
-from lakebase_operator.plan.branch_list import adopt_main
+from lakebase_operator.plan.branch_list import adopt_main, drop_outdated_restore
 from lakebase_operator.plan.branches import ENDED, keep_branches
 from lakebase_operator.plan.certificates import renew_authority
 from lakebase_operator.plan.checks import check
@@ -77,10 +77,8 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
     elif draft.stored.identity is None:
         find_identity(draft)
     else:
-        _follow(
-            draft, adopt_main, adopt, adopt_stored_map, _keep_log, drive_restore, bootstrap, roll_out, note_prepared
-        )
-        _follow(draft, _route, keep_branches)
+        _follow(draft, adopt_main, drop_outdated_restore, adopt, adopt_stored_map, _keep_log, drive_restore)
+        _follow(draft, bootstrap, roll_out, note_prepared, _route, keep_branches)
         steps_of_successor = _plan_successor(draft)
     note_history(draft)
     describe(draft)

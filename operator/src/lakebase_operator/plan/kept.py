@@ -15,18 +15,10 @@ def keep_states(draft: Draft) -> None:
     """Brings `status.kept` in line with the branch list and the time, and fences the kept logs."""
     stored, found = draft.stored, current_list(draft)
     restore = stored.restore
-    busy = (restore.branch, restore.from_branch) if restore is not None else ()
-    expired = [it for it in stored.kept if it.until_ms <= draft.observed.now_ms and it.branch not in busy]
-    if expired:
-        draft.grant(
-            kept=tuple(state for state in stored.kept if state not in expired),
-            removing=(*stored.removing, *(state.branch for state in expired)),
-        )
-        for state in expired:
-            draft.event("KeptStateExpired", f"{state.branch} is removed: no undo can return to it any more")
-        return
     if found is not None:
         _follow_list(draft, found)
+    if found is not None and not draft.granted:
+        _expire(draft)
     if draft.granted:
         return
     starting = restore.branch if restore is not None else ""
@@ -49,12 +41,30 @@ def _follow_list(draft: Draft, found: BranchList) -> None:
     unknown = [listed for listed in found.branches if not listed.name and listed.branch not in known]
     # A state gets its time of expiry when it is left, so one without has never served.
     left = sorted((listed for listed in unknown if listed.expires_ms), key=lambda listed: -listed.expires_ms)
-    staying = [state for state in stored.kept if state.branch not in found.removed]
-    if unknown or len(staying) < len(stored.kept):
+    # A status from a backup does not know that a state has served again since, and is kept for longer.
+    staying = tuple(
+        state.model_copy(update={"until_ms": listed.expires_ms})
+        for state in stored.kept
+        if (listed := found.get(state.branch)) is not None
+    )
+    if unknown or staying != stored.kept:
         draft.grant(
             kept=(*staying, *(KeptState(branch=listed.branch, until_ms=listed.expires_ms) for listed in left)),
             removing=(*stored.removing, *(listed.branch for listed in unknown if not listed.expires_ms)),
         )
+
+
+def _expire(draft: Draft) -> None:
+    stored, restore = draft.stored, draft.stored.restore
+    busy = (restore.branch, restore.from_branch) if restore is not None else ()
+    expired = [it for it in stored.kept if it.until_ms <= draft.observed.now_ms and it.branch not in busy]
+    if expired:
+        draft.grant(
+            kept=tuple(state for state in stored.kept if state not in expired),
+            removing=(*stored.removing, *(state.branch for state in expired)),
+        )
+    for state in expired:
+        draft.event("KeptStateExpired", f"{state.branch} is removed: no undo can return to it any more")
 
 
 def _fence(draft: Draft, state: KeptState, found: BranchList | None) -> KeptState:

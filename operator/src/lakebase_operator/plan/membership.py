@@ -10,13 +10,15 @@ must have a node of its own: otherwise two safekeepers would share a node from t
 The log of a branch takes the same steps towards the members of the lakebase's log, after that one has changed.
 """
 
+from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import Configuration, ConfigurationMember, Grants, SafekeeperGrant
 from lakebase_operator.naming import safekeeper
 from lakebase_operator.plan.adopt import ordinal_of, registered_generations
+from lakebase_operator.plan.branch_list import is_removed
 from lakebase_operator.plan.disks import is_given_up
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import CreateLog, RemoveMember, SetMembership
+from lakebase_operator.plan.model import CreateLog, ObservedMember, RemoveMember, SetMembership
 from lakebase_operator.plan.quorum import Log, all_members, is_majority
 from lakebase_operator.plan.reports import LogReport, SafekeeperReport
 from lakebase_operator.resources.site import Port, Role
@@ -171,6 +173,9 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
     is_gone = any(
         is_disk_lost(draft, grant) or _stays_away(draft, grant) or _cannot_join(draft, grant) for grant in added_grants
     )
+    lent = lent_safekeepers(draft) if draft.borrows else ()
+    # The lakebase replaces a lost safekeeper at once, while the plan of a branch sees only its silence.
+    is_gone = is_gone or (bool(lent) and any(grant.disk not in {it.disk for it in lent} for grant in added_grants))
     if is_known and is_gone and not is_old:
         # Silent members may have the final configuration, too. If they are a quorum of it, reverting would allow two writers.
         silent = {member.disk for member in new_members} - set(log.acceptors)
@@ -299,10 +304,6 @@ def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> No
     granted = {grant.name for grant in draft.stored.safekeepers}
     members = [*all_members(present), *(all_members(log.configuration) if log.configuration else ())]
     numbers, disks = {str(member.member) for member in members}, {member.disk for member in members}
-    # Only present members are asked: a former one may never hear that it has left a log.
-    reports = [last.report for name, last in draft.observed.safekeepers.items() if name in granted and last.report]
-    others = [it for report in reports for it in report.logs if it.identity != draft.stored.identity]
-    voters = {str(member.member) for other in others for member in all_members(other.configuration)}
     for name, member in sorted(draft.observed.members.items()):
         last = draft.observed.safekeepers.get(name)
         is_member = member.labels.get("member") in numbers or (
@@ -310,10 +311,25 @@ def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> No
         )
         if member.role is not Role.SAFEKEEPER or name in granted or is_member:
             continue
-        if member.disk and member.labels.get("member") in voters:
+        if member.disk and _may_vote_elsewhere(draft, member):
             draft.wait(f"safekeepers: {name} stays while the log of a branch or of a kept state has it as a member")
         else:
             draft.do(RemoveMember(name, volume=True))
+
+
+def _may_vote_elsewhere(draft: Draft, former: ObservedMember) -> bool:
+    """Whether another log may have this safekeeper as a member. A kept log never changes its members."""
+    stored, polled = draft.stored, draft.observed.safekeepers
+    logs = [it for last in polled.values() if last.report for it in last.report.logs if it.identity != stored.identity]
+    # The newest configuration counts: a former member may never hear that it has left a log.
+    logs.sort(key=lambda report: report.configuration.generation)
+    newest = {report.identity.branch: report.configuration for report in logs}
+    voters = [all_members(configuration) for branch, configuration in newest.items() if not is_removed(draft, branch)]
+    if any(str(member.member) == former.labels.get("member") for members in voters for member in members):
+        return True
+    made = (entry for entry in stored.branches if entry.state is BranchState.MADE)
+    has_answered = former.name in polled and polled[former.name].report is not None
+    return not has_answered and any(each.branch not in newest for each in (*stored.kept, *made))
 
 
 def as_member(draft: Draft, grant: SafekeeperGrant) -> ConfigurationMember:

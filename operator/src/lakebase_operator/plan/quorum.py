@@ -112,6 +112,7 @@ def _is_trusted(log: LogReport, observed: Observed, answers: Sequence[Acceptor],
         return True
     have = {answer.disk for answer in answers if answer.log.configuration.generation >= generation}
     present = {member.labels.get("member") for member in observed.members.values() if member.role is Role.SAFEKEEPER}
+    present |= {str(grant.member) for grant in observed.host.status.safekeepers} if observed.host is not None else set()
     gone = {member.disk for member in all_members(known) if str(member.member) not in present}
     return is_majority(known, have | gone)
 

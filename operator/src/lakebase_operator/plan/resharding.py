@@ -199,7 +199,8 @@ def _grant(draft: Draft, proposal: Proposal) -> None:
 
 def next_free_shard(status: ClusterStatus) -> int:
     """The first number that no shard of any state of the lakebase has had, as far as the status knows."""
-    return max(status.next_shard, status.first_free_shard, *(grant.shard + 1 for grant in status.shards))
+    heirs = status.resharding.joining if status.resharding is not None else ()
+    return max(status.next_shard, status.first_free_shard, *(grant.shard + 1 for grant in (*status.shards, *heirs)))
 
 
 # ---- before the switch ----

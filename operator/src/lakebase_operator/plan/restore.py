@@ -8,9 +8,9 @@ from lakebase_operator.api.branch_status import KeptState, RestoreKind, RestoreR
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, RestoreState
 from lakebase_operator.naming import page_server
-from lakebase_operator.plan.branch_list import metadata_server, newest_main
+from lakebase_operator.plan.branch_list import is_removed, metadata_server, newest_main
 from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch, SetMain
-from lakebase_operator.plan.branching import Impossible, even_shards, make
+from lakebase_operator.plan.branching import Impossible, NotYet, even_shards, make
 from lakebase_operator.plan.computes import is_primary, next_compute
 from lakebase_operator.plan.detection import fails_to_start
 from lakebase_operator.plan.draft import Draft
@@ -40,6 +40,8 @@ def drive_restore(draft: Draft, log: Log) -> None:
     if draft.granted or restore is None:
         return
     match restore.phase:
+        case _ if is_removed(draft, restore.branch):
+            _fail(draft, restore, "its state was removed from object storage")
         case RestorePhase.BRANCH | RestorePhase.START if why := _why_given_up(draft, restore):
             _fail(draft, restore, why)
         case RestorePhase.BRANCH:
@@ -102,7 +104,8 @@ def _branch(draft: Draft, restore: RestoreState) -> None:
         )
         _next_phase(draft, restore, RestorePhase.START, successor=successor, has_subscriptions=result.has_subscriptions)
     else:
-        draft.wait("restore: waits for the page servers to make the new state in object storage")
+        why = result.why if isinstance(result, NotYet) else ""
+        draft.wait(f"restore: waits for {why or 'the page servers to make the new state in object storage'}")
 
 
 def _start(draft: Draft, restore: RestoreState) -> None:
@@ -129,7 +132,7 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
             **{**grants_in(successor), "safekeepers": safekeepers},
             kept=(left, *(state for state in stored.kept if state.branch != restore.branch)),
             branch_list_version=version,
-            first_free_shard=max(next_free_shard(stored), *(shard.shard + 1 for shard in stored.owned_shards)),
+            first_free_shard=next_free_shard(stored),
             splits=(),
         )
         _next_phase(draft, restore, RestorePhase.FENCE, successor=None)
@@ -142,6 +145,10 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
         ):
             _fail(draft, restore, applied.outcome.message)
             return
+    if not log.majority_answers():
+        # They have to fence the old log next, and only they can tell that this status is from a backup.
+        draft.wait("restore: waits for a majority of the safekeepers")
+        return
     server = page_server(draft.name, successor.shards[0].shard)
     draft.do(SetMain(server, restore.branch, restore.from_branch, until_ms))
     draft.wait("restore: waits for object storage to take the new state as the main one")
@@ -176,10 +183,9 @@ def _parting_position(draft: Draft, restore: RestoreState) -> str:
 
 
 def _fail(draft: Draft, restore: RestoreState, why: str) -> None:
-    """Gives the successor up. A restored state is removed; the state of an undo is fenced again, and stays kept."""
-    made = (restore.branch,) if restore.kind is RestoreKind.RESTORE else ()
+    """Gives the successor up. `kept.py` then removes it if the list says that it has never served, and else fences it again."""
     _record(draft, _as_record(draft, restore).model_copy(update={"problem": why[:_MESSAGE_CHARACTERS]}))
-    draft.grant(removing=(*draft.stored.removing, *made))
+    draft.grant(restore=None)
     draft.event(f"{restore.kind.value}Failed", f"{why[:_MESSAGE_CHARACTERS]}; the database is as it was", warning=True)
 
 

@@ -26,12 +26,10 @@ KEPT_MAX = 50
 def take_up_request(draft: Draft, log: Log) -> None:
     """Answers, begins, refuses or postpones the pending request, if it is about a restore."""
     request, identity = draft.observed.request, draft.stored.identity
-    if (
-        request is None
-        or request.id == draft.stored.last_request
-        or request.kind not in RESTORE_REQUESTS
-        or identity is None
-    ):
+    if request is None or request.kind not in RESTORE_REQUESTS or identity is None:
+        return
+    if request.id == draft.stored.last_request:
+        _answer_skipped(draft, request)
         return
     result = _refusal(draft, request, identity) or obstacle(draft, log)
     if result is None:
@@ -44,6 +42,19 @@ def take_up_request(draft: Draft, log: Log) -> None:
         refuse(draft, request, result.why)
     elif isinstance(result, NotYet):
         draft.wait(f"restore: waits for {result.why or 'the page server to find the moment'}")
+
+
+def _answer_skipped(draft: Draft, request: Request) -> None:
+    """Answers a request that was skipped when the status was rebuilt (`adopt.py`): the requester still waits."""
+    stored = draft.stored
+    if all(
+        known is None or known.request != request.id
+        for known in (stored.restore_answer, stored.restore, *stored.restores)
+    ):
+        why = (
+            "the status was lost meanwhile, and does not say whether it was done: look at the data before you ask again"
+        )
+        refuse(draft, request, why)
 
 
 def _refusal(draft: Draft, request: Request, identity: Identity) -> Impossible | None:
@@ -81,8 +92,7 @@ def _restore(draft: Draft, log: Log, request: Request, identity: Identity) -> Im
         return None
     # Page servers are named by their shards' numbers, and those of both states run side by side.
     servers = [name for name, member in draft.whole.members.items() if member.role is Role.PAGE_SERVER]
-    taken = [*(shard_of(name) for name in servers), *(shard.shard for shard in draft.stored.owned_shards)]
-    first = max(next_free_shard(draft.stored), max(taken) + 1)
+    first = max([next_free_shard(draft.stored), *(shard_of(name) + 1 for name in servers)])
     restore = RestoreState(
         kind=RestoreKind.RESTORE,
         phase=RestorePhase.BRANCH,

@@ -1,0 +1,158 @@
+"""Branches in the world of `tests/control_plane/branching`: what bad input is told, and situations that are rare in walks."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from control_plane.acceptor import Refused
+from control_plane.branching.loop import Loop
+from control_plane.branching.walk import HOUR_MS, ready, rounds, until
+from control_plane.branching.world import BranchWorld
+from lakebase_operator.api.branch_status import BranchState
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.cluster import plan
+from lakebase_operator.plan.model import Observed, Plan
+
+
+def fill_a_disk(world: BranchWorld) -> None:
+    world.members.safekeepers()["demo-sk-1"].is_full = True
+
+
+def leave_unclaimed(world: BranchWorld) -> None:
+    """The manifest of a branch `a` goes together with the status."""
+    world.declare_branch("a")
+    world.settle()
+    world.delete_branch("a")
+    world.reset_status(world.host, ClusterStatus())
+    world.settle()
+
+
+def fence_under_load(world: BranchWorld) -> None:
+    """The last commit is acknowledged, and the safekeepers have not heard of that."""
+    world.declare(fenced=True)
+    until(world, lambda: world.host.status.holds("Fenced"))
+    for acceptor in world.members.acceptors(world.storage.list.main):
+        acceptor.commit -= 1
+
+
+@pytest.mark.parametrize(
+    ("before", "at", "sentence"),
+    [
+        (None, "2030-01-01T00:00:00Z", "2030-01-01T00:00:00Z is in the future, it is 2027-01-15T08:00:"),
+        (None, "7/0", "7/0 is not written yet: the log ends at 0/"),
+        (None, "0/1", "before_history"),
+        (fill_a_disk, "", "the disk of demo-sk-1 is full and takes no further log: make space, and try again"),
+        (leave_unclaimed, "", "unclaimed branch a: choose another name, or take it up with spec.id: 0000"),
+        (fence_under_load, "", "only a writer can confirm: release it first, or make the branch at 0/"),
+    ],
+)
+def test_a_refused_branch_says_what_to_do_and_leaves_nothing(
+    before: Callable[[BranchWorld], None] | None, at: str, sentence: str
+) -> None:
+    world = ready()
+    if before is not None:
+        before(world)
+    branch = world.declare_branch("a", at=at)
+    until(world, lambda: branch.status.phase == "Refused")
+    assert sentence in branch.status.summary
+    world.heal()
+    world.settle()
+    assert world.storage.list.get(branch.declared.branch) is None
+
+
+def test_a_branch_waits_for_a_newer_engine() -> None:
+    def with_older_engine(cluster: LakebaseCluster, observed: Observed) -> Plan:
+        last = observed.safekeepers["demo-sk-2"]
+        assert last.report is not None
+        older = replace(last, report=replace(last.report, checks_branches=False))
+        return plan(cluster, replace(observed, safekeepers={**observed.safekeepers, "demo-sk-2": older}))
+
+    world = ready()
+    world.planner = with_older_engine
+    branch = world.declare_branch("a")
+    rounds(world, 6)
+    assert branch.status.waiting == ("branch: waits for a newer engine on demo-sk-2: this one cannot make branches",)
+    world.planner = plan
+    world.settle()
+    assert branch.status.phase == "Ready"
+
+
+def fail_to_make(world: BranchWorld, monkeypatch: pytest.MonkeyPatch, word: str) -> Loop:
+    def refuse(*_: object) -> None:
+        raise Refused(word)
+
+    monkeypatch.setattr(world.storage, "make", refuse)
+    return world.declare_branch("a")
+
+
+def test_a_damaged_parent_refuses_the_branch(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A branch that stays unmade would hold up the removal of layers, and all later branches."""
+    world = ready()
+    branch = fail_to_make(world, monkeypatch, "damaged")
+    world.settle()
+    assert branch.status.phase == "Refused"
+
+
+def test_a_call_that_keeps_failing_is_shown_and_costs_no_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = ready()
+    branch = fail_to_make(world, monkeypatch, "not_yet")
+    rounds(world, 8)
+    assert branch.status.waiting == ("branch: waits for demo-ps-0, whose last call failed (not_yet): not_yet",)
+    stored = world.host.stored
+    world.host.operators[0].crash()
+    rounds(world, 8)
+    assert world.host.stored == stored
+
+
+def test_the_lakebase_learns_that_a_parent_has_refused_a_branch() -> None:
+    """Regression: the tree showed such a branch as waiting for ever."""
+    world = ready()
+    world.declare_branch("a")
+    world.declare_branch("b", parent="a", at="7/0")
+    world.settle()
+    entry = world.host.status.branches[1]
+    assert entry.state is BranchState.REFUSED
+    assert "7/0 is not written yet" in entry.problem
+
+
+def test_a_branch_outlives_a_parent_that_is_deleted_before_the_lakebase_saw_it_made() -> None:
+    """Regression: the lakebase's last list had the branch as not made, and its data was removed while it served."""
+    world = ready()
+    world.declare_branch("a")
+    world.settle()
+    child = world.declare_branch("b", parent="a")
+    until(world, lambda: world.storage.list.get(child.declared.branch) is not None)
+    made = world.storage.list
+    unmade = replace(made, branches=(*made.branches[:-1], replace(made.branches[-1], is_made=False)))
+    world.host.operators[0].branch_list = unmade
+    for _ in range(30):
+        for loop in world.branches.values():
+            world.round(loop, loop.operators[0])
+        world.tick()
+    assert child.status.phase == "Ready"
+    world.delete_branch("a")
+    world.settle()
+    assert child.status.phase == "Ready"
+
+
+def test_an_expired_branch_says_so_and_its_children_stay() -> None:
+    world = ready()
+    parent, child = world.declare_branch("a", expiresAfter="1h"), world.declare_branch("b", parent="a")
+    world.settle()
+    world.now += HOUR_MS
+    world.settle()
+    assert parent.status.summary.startswith("Expired: it expired at 2027-01-15T09:00:")
+    assert child.status.phase == "Ready"
+
+
+def test_a_branch_cannot_take_the_data_of_the_lakebase() -> None:
+    world = ready()
+    branch = world.declare_branch("a", id=world.storage.list.main, expiresAfter="1h")
+    world.settle()
+    assert branch.status.waiting[0].endswith("in object storage, under the name a")
+    world.now += HOUR_MS
+    world.delete_branch("a")
+    world.settle()
+    assert not world.storage.list.removed

@@ -1,0 +1,187 @@
+"""Restores in the world of `tests/control_plane/branching`: what bad input is told, and situations that are rare in walks."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from control_plane.acceptor import Refused
+from control_plane.branching.walk import HOUR_MS, ready, rounds, until
+from control_plane.branching.world import BranchWorld
+from control_plane.clusters import demo
+from control_plane.page_service import ShardMaps
+from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.status import ClusterStatus, ReshardPhase, RestorePhase
+from lakebase_operator.plan.model import Request, RequestKind
+
+
+def ask_for_restore(world: BranchWorld) -> Request:
+    """Asks to go back by one commit."""
+    return world.ask(RequestKind.RESTORE, format_lsn(Lsn(world.storage.data[world.storage.list.main].end - 1)))
+
+
+def reach(world: BranchWorld, phase: RestorePhase) -> ClusterStatus:
+    until(world, lambda: world.host.status.restore is not None and world.host.status.restore.phase is phase)
+    return world.host.status
+
+
+def restore(world: BranchWorld) -> None:
+    ask_for_restore(world)
+    world.settle()
+
+
+def undo(world: BranchWorld) -> None:
+    world.ask(RequestKind.UNDO)
+    world.settle()
+
+
+def in_a_left_state(world: BranchWorld, later_ms: int = 0) -> Request:
+    ask_for_restore(world)
+    world.now += 5_000
+    left_ms = world.now - 2_000
+    world.settle()
+    world.now += later_ms
+    world.settle()
+    return world.ask(RequestKind.RESTORE, format_time(left_ms))
+
+
+def asked_long_ago(world: BranchWorld) -> Request:
+    world.request = replace(ask_for_restore(world), asked_ms=world.now - HOUR_MS)
+    return world.request
+
+
+def during_another(world: BranchWorld) -> Request:
+    ask_for_restore(world)
+    reach(world, RestorePhase.START)
+    return ask_for_restore(world)
+
+
+def while_fenced(world: BranchWorld) -> Request:
+    world.declare(fenced=True)
+    return ask_for_restore(world)
+
+
+def with_a_lost_status(world: BranchWorld) -> Request:
+    world.reset_status(world.host, ClusterStatus())
+    return ask_for_restore(world)
+
+
+BAD_REQUESTS: list[tuple[Callable[[BranchWorld], Request], str]] = [
+    (lambda world: world.ask(RequestKind.PREVIEW, "2030-01-01T00:00:00Z"), "is in the future, it is 2027-01-15T"),
+    (lambda world: world.ask(RequestKind.RESTORE, "2027-01-15 08:00"), "has no time zone: add Z for UTC"),
+    (lambda world: world.ask(RequestKind.RESTORE, "7/0"), "7/0 is not written yet: the log ends at 0/"),
+    (lambda world: world.ask(RequestKind.RESTORE, "0/3E8", world.id()), "another restore has taken effect meanwhile"),
+    (lambda world: world.ask(RequestKind.UNDO), "no earlier state is kept: a restore can be undone only for"),
+    (in_a_left_state, "go back to that state with restore --undo first"),
+    (lambda world: in_a_left_state(world, 25 * HOUR_MS), "is not kept any more: name a time up to 2027-01-15T"),
+    (asked_long_ago, "ask again, and check the clocks"),
+    (during_another, "another restore is under way"),
+    (while_fenced, "the lakebase is fenced: release it first"),
+    (with_a_lost_status, "does not say whether it was done: look at the data before you ask again"),
+]
+
+
+@pytest.mark.parametrize(("ask", "sentence"), BAD_REQUESTS, ids=[sentence[:24] for _, sentence in BAD_REQUESTS])
+def test_a_refused_request_says_what_to_do(ask: Callable[[BranchWorld], Request], sentence: str) -> None:
+    world = ready()
+    request = ask(world)
+    until(world, lambda: world.host.status.restore_answer is not None)
+    answer = world.host.status.restore_answer
+    assert answer is not None
+    assert answer.request == request.id
+    assert sentence in answer.problem
+
+
+def test_a_successor_that_never_starts_is_given_up() -> None:
+    world = ready()
+    before = world.host.status
+    ask_for_restore(world)
+    state = reach(world, RestorePhase.START).restore
+    assert state is not None
+    world.members.broken.add(state.branch)
+    world.settle()
+    after = world.host.status
+    assert after.restores[0].problem.startswith("the new state was not ready after 10 minutes: ")
+    assert (after.identity, after.term, after.primary) == (before.identity, before.term, before.primary)
+    assert world.storage.list.removed == (state.branch,)
+
+
+@pytest.mark.parametrize("later_ms", [0, HOUR_MS])
+@pytest.mark.parametrize("phase", [RestorePhase.START, RestorePhase.COMMIT])
+def test_a_backup_from_the_middle_of_an_undone_restore_changes_nothing(phase: RestorePhase, later_ms: int) -> None:
+    """Regression: the restore was done once more; or it ran out of time, and its state was removed although it was kept."""
+    world = ready()
+    ask_for_restore(world)
+    backup = reach(world, phase)
+    world.settle()
+    undo(world)
+    listed = world.storage.list
+    world.now += later_ms
+    world.reset_status(world.host, backup)
+    world.settle()
+    assert world.storage.list == listed
+    assert len(world.host.status.kept) == 1
+
+
+def test_a_backup_does_not_shorten_the_time_of_a_kept_state() -> None:
+    """Regression: a state that had served again was removed at the time of its first stay."""
+    world = ready()
+    restore(world)
+    backup = world.host.status
+    undo(world)
+    world.now += 20 * HOUR_MS
+    undo(world)
+    world.now += 20 * HOUR_MS
+    world.reset_status(world.host, backup)
+    world.settle()
+    assert not world.storage.list.removed
+
+
+def test_a_restore_whose_state_is_removed_fails() -> None:
+    """Regression: the phase `commit` has no time limit, and waited for ever for a page server that could not start."""
+    world = ready()
+    before = world.host.status
+    ask_for_restore(world)
+    backup = reach(world, RestorePhase.COMMIT)
+    world.request = None
+    world.reset_status(world.host, before)
+    world.settle()
+    world.reset_status(world.host, backup)
+    world.settle()
+    assert world.host.status.restores[0].problem == "its state was removed from object storage"
+
+
+def test_a_restore_leaves_the_numbers_of_granted_heirs_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: the new state's page server got the name of an heir whose shard map was being stored."""
+
+    def lose(*_: object) -> None:
+        raise Refused("unavailable")
+
+    world = ready()
+    world.declare(page_servers=demo(pageServers={"shards": 2}).spec.page_servers)
+    until(world, lambda: world.host.status.resharding is not None)
+    monkeypatch.setattr(ShardMaps, "step", lose)
+    ask_for_restore(world)
+    status = reach(world, RestorePhase.BRANCH)
+    assert status.resharding is not None
+    assert status.resharding.phase is ReshardPhase.BEGIN
+    assert status.restore is not None
+    assert status.restore.first_shard == 3
+
+
+def test_a_kept_state_survives_the_replacement_of_all_safekeepers() -> None:
+    """Regression: once no present safekeeper had the kept log, those that had it were removed."""
+    world = ready()
+    first = world.storage.list.main
+    restore(world)
+    for name in ("demo-sk-0", "demo-sk-1", "demo-sk-2"):
+        world.host.operators[0].cut_off.add(name)
+        rounds(world, 1)
+        world.now += HOUR_MS
+        until(world, lambda name=name: all(grant.name != name for grant in world.host.status.safekeepers))
+        world.heal()
+        world.settle()
+    undo(world)
+    assert world.storage.list.main == first
+    assert list(world.members.safekeepers()) == ["demo-sk-3", "demo-sk-4", "demo-sk-5"]
