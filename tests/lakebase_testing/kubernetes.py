@@ -133,6 +133,12 @@ class Lakebase:
     """The lakebase `demo` in a namespace."""
 
     name = "demo"
+    resource = "lakebase"
+    """The kind, as kubectl takes it."""
+    label = "lakebase.dev/cluster"
+    """The label that has the name on each object."""
+    counted: tuple[str, ...] = ("safekeepers", "pageServers", "replicas")
+    """The entries of `status.members` that stand for pods of its own."""
 
     def __init__(self, namespace: Namespace, **spec: object) -> None:
         """Creates the lakebase from examples/cluster.yaml. `spec` replaces parts of its spec; each role gets a CPU request."""
@@ -166,8 +172,8 @@ class Lakebase:
         """Whether every member's pod runs. The status still counts a member as ready that has been silent for only a moment, and
         its next pod may have no node yet.
         """
-        counts = cast("dict[str, str]", status["members"]).values()
-        with_primary = 1 + sum(int(count.partition("/")[2]) for count in counts)
+        counts = cast("dict[str, str]", status["members"])
+        with_primary = 1 + sum(int(counts[role].partition("/")[2]) for role in self.counted)
         return sum(map(_is_running, self._listed())) >= with_primary
 
     def status(self) -> Document:
@@ -176,13 +182,13 @@ class Lakebase:
 
     def _find(self) -> dict[str, Document]:
         return cast(
-            "dict[str, Document]", json.loads(self.namespace.kubectl("get", "lakebase", self.name, "-o", "json"))
+            "dict[str, Document]", json.loads(self.namespace.kubectl("get", self.resource, self.name, "-o", "json"))
         )
 
     def change(self, **spec: object) -> None:
         """Changes these parts of the spec, and leaves the others as they are."""
         patch = json.dumps({"spec": spec})
-        self.namespace.kubectl("patch", "lakebase", self.name, "--type=merge", "--patch", patch)
+        self.namespace.kubectl("patch", self.resource, self.name, "--type=merge", "--patch", patch)
 
     def command(self, verb: str, *arguments: str, text: str | None = None) -> str:
         """Runs `kubectl lakebase VERB`; returns its output. Raises: CommandFailed."""
@@ -203,7 +209,7 @@ class Lakebase:
 
     def delete(self) -> None:
         """Deletes the lakebase; returns when all its pods are gone."""
-        self.namespace.kubectl("delete", "lakebase", self.name, "--timeout=60s")
+        self.namespace.kubectl("delete", self.resource, self.name, "--timeout=60s")
         wait_for("its pods are gone", lambda: not self.pods(), 120, tell=lambda: str(self.pods()))
 
     def primary(self) -> str:
@@ -229,7 +235,7 @@ class Lakebase:
         return {str(pod["metadata"]["name"]): _life(pod) for pod in self._listed(role)}
 
     def _listed(self, role: str = "") -> list[dict[str, dict[str, object]]]:
-        labels = f"lakebase.dev/cluster={self.name},lakebase.dev/member"
+        labels = f"{self.label}={self.name},lakebase.dev/member"
         if role:
             labels += f",app.kubernetes.io/component={role}"
         listed = json.loads(self.namespace.kubectl("get", "pods", "--selector", labels, "-o", "json"))
@@ -305,10 +311,14 @@ done
         times = sorted(self.acknowledged().values())[since - 1 :]
         return max((after - before for before, after in pairwise(times)), default=0)
 
+    def stop(self) -> None:
+        """Stops the writer."""
+        self._lakebase.namespace.kubectl("delete", "pod", _WRITER, "--grace-period=1")
+
     def stop_and_judge(self) -> int:
         """Stops the writer, and checks that all acknowledged rows are there; returns their number."""
         acknowledged = set(self.acknowledged())
-        self._lakebase.namespace.kubectl("delete", "pod", _WRITER, "--grace-period=1")
+        self.stop()
         present = {int(line) for line in sql(self._lakebase, "SELECT id FROM written").split()}
         lost = acknowledged - present
         assert acknowledged, "nothing was acknowledged"
@@ -322,10 +332,15 @@ def sql(lakebase: Lakebase, statement: str, member: str = "") -> str:
     return lakebase.namespace.kubectl("exec", member or lakebase.primary(), "--", *where)
 
 
-def client_pod(name: str, script: str, node: str = "", environment: Mapping[str, str] | None = None) -> Document:
-    """Returns a pod that runs a shell script with psql, which connects as the declared user through the read-write Service."""
+def client_pod(
+    name: str, script: str, node: str = "", environment: Mapping[str, str] | None = None, of: str = Lakebase.name
+) -> Document:
+    """Returns a pod that runs a shell script with psql, which connects as the declared user through the read-write Service.
+
+    of: the name of the lakebase or the branch.
+    """
     keys = {"PGHOST": "host", "PGPORT": "port", "PGUSER": "user", "PGPASSWORD": "password", "PGDATABASE": "dbname"}
-    secret = {key: {"secretKeyRef": {"name": f"{Lakebase.name}-app", "key": of}} for key, of in keys.items()}
+    secret = {key: {"secretKeyRef": {"name": f"{of}-app", "key": entry}} for key, entry in keys.items()}
     given = {"PGCONNECT_TIMEOUT": "30", **(environment or {})}
     variables = [{"name": key, "valueFrom": value} for key, value in secret.items() if key not in given]
     spec: Document = {

@@ -7,17 +7,18 @@ A thousand idle lakebases therefore cost only what their operator's polling cost
 import itertools
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import cast
+from urllib.parse import parse_qsl, urlsplit
 
 from control_plane.acceptor import START_LSN, Acceptor, Refused
 from control_plane.agent import Agent
-from control_plane.page_service import PageServer, ShardMaps
+from control_plane.page_service import PageServer, ShardMaps, numbers
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Configuration
 from lakebase_operator.plan.model import ChangeShardMap, MapStep
-from lakebase_operator.plan.reports import ComputeRole, ShardRange
-
-Json = dict[str, object]
+from lakebase_operator.plan.reports import ComputeRole, ShardRange, StoredShardMap
+from simulated_nodes.branch_list import BranchList, Json
 
 # Shortest time between two steps of the model. About the interval of a real primary's heartbeats.
 _TICK_MS = 100
@@ -25,50 +26,77 @@ _DRIVER = "io_uring"
 
 
 @dataclass
-class Safekeeper:
-    """The state on a safekeeper's disk, and whether a process is running on that disk."""
+class Log:
+    """One log on one safekeeper."""
 
     acceptor: Acceptor
-    log: Json = field(default_factory=dict[str, object])
-    """The parameters that the log was created with. Empty if there is no log."""
+    created_with: Json
 
 
-Member = Safekeeper | PageServer | Agent
+@dataclass
+class Safekeeper:
+    """The state on a safekeeper's disk."""
+
+    name: str
+    member: int
+    disk: str
+    logs: dict[str, Log] = field(default_factory=dict[str, Log])
+    """By the UUID of the branch."""
+    default_branch: str | None = None
+
+
+@dataclass
+class Server:
+    """A page server, and the branch that it belongs to."""
+
+    model: PageServer
+    branch: str
+
+
+Member = Safekeeper | Server | Agent
 
 
 class Lakebase:
-    """All members of one lakebase."""
+    """All members of one lakebase and of its branches."""
 
     def __init__(self) -> None:
         self._safekeepers: dict[str, Safekeeper] = {}
-        self._agents: dict[str, Agent] = {}
-        # Only a lakebase that was imported with one shard can be split here.
-        self._shard_maps = ShardMaps()
+        # Each running compute and its branch, by the UID of its pod.
+        self._agents: dict[str, tuple[Agent, str]] = {}
+        self._shard_maps: dict[str, ShardMaps] = {}
+        self._branch_lists: dict[Path, BranchList] = {}
+        self._list_of: dict[str, BranchList] = {}
         self._numbers = itertools.count()
         self._ticked_ms = 0
 
     def start_safekeeper(self, name: str, member: int, disk: str, now: int) -> Safekeeper:
         """Starts a safekeeper. A disk that was used before keeps its state."""
-        found = self._safekeepers.get(disk)
-        if found is None:
-            found = self._safekeepers[disk] = Safekeeper(Acceptor(name, member, disk, since_ms=now))
-        else:
-            found.acceptor.restart(now)
+        found = self._safekeepers.setdefault(disk, Safekeeper(name, member, disk))
+        for log in found.logs.values():
+            log.acceptor.restart(now)
         return found
 
-    def start_page_server(self, shard: int, generation: int) -> PageServer:
-        """Starts a page server and registers its generation with the safekeepers."""
-        for safekeeper in self._safekeepers.values():
-            if safekeeper.log:
-                known = safekeeper.acceptor.shards
-                known[shard] = max(known.get(shard, 0), generation)
+    def start_page_server(self, shard: int, generation: int, branch: str, objects: Path) -> Server:
+        """Starts a page server and registers its generation with the safekeepers. objects: the lakebase's directory."""
+        for acceptor in self._acceptors(branch):
+            acceptor.shards[shard] = max(acceptor.shards.get(shard, 0), generation)
+        if objects not in self._branch_lists:
+            self._branch_lists[objects] = BranchList(objects)
+        listed = self._list_of[branch] = self._branch_lists[objects]
+        if branch not in self._shard_maps:
+            (objects / branch).mkdir(exist_ok=True)
+            (objects / branch / "owned").touch()
+            first = tuple(ShardRange(**each) for each in listed.shards(branch))
+            imported = StoredShardMap(0, max(numbers(first), default=0) + 1, first)
+            self._shard_maps[branch] = ShardMaps(imported, with_manifest=numbers(first), have_served=numbers(first))
         server = PageServer(name="", shard=shard, generation=generation, disk="")
-        self._shard_maps.read_by(server, 0)
-        return server
+        self._shard_maps[branch].read_by(server, 0)
+        return Server(server, branch)
 
-    def start_compute(self, name: str, writer: str, life: str, now: int) -> Agent:
+    def start_compute(self, name: str, writer: str, branch: str, life: str, now: int) -> Agent:
         """Starts a compute with an empty disk. life: the UID of its pod."""
-        agent = self._agents[life] = Agent(name, writer, life)
+        agent = Agent(name, writer, life)
+        self._agents[life] = agent, branch
         agent.start(now)
         return agent
 
@@ -76,44 +104,38 @@ class Lakebase:
         """Stops a member's process."""
         match member:
             case Safekeeper():
-                member.acceptor.up, member.acceptor.since_ms = False, now
+                for log in member.logs.values():
+                    log.acceptor.up, log.acceptor.since_ms = False, now
             case Agent():
                 member.kill(now)
                 self._agents.pop(member.disk, None)
-            case PageServer():
+            case Server():
                 pass  # Only the safekeepers record which generation owns a shard.
 
     def deposed(self) -> list[str]:
         """Returns the pod UIDs of former primaries that have learnt of a newer term."""
-        return [life for life, agent in self._agents.items() if agent.attempt > 0 and agent.term == 0]
+        return [life for life, (agent, _) in self._agents.items() if agent.attempt > 0 and agent.term == 0]
 
-    def answer(self, member: Member, method: str, path: str, body: Mapping[str, object], now: int) -> Json:
-        """Returns a member's response to an admin request. Raises: Refused, with the engine's error code."""
+    def answer(self, member: Member, method: str, target: str, body: Mapping[str, object], now: int) -> Json:
+        """Returns a member's response to an admin request; target: path and query. Raises: Refused, with the engine's code."""
         self._tick(now)
-        match member, method, path.split("/")[1:]:
+        parts = urlsplit(target)
+        path, query = parts.path.split("/")[1:], dict(parse_qsl(parts.query))
+        match member, method, path:
             case Safekeeper(), "GET", ["v1", "status"]:
-                return _safekeeper_status(member, now)
+                return _safekeeper_status(member, query.get("branch"), now)
             case Safekeeper(), "PUT", ["v1", "logs", cluster, branch]:
-                member.acceptor.create(_configuration(body["configuration"]))
-                member.log = member.log or {**body, "cluster": cluster, "branch": branch}
-                return _log_status(member, now)
-            case Safekeeper(), "POST", ["v1", "logs", _, _, "fence"]:
-                member.acceptor.fence(cast("int", body["term"]), str(body["writer"]))
-                return _fence_answer(member.acceptor, now)
-            case Safekeeper(), "PUT", ["v1", "logs", _, _, "membership"]:
-                member.acceptor.set_configuration(_configuration(body))
-                return {"generation": body["generation"]}
-            case Safekeeper(), "DELETE", ["v1", "logs", _, _, "shards", shard]:
-                member.acceptor.shards.pop(int(shard), None)
+                acceptor = Acceptor(member.name, member.member, member.disk, since_ms=now)
+                acceptor.create(_configuration(body["configuration"]))
+                log = member.logs.setdefault(branch, Log(acceptor, {**body, "cluster": cluster, "branch": branch}))
+                return _log_status(log, now)
+            case Safekeeper(), "DELETE", ["v1", "logs", _, branch]:
+                member.logs.pop(branch, None)
                 return {}
-            case PageServer(), "GET", ["v1", "status"]:
-                self._shard_maps.attach(member)
-                return _page_server_status(member, is_ready=member.shard in self._shard_maps.with_manifest)
-            case PageServer(), "POST", ["v1", "shard-map"]:
-                heirs = tuple(ShardRange(**heir) for heir in cast("list[dict[str, int]]", body.get("heirs", [])))
-                self._shard_maps.step(ChangeShardMap("", cast("int", body["after"]), MapStep(body["step"]), heirs), now)
-                self._shard_maps.read_by(member, now)
-                return asdict(member.known)
+            case Safekeeper(), _, ["v1", "logs", _, branch, *rest] if branch in member.logs:
+                return _answer_for_log(member, branch, method, rest, body, now)
+            case Server(), _, ["v1", *rest]:
+                return self._answer_for_server(member, method, rest, {**query, **body}, now)
             case Agent(), "GET", ["v1", "status"]:
                 return _compute_status(member, now)
             case Agent(), "POST", ["v1", "grant"]:
@@ -128,33 +150,83 @@ class Lakebase:
             case _:
                 raise Refused("not_found")
 
+    def _answer_for_server(self, server: Server, method: str, path: list[str], body: Json, now: int) -> Json:
+        model, maps, listed = server.model, self._shard_maps[server.branch], self._list_of[server.branch]
+        match method, path:
+            case "GET", ["status"]:
+                maps.attach(model)
+                branches = {
+                    "branch_list_version": listed.version,
+                    "main_branch": listed.main if listed.version else None,
+                }
+                return {**_page_server_status(model, is_ready=model.shard in maps.with_manifest), **branches}
+            case "POST", ["shard-map"]:
+                heirs = tuple(ShardRange(**heir) for heir in cast("list[dict[str, int]]", body.get("heirs", [])))
+                maps.step(ChangeShardMap("", cast("int", body["after"]), MapStep(body["step"]), heirs), now)
+                maps.read_by(model, now)
+                return asdict(model.known)
+            case "GET", ["moment"]:
+                newest = format_lsn(max(acceptor.commit for acceptor in self._acceptors(server.branch)))
+                unknown = dict.fromkeys(("commit_ms", "newest_commit_ms", "commits_after"), 0)
+                return {"lsn": body.get("lsn", newest), "newest_lsn": newest, **unknown}
+            case "POST", ["share"]:
+                return {}
+            case _, ["branches", *rest]:
+                return listed.answer(server.branch, method, rest, body)
+            case _:
+                raise Refused("not_found")
+
+    def _acceptors(self, branch: str) -> list[Acceptor]:
+        return [each.logs[branch].acceptor for each in self._safekeepers.values() if branch in each.logs]
+
     def _tick(self, now: int) -> None:
         if now - self._ticked_ms < _TICK_MS:
             return
         self._ticked_ms = now
-        serving = [safekeeper.acceptor for safekeeper in self._safekeepers.values() if safekeeper.acceptor.serves]
-        for agent in self._agents.values():
-            agent.step(serving, now, lambda: next(self._numbers))
+        for agent, branch in self._agents.values():
+            agent.step([each for each in self._acceptors(branch) if each.serves], now, lambda: next(self._numbers))
+
+
+def _answer_for_log(
+    safekeeper: Safekeeper, branch: str, method: str, path: list[str], body: Mapping[str, object], now: int
+) -> Json:
+    acceptor = safekeeper.logs[branch].acceptor
+    match method, path:
+        case "POST", ["fence"]:
+            acceptor.fence(cast("int", body["term"]), str(body["writer"]))
+            return _fence_answer(acceptor, now)
+        case "PUT", ["membership"]:
+            acceptor.set_configuration(_configuration(body))
+            return {"generation": body["generation"]}
+        case "PUT", ["default"]:
+            safekeeper.default_branch = branch
+            return {}
+        case "DELETE", ["shards", shard]:
+            acceptor.shards.pop(int(shard), None)
+            return {}
+        case _:
+            raise Refused("not_found")
 
 
 def _configuration(body: object) -> Configuration:
     return Configuration.model_validate(body)
 
 
-def _safekeeper_status(safekeeper: Safekeeper, now: int) -> Json:
-    acceptor = safekeeper.acceptor
+def _safekeeper_status(safekeeper: Safekeeper, only: str | None, now: int) -> Json:
     return {
-        "member": acceptor.member,
-        "disk": acceptor.disk,
+        "member": safekeeper.member,
+        "disk": safekeeper.disk,
+        "checks_branches": True,
+        "default_branch": safekeeper.default_branch,
         "driver": _DRIVER,
         "disk_full": False,
-        "logs": [_log_status(safekeeper, now)] if safekeeper.log else [],
+        "logs": [_log_status(log, now) for branch, log in safekeeper.logs.items() if only in (None, branch)],
         "damaged": [],
     }
 
 
-def _log_status(safekeeper: Safekeeper, now: int) -> Json:
-    acceptor, log = safekeeper.acceptor, safekeeper.log
+def _log_status(found: Log, now: int) -> Json:
+    acceptor, log = found.acceptor, found.created_with
     configuration = acceptor.configuration
     assert configuration is not None, "a log has a configuration from its beginning on"
     return {

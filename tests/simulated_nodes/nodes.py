@@ -203,7 +203,8 @@ class Nodes:
         if files is None or secret is None:
             return False
         self.certificates[name] = shown = _context(cast("dict[str, str]", secret["data"]))
-        lakebase = self._lakebases.setdefault((namespace, labels(pod)[naming.LABEL_CLUSTER]), Lakebase())
+        host = labels(pod).get(naming.LABEL_BRANCH_OF) or labels(pod)[naming.LABEL_CLUSTER]
+        lakebase = self._lakebases.setdefault((namespace, host), Lakebase())
         told = tomllib.loads(cast("dict[str, str]", files["data"])[f"{role}.toml"])
         if role == Role.SAFEKEEPER:
             claim = await self._api.get("PersistentVolumeClaim", namespace, name)
@@ -211,9 +212,10 @@ class Nodes:
                 return False
             member = lakebase.start_safekeeper(name, told["member"], str(metadata(claim)["uid"]), self._now())
         elif role == Role.PAGE_SERVER:
-            member = lakebase.start_page_server(told["shard"], told["generation"])
+            objects = Path(told["object_storage"].removeprefix("file://")) / told["cluster"]
+            member = lakebase.start_page_server(told["shard"], told["generation"], told["branch"], objects)
         else:
-            member = lakebase.start_compute(name, told["writer"], str(meta["uid"]), self._now())
+            member = lakebase.start_compute(name, told["writer"], told["branch"], str(meta["uid"]), self._now())
         address = address_of(next(self._numbers))
         # Keep the start time. Without it the pod would seem to have crashed at once, and the operator would back off.
         status = running(pod, address, datetime.now(UTC))
@@ -280,6 +282,8 @@ def _import(arguments: Sequence[str]) -> None:
         "cluster": told["--cluster"],
         "branch": told["--branch"],
         "system_id": "7012345678901234567",
+        "postgres_version": 170011,
+        "checksums": True,
         "segment_bytes": 16 << 20,
         "start_lsn": format_lsn(START_LSN),
         "timeline": 1,

@@ -1,6 +1,7 @@
 """Runs `lakebase-operator run` as a separate process in the network namespace of the simulated pods."""
 
 import re
+import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -20,6 +21,12 @@ _MISTAKE = re.compile(r"^.*the reconciler crashed, .*$", re.MULTILINE)
 
 # A user ID without a passwd entry, like those that OpenShift assigns.
 _USER = 1_000_700_000
+# The real engine, except for `inspect shards --object-storage URL --cluster UUID --branch UUID`: simulated shards have no
+# manifests. A simulated page server leaves the file `owned` instead of a claim.
+_ENGINE = """#!/bin/sh
+[ "$1 $2" = "inspect shards" ] || exec ENGINE "$@"
+if [ -e "${4#file://}/$6/$8/owned" ]; then echo '[{"generation": 1}]'; else echo '[{"generation": 0}]'; fi
+"""
 
 
 class OperatorProcess:
@@ -32,6 +39,8 @@ class OperatorProcess:
         self._port = port
         own = directory / name
         own.mkdir()
+        (own / "lakebase").write_text(_ENGINE.replace("ENGINE", shlex.quote(str(environment().lakebase))))
+        (own / "lakebase").chmod(0o755)
         self.process = Process(
             name=name,
             command=[
@@ -49,7 +58,7 @@ class OperatorProcess:
                 "POD_IP": "127.0.0.1",
                 "POD_NAME": name,
                 "POD_NAMESPACE": NAMESPACE,
-                "PATH": f"{environment().bin}:/usr/sbin:/usr/bin:/sbin:/bin",
+                "PATH": f"{own}:/usr/sbin:/usr/bin:/sbin:/bin",
                 # Python would take the user name from these variables.
                 **dict.fromkeys(("LOGNAME", "USER", "LNAME", "USERNAME"), ""),
             },

@@ -174,7 +174,7 @@ class Simulation:
             return web.Response()
         body = json.loads(await request.read() or b"{}")
         try:
-            return web.json_response(self._nodes.asked(container, request.method, request.path, body))
+            return web.json_response(self._nodes.asked(container, request.method, request.path_qs, body))
         except Refused as refused:
             word = str(refused)
             return web.json_response({"error": word, "message": word}, status=_STATUS.get(word, 409))

@@ -60,6 +60,12 @@ def pod(owner: Owner, *, role: str = "pageserver", owned: bool = True, overdue_s
     return {"kind": "Pod", "metadata": meta, "status": {"phase": "Running"}}
 
 
+def pod_of_branch(identity: str) -> Object:
+    """Returns the pod of a Branch of `demo`. identity: the UUID of the lakebase that it was started for."""
+    branch, notes = Owner("pr-1", "shop", "b", "demo"), {naming.ANNOTATION_LAKEBASE: identity}
+    return {"kind": "Pod", "metadata": metadata(branch, "pr-1-ps-0", role="pageserver", annotations=notes)}
+
+
 def note(uid: str = "note", text: str | None = None) -> Object:
     """Returns the removal Secret of a deleted lakebase. uid: the Secret's own UID."""
     found = removal_note(OWNER, IDENTITY)
@@ -111,6 +117,8 @@ def begun(there: dict[str, Object]) -> list[str]:
         pytest.param({f"{SHOP}/pods/demo-ps-0": pod(OWNER, owned=False)}, False, id="it was orphaned"),
         pytest.param({f"{SHOP}/pods/demo-ps-0": pod(OWNER, overdue_seconds=3600)}, False, id="its node is silent"),
         pytest.param({f"{SHOP}/pods/demo-ps-0": pod(ANOTHER)}, True, id="the page server is another's"),
+        pytest.param({f"{SHOP}/pods/pr-1-ps-0": pod_of_branch(IDENTITY)}, False, id="a branch's page server may write"),
+        pytest.param({f"{SHOP}/pods/pr-1-ps-0": pod_of_branch("22")}, True, id="the branch is another's"),
         pytest.param(
             {f"{SHOP}/pods/x": pod(ANOTHER, role="removal", owned=False)}, True, id="another one's objects go"
         ),

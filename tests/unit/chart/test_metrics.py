@@ -8,7 +8,8 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from control_plane.scenes import cluster, look, ready, with_compute
-from lakebase_operator.api.status import FailoverCause, FailoverEnd, FailoverRecord
+from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
+from lakebase_operator.api.status import FailoverCause, FailoverEnd, FailoverRecord, Identity
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import Demote, Outcome, Result
@@ -106,3 +107,22 @@ def test_a_replica_that_became_the_primary_has_no_lag_any_more() -> None:
     assert lags() == {"demo-1", "demo-2"}
     metrics.planned(promoted, plan(cluster(), promoted))
     assert lags() == {"demo-2"}
+
+
+def test_a_restore_is_counted_once_and_the_other_states_failovers_and_computes_are_not() -> None:
+    """The restored state comes with a record of its first writer, and the old computes report positions of another log."""
+    registry = CollectorRegistry()
+    metrics, observed = Metrics(registry), look(ready())
+    decided = plan(cluster(), observed)
+    status, identity = decided.status, Identity(cluster="c", branch="restored")
+    first = status.failovers[0].model_copy(update={"to": FailoverEnd(primary="demo-3", term=7)})
+    record = RestoreRecord(kind=RestoreKind.RESTORE, request="r", from_branch="b", branch="restored", finished_ms=1)
+    changes = {"identity": identity, "failovers": (first,), "restores": (record,), "computes": ()}
+    restored = replace(decided, status=status.model_copy(update=changes))
+
+    for each in (decided, restored, restored):
+        metrics.planned(observed, each)
+
+    assert registry.get_sample_value("lakebase_operator_restores_total", {"kind": "Restore", "result": "done"}) == 1
+    assert registry.get_sample_value("lakebase_operator_failovers_total", {"cause": first.cause.value}) == 0
+    assert registry.get_sample_value("lakebase_operator_commit_lsn") == 0

@@ -7,7 +7,8 @@ import pytest
 from control_plane.acceptor import Refused
 from simulated_nodes.members import Json, Lakebase, Member
 
-LOG = "/v1/logs/11111111-1111-1111-1111-111111111111/22222222-2222-2222-2222-222222222222"
+BRANCH = "22222222-2222-2222-2222-222222222222"
+LOG = f"/v1/logs/11111111-1111-1111-1111-111111111111/{BRANCH}"
 
 
 class Lives:
@@ -17,7 +18,9 @@ class Lives:
         self.now = 10_000
         self.lakebase = Lakebase()
         self.safekeepers = [self.lakebase.start_safekeeper(f"demo-sk-{n}", n + 1, f"disk-{n}", 0) for n in range(3)]
-        self.computes = [self.lakebase.start_compute(f"demo-{n}", f"writer-{n}", f"life-{n}", 0) for n in range(2)]
+        self.computes = [
+            self.lakebase.start_compute(f"demo-{n}", f"writer-{n}", BRANCH, f"life-{n}", 0) for n in range(2)
+        ]
         members = [{"member": n + 1, "disk": f"disk-{n}", "address": f"demo-sk-{n}:7001"} for n in range(3)]
         beginning = {"system_id": "7", "segment_bytes": 16 << 20, "start_lsn": "0/3E8", "timeline": 1}
         for safekeeper in self.safekeepers:
