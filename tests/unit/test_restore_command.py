@@ -23,7 +23,7 @@ KEPT = (
 Changes = dict[str, object]
 
 
-def preview(request: Request) -> Changes:
+def preview(request: Request, commits_after: int = 1234) -> Changes:
     """The operator's answer to a preview."""
     answer = RestoreAnswer(
         request=request.id,
@@ -32,7 +32,7 @@ def preview(request: Request) -> Changes:
         commit_ms=NOW_MS - 601_000,
         newest_lsn="0/3C00000",
         newest_commit_ms=NOW_MS - 1000,
-        commits_after=1234,
+        commits_after=commits_after,
     )
     return {"restore_answer": answer}
 
@@ -133,15 +133,15 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_a_restore_goes_to_the_position_that_was_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    """The person agreed to that position of that state, however long the answer took."""
+def test_a_restore_goes_to_the_moment_that_was_shown(capsys: pytest.CaptureFixture[str]) -> None:
+    """The person agreed to that moment of that state, however long the answer took."""
     scene = Scene()
 
     scene.type("--to '10 minutes ago' --yes")
 
     asked, done = scene.requests
     assert (asked.kind, asked.to) == (RequestKind.PREVIEW, "2026-12-22T07:50:00Z")
-    assert (done.kind, done.to, done.from_branch, done.asked_ms) == ("restore", "0/3000000", "present", NOW_MS)
+    assert (done.kind, done.to, done.from_branch, done.asked_ms) == ("restore", asked.to, "present", NOW_MS)
     shown = capsys.readouterr()
     assert shown.out.splitlines() == [
         "demo goes back to 2026-12-22 07:50:00 UTC (position 0/3000000). "
@@ -154,6 +154,16 @@ def test_a_restore_goes_to_the_position_that_was_shown(capsys: pytest.CaptureFix
         "The state before is kept until 2026-12-23 08:00:00 UTC: `lakebase restore --undo` returns to it.",
     ]
     assert "starting the members of the new state" in shown.err
+
+
+def test_a_time_without_later_commits_is_fixed_as_a_position() -> None:
+    """By the database's clock that time may still be ahead, and would take in commits that the person was not shown."""
+    scene = Scene()
+    scene.previews = lambda request: [preview(request, commits_after=0)]
+
+    scene.type("--to '1s ago' --yes")
+
+    assert scene.requests[-1].to == "0/3000000"
 
 
 @pytest.mark.parametrize(

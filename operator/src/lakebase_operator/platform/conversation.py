@@ -3,6 +3,7 @@
 import argparse
 import sys
 import time
+from collections import deque
 from datetime import UTC, datetime
 
 from rich.console import Console, RenderableType
@@ -18,6 +19,8 @@ TIMEOUT_SECONDS = 600.0
 _TIMEOUT_SECONDS_MAX = 31_536_000
 _QUIET_SECONDS = 2.0
 """Progress is shown only after this long, since most branches and restores are done by then."""
+_SHOWN_MAX = 8
+"""This many recent lines of progress are not repeated. While members start, the operator alternates between a few."""
 
 
 class CommandFailed(Exception):
@@ -31,7 +34,7 @@ class Person:
         """poll_seconds: the pause between two looks at the status."""
         self._poll_seconds = poll_seconds
         self._began_at = self.seconds()
-        self._progress = ""
+        self._shown: deque[str] = deque(maxlen=_SHOWN_MAX)
 
     def now(self) -> datetime:
         """The time by this machine's clock."""
@@ -58,10 +61,10 @@ class Person:
         print(text, file=sys.stderr, flush=True)
 
     def progress(self, text: str) -> None:
-        """Prints what the command waits for, if that has changed."""
+        """Prints what the command waits for, unless it has said so lately."""
         seconds = self.seconds() - self._began_at
-        if text and text != self._progress and seconds >= _QUIET_SECONDS:
-            self._progress = text
+        if text and text not in self._shown and seconds >= _QUIET_SECONDS:
+            self._shown.append(text)
             self.remark(f"{seconds:4.0f} s  {text}")
 
     def confirm(self, question: str) -> None:

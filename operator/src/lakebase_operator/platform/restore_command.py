@@ -95,7 +95,7 @@ def run(arguments: argparse.Namespace, lakebase: Restorable, person: Person) -> 
 
 
 def _show_restore(lakebase: Restorable, person: Person, typed: str, seconds: float) -> tuple[str, str]:
-    """Shows what a restore would lose. Returns the state that serves, and the position to restore to."""
+    """Shows what a restore would lose. Returns the state that serves, and the moment to restore to."""
     moment = person.moment("--to", typed)
     if not moment:
         raise CommandFailed(f"--to: a restore to now would change nothing: write {EXAMPLES}")
@@ -108,7 +108,9 @@ def _show_restore(lakebase: Restorable, person: Person, typed: str, seconds: flo
     last = f" The last commit that stays is of {time_text(answer.commit_ms)}." if answer.commit_ms else ""
     wal = f"{size_text(max(0, parse_lsn(answer.newest_lsn) - parse_lsn(answer.lsn)))} of WAL"
     person.tell(f"{lakebase.name} goes back to {target}.{last}\n{_loss(answer, wal)}")
-    return answer.branch, answer.lsn
+    # With a later commit in the log, the time always means these commits, and the record then has the time that was asked for.
+    is_settled = isinstance(parsed, Time) and answer.commits_after > 0
+    return answer.branch, moment if is_settled else answer.lsn
 
 
 def _show_undo(lakebase: Restorable, person: Person, status: ClusterStatus, typed: str) -> str:
