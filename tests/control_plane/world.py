@@ -378,6 +378,8 @@ class World:
             case RenewAuthority():
                 # The simulation has no certificates.
                 raise Refused("no_authority")
+            case _:
+                raise Violation(f"a lakebase without branches gets {step}")
         return done
 
     def _give_map(self, agent: Agent, version: int, shards: tuple[int, ...]) -> None:

@@ -151,8 +151,15 @@ class Rules:
         if is_open and loop.declared.on_create_sql and branch not in self._prepared:
             raise Violation(f"{manifest.name} admits clients before the statements have run")
 
-    def judge_status(self, before: ClusterStatus, after: ClusterStatus, spec: ClusterSpec) -> None:
-        """Checks a write of the lakebase's status."""
+    def judge_status(self, loop: Loop, before: ClusterStatus, spec: ClusterSpec) -> None:
+        """Checks a write of a status."""
+        after = loop.status
+        if after.identity is not None and parse_lsn(after.commit_lsn) > self.storage.data[after.identity.branch].end:
+            raise Violation(
+                f"the status of {loop.name} has a commit of another log, which would stop the next failover"
+            )
+        if loop is not self.host:
+            return
         self.is_fenced = self.is_fenced or (spec.fenced and after.holds("Fenced"))
         if after.restore is not None and before.restore is None:
             self.oldest_read, self._is_switch_seen = self.switches, True
@@ -173,7 +180,9 @@ class Rules:
             )
         elif record.kind is RestoreKind.RESTORE:
             staying = {it for it, lsn in self.acknowledged[record.from_branch].items() if lsn <= parse_lsn(record.lsn)}
-            if staying != self.storage.data[record.branch].inherited & set(self.acknowledged[record.from_branch]):
+            if frozenset(staying) != self.storage.data[record.branch].inherited & set(
+                self.acknowledged[record.from_branch]
+            ):
                 raise Violation("the restored state has other commits than the record says")
 
     # ---- storage ----

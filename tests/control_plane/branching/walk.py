@@ -144,9 +144,11 @@ def _cut_operator(world: BranchWorld, first: int, second: int) -> None:
 
 
 def _reset_status(world: BranchWorld, first: int, second: int) -> None:
+    """Empties a status, or puts back a backup: any, a recent one, or one from the middle of a restore or a branch."""
     loop, _ = _poller(world, first)
-    backup = _pick(loop.backups, second >> 2) if second % 4 else None
-    world.reset_status(loop, backup or ClusterStatus())
+    busy = [it for it in loop.backups if it.restore or it.removing or any(not entry.lsn for entry in it.branches)]
+    backups = ([], loop.backups, loop.backups[-8:], busy, busy)[second % 5]
+    world.reset_status(loop, _pick(backups, second // 5) or ClusterStatus())
 
 
 def _time(world: BranchWorld, first: int, _: int) -> None:
@@ -188,7 +190,7 @@ def _declare_branch(world: BranchWorld, first: int, second: int) -> None:
 def _delete_branch(world: BranchWorld, first: int, second: int) -> None:
     """Deletes a branch, and perhaps declares its name again at once."""
     if name := _pick(sorted(world.branches), first):
-        world.delete_branch(name)
+        world.delete_branch(name, keeps_members=second % 4 == 1)
         if second % 2:
             _declare_branch(world, NAMES.index(name), second)
 
@@ -206,7 +208,7 @@ def _undo(world: BranchWorld, first: int, second: int) -> None:
 def _whole_restore(world: BranchWorld, first: int, second: int) -> None:
     """A restore or an undo, and rounds enough to get it into one of its later phases."""
     (_undo if world.host.status.kept and first % 3 else _restore)(world, first, second)
-    for _ in range(12 + second % 20):
+    for _ in range(10 + second % 30):
         world.round(world.host, world.host.operators[first & 1])
         world.tick()
 

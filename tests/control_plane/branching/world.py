@@ -66,7 +66,6 @@ from lakebase_operator.resources.site import Role
 
 BEGIN_MS = 1_800_000_000_000
 """2027-01-15T08:00:00Z."""
-_BACKUPS_MAX = 24
 
 
 @dataclass
@@ -141,12 +140,16 @@ class BranchWorld:
         self.rules.note_declaration(loop)
         return loop
 
-    def delete_branch(self, name: str) -> None:
-        """Deletes a Branch. The platform removes its members, and only calls to other members may still arrive."""
+    def delete_branch(self, name: str, *, keeps_members: bool = False) -> None:
+        """Deletes a Branch; only its calls to safekeepers may still arrive.
+
+        keeps_members: the name is declared again before the platform has removed the members.
+        """
         loop = self.branches.pop(name)
         self.rules.note_deletion(loop)
         for member in [name for name, member in self.members.by_name.items() if member.loop == loop.name]:
-            del self.members.by_name[member]
+            if not keeps_members:
+                del self.members.by_name[member]
         self.calls = [call for call in self.calls if call.loop is not loop or isinstance(call.step, CreateLog | Fence)]
 
     def ask(self, kind: RequestKind, to: str = "", from_branch: str = "") -> Request:
@@ -286,9 +289,8 @@ class BranchWorld:
         if write.expected_version != (loop.stored.version if loop.stored else None):
             raise Refused("conflict")
         before, loop.stored = loop.status, Stored(write.status, str(self.draw()))
-        loop.backups = [*loop.backups[-_BACKUPS_MAX:], write.status]
-        if loop is self.host:
-            self.rules.judge_status(before, write.status, self.cluster.spec)
+        loop.backups.append(write.status)
+        self.rules.judge_status(loop, before, self.cluster.spec)
 
     def _call_safekeeper(
         self, step: CreateLog | Fence | SetMembership | ForgetShard | DeleteLog | SetDefaultLog

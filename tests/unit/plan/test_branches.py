@@ -9,6 +9,7 @@ from control_plane.acceptor import Refused
 from control_plane.branching.loop import Loop
 from control_plane.branching.walk import HOUR_MS, ready, rounds, until
 from control_plane.branching.world import BranchWorld
+from lakebase_operator.api.branch import BranchPageServers
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
@@ -17,6 +18,7 @@ from lakebase_operator.plan.model import Observed, Plan
 
 
 def fill_a_disk(world: BranchWorld) -> None:
+    """One safekeeper has no space left."""
     world.members.safekeepers()["demo-sk-1"].is_full = True
 
 
@@ -51,6 +53,7 @@ def fence_under_load(world: BranchWorld) -> None:
 def test_a_refused_branch_says_what_to_do_and_leaves_nothing(
     before: Callable[[BranchWorld], None] | None, at: str, sentence: str
 ) -> None:
+    """Settling checks that no member, log or object is left."""
     world = ready()
     if before is not None:
         before(world)
@@ -63,6 +66,8 @@ def test_a_refused_branch_says_what_to_do_and_leaves_nothing(
 
 
 def test_a_branch_waits_for_a_newer_engine() -> None:
+    """An older safekeeper would admit the branch's members to every log."""
+
     def with_older_engine(cluster: LakebaseCluster, observed: Observed) -> Plan:
         last = observed.safekeepers["demo-sk-2"]
         assert last.report is not None
@@ -80,6 +85,8 @@ def test_a_branch_waits_for_a_newer_engine() -> None:
 
 
 def fail_to_make(world: BranchWorld, monkeypatch: pytest.MonkeyPatch, word: str) -> Loop:
+    """Declares a branch for which the page server always answers with this error code."""
+
     def refuse(*_: object) -> None:
         raise Refused(word)
 
@@ -96,6 +103,7 @@ def test_a_damaged_parent_refuses_the_branch(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_a_call_that_keeps_failing_is_shown_and_costs_no_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Not even another operator changes the text."""
     world = ready()
     branch = fail_to_make(world, monkeypatch, "not_yet")
     rounds(world, 8)
@@ -137,7 +145,23 @@ def test_a_branch_outlives_a_parent_that_is_deleted_before_the_lakebase_saw_it_m
     assert child.status.phase == "Ready"
 
 
+def test_a_branch_takes_nothing_from_the_members_of_an_earlier_one() -> None:
+    """Regression: pods of a deleted Branch that were still ending gave the new one their shard map."""
+    world = ready()
+    earlier = world.declare_branch("a")
+    world.settle()
+    assert earlier.manifest is not None
+    spec = earlier.manifest.spec.model_copy(update={"page_servers": BranchPageServers(shards=2)})
+    earlier.manifest = earlier.manifest.model_copy(update={"spec": spec})
+    world.settle()
+    world.delete_branch("a", keeps_members=True)
+    branch = world.declare_branch("a")
+    world.settle()
+    assert branch.status.stored_map_version == 0
+
+
 def test_an_expired_branch_says_so_and_its_children_stay() -> None:
+    """A child names its layers itself, and needs no parent."""
     world = ready()
     parent, child = world.declare_branch("a", expiresAfter="1h"), world.declare_branch("b", parent="a")
     world.settle()
@@ -148,6 +172,7 @@ def test_an_expired_branch_says_so_and_its_children_stay() -> None:
 
 
 def test_a_branch_cannot_take_the_data_of_the_lakebase() -> None:
+    """Anybody who may declare a Branch chooses `spec.id`."""
     world = ready()
     branch = world.declare_branch("a", id=world.storage.list.main, expiresAfter="1h")
     world.settle()

@@ -11,7 +11,7 @@ from control_plane.branching.world import BranchWorld
 from control_plane.clusters import demo
 from control_plane.page_service import ShardMaps
 from lakebase_operator.api.moments import format_time
-from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, ReshardPhase, RestorePhase
 from lakebase_operator.plan.model import Request, RequestKind
 
@@ -22,21 +22,25 @@ def ask_for_restore(world: BranchWorld) -> Request:
 
 
 def reach(world: BranchWorld, phase: RestorePhase) -> ClusterStatus:
+    """Returns the first status in this phase."""
     until(world, lambda: world.host.status.restore is not None and world.host.status.restore.phase is phase)
     return world.host.status
 
 
 def restore(world: BranchWorld) -> None:
+    """Goes back by one commit."""
     ask_for_restore(world)
     world.settle()
 
 
 def undo(world: BranchWorld) -> None:
+    """Returns to the state that was left last."""
     world.ask(RequestKind.UNDO)
     world.settle()
 
 
 def in_a_left_state(world: BranchWorld, later_ms: int = 0) -> Request:
+    """Names a time whose commits a restore has left behind."""
     ask_for_restore(world)
     world.now += 5_000
     left_ms = world.now - 2_000
@@ -47,22 +51,26 @@ def in_a_left_state(world: BranchWorld, later_ms: int = 0) -> Request:
 
 
 def asked_long_ago(world: BranchWorld) -> Request:
+    """No operator ran when the request was made."""
     world.request = replace(ask_for_restore(world), asked_ms=world.now - HOUR_MS)
     return world.request
 
 
 def during_another(world: BranchWorld) -> Request:
+    """Asks while a restore is starting its successor."""
     ask_for_restore(world)
     reach(world, RestorePhase.START)
     return ask_for_restore(world)
 
 
 def while_fenced(world: BranchWorld) -> Request:
+    """Asks together with the fence."""
     world.declare(fenced=True)
     return ask_for_restore(world)
 
 
 def with_a_lost_status(world: BranchWorld) -> Request:
+    """The operator cannot tell whether the request is new."""
     world.reset_status(world.host, ClusterStatus())
     return ask_for_restore(world)
 
@@ -84,6 +92,7 @@ BAD_REQUESTS: list[tuple[Callable[[BranchWorld], Request], str]] = [
 
 @pytest.mark.parametrize(("ask", "sentence"), BAD_REQUESTS, ids=[sentence[:24] for _, sentence in BAD_REQUESTS])
 def test_a_refused_request_says_what_to_do(ask: Callable[[BranchWorld], Request], sentence: str) -> None:
+    """The requester waits for an answer with the id of the request."""
     world = ready()
     request = ask(world)
     until(world, lambda: world.host.status.restore_answer is not None)
@@ -94,6 +103,7 @@ def test_a_refused_request_says_what_to_do(ask: Callable[[BranchWorld], Request]
 
 
 def test_a_successor_that_never_starts_is_given_up() -> None:
+    """The database is as it was, and nothing is left of the successor."""
     world = ready()
     before = world.host.status
     ask_for_restore(world)
@@ -136,6 +146,19 @@ def test_a_backup_does_not_shorten_the_time_of_a_kept_state() -> None:
     world.reset_status(world.host, backup)
     world.settle()
     assert not world.storage.list.removed
+
+
+def test_a_lost_status_takes_no_commit_position_from_another_state() -> None:
+    """Regression: the position was beyond the end of the log, so the next failover would have stopped."""
+    world = ready()
+    world.tick(200)
+    restore(world)
+    world.ask(RequestKind.UNDO)
+    reach(world, RestorePhase.COMMIT)
+    world.reset_status(world.host, ClusterStatus())
+    rounds(world, 1)
+    assert parse_lsn(world.host.status.commit_lsn) <= world.storage.data[world.storage.list.main].end
+    world.settle()
 
 
 def test_a_restore_whose_state_is_removed_fails() -> None:

@@ -9,6 +9,7 @@ from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.model import Demote, DemoteReply, RequestKind
 from lakebase_operator.plan.quorum import Log
 from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
+from lakebase_operator.plan.states import state_of
 
 REPLICA_SILENT_MS_MAX = 120_000
 """A replica whose agent is silent for this long is replaced. Clients are sent elsewhere much sooner, and a machine that stalls
@@ -124,11 +125,15 @@ def highest_commit_lsn_seen(draft: Draft, log: Log) -> Lsn:
     for safekeeper in observed.safekeepers.values():
         logs = safekeeper.report.logs if safekeeper.report else ()
         found += [log.commit_lsn for log in logs if log.identity == draft.stored.identity and log.term >= term]
-    answers = [last.report for last in observed.computes.values() if last.report is not None]
+    # A status that was lost does not tell the states apart yet, and the log of another state may be longer.
+    own = ("", draft.stored.identity.branch if draft.stored.identity else "")
+    answers = [
+        last.report for name, last in observed.computes.items() if last.report and state_of(observed, name) in own
+    ]
     # Replicas have no term.
     found += [report.commit_lsn for report in answers if report.term == 0 or report.term >= term]
-    for server in observed.page_servers.values():
-        if server.report is not None:
+    for name, server in observed.page_servers.items():
+        if server.report is not None and state_of(observed, name) in own:
             found += [server.report.commit_lsn, server.report.ingested_lsn]
     return max([*found, last_commit_lsn(draft)])
 

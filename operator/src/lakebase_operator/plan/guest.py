@@ -12,6 +12,7 @@ from lakebase_operator.plan.branch_model import Host
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.membership import lent_safekeepers
 from lakebase_operator.plan.model import Endpoints, PointEndpoints, RemoveMember
+from lakebase_operator.plan.states import state_of
 
 _MIB = 1 << 20
 
@@ -19,7 +20,15 @@ _MIB = 1 << 20
 def begin_branch(draft: Draft, host: Host) -> None:
     """Grants the identity and the first compute, once object storage has the branch."""
     entry, declared, description = host.entry, host.declared, draft.observed.description
-    if entry is None and declared.exists:
+    earlier = [
+        name for name in sorted(draft.observed.members) if state_of(draft.observed, name) not in ("", declared.branch)
+    ]
+    if earlier:
+        # They have the names that this branch needs, and their shard maps and positions would be taken for its own.
+        for name in earlier:
+            draft.do(RemoveMember(name, volume=True))
+        draft.wait(f"branch: waits for the members of an earlier branch {declared.name} to end")
+    elif entry is None and declared.exists:
         draft.wait(
             f"branch: waits for {host.name} to find {declared.branch} in object storage, under the name {declared.name}"
         )
