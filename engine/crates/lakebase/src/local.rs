@@ -14,6 +14,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("psql", "Open psql on the primary"),
     ("dsn", "Print a connection string"),
     ("status", "Show the members, their lag, and the last failovers"),
+    ("branch", "Make a database of its own from this one; list, extend or delete branches"),
+    ("restore", "Go back to an earlier moment in place, or undo that"),
     ("ui", "Print the address of the page that `up --ui` serves"),
     ("kill", "Kill a member, to watch the lakebase recover"),
     ("freeze", "Suspend a member for some time"),
@@ -28,6 +30,9 @@ const COMMANDS: &[(&str, &str)] = &[
 /// The engine has commands of these names, too. Each of them requires one of `MEMBER_OPTIONS`, which tells the two apart.
 const SHARED: &[&str] = &["status", "fence"];
 const MEMBER_OPTIONS: &[&str] = &["--safekeeper", "--pageserver", "--compute"];
+/// The engine's `branch` always has one of these subcommands; the local one has only options.
+const BRANCH: &str = "branch";
+const BRANCH_SUBCOMMANDS: &[&str] = &["create", "remove", "help"];
 
 const OPERATOR: &str = "lakebase-operator";
 
@@ -44,7 +49,8 @@ pub(crate) fn help_template() -> String {
     }
     text + "\n{all-args}\n\n\
         Begin with `lakebase up`, then `lakebase psql`. `lakebase COMMAND --help` lists the options of a command.\n\
-        `status` and `fence` are engine commands if they name a member: --safekeeper, --pageserver or --compute.\n"
+        `status` and `fence` are engine commands if they name a member: --safekeeper, --pageserver or --compute.\n\
+        `branch` is an engine command with `create` or `remove`.\n"
 }
 
 /// Returns the arguments for `lakebase-operator local`, or `None` if `words` (without the program) are for the engine.
@@ -60,7 +66,8 @@ pub(crate) fn arguments(words: &[String]) -> Option<Vec<&str>> {
         MEMBER_OPTIONS.contains(&name) || matches!(name, "--help" | "-h")
     };
     let is_known = COMMANDS.iter().any(|(name, _)| name == command);
-    let is_engine_command = SHARED.contains(command) && options.iter().any(is_for_engine);
+    let is_engine_command = (SHARED.contains(command) && options.iter().any(is_for_engine))
+        || (*command == BRANCH && options.first().is_some_and(|word| BRANCH_SUBCOMMANDS.contains(word)));
     (is_known && !is_engine_command).then_some(words)
 }
 
@@ -94,6 +101,9 @@ mod tests {
         for line in ["up", "up --help", "psql -- --compute", "status", "status --json --dir d", "fence --release"] {
             assert_eq!(Some(line), routed(line).as_deref());
         }
+        for line in ["branch", "branch --help", "branch --name create", "restore --undo"] {
+            assert_eq!(Some(line), routed(line).as_deref());
+        }
         assert_eq!(Some("up --help"), routed("help up").as_deref());
     }
 
@@ -110,6 +120,9 @@ mod tests {
             "status --json --compute u",
             "status --pageserver=u",
             "fence --term 2 --safekeeper u",
+            "branch create --name pr-1 --pageserver u",
+            "branch remove --help",
+            "help branch create",
         ] {
             assert_eq!(None, routed(line), "{line}");
         }
@@ -120,6 +133,9 @@ mod tests {
     fn only_the_shared_names_exist_twice() {
         let engine = crate::Arguments::command();
         let names = COMMANDS.iter().map(|(name, _)| *name);
-        assert_eq!(SHARED, names.filter(|name| engine.find_subcommand(name).is_some()).collect::<Vec<_>>());
+        let twice: Vec<_> = names.filter(|name| engine.find_subcommand(name).is_some()).collect();
+        assert_eq!(SHARED, twice.into_iter().filter(|name| *name != BRANCH).collect::<Vec<_>>());
+        let by_hand = engine.find_subcommand(BRANCH).expect("the engine has it");
+        assert!(by_hand.get_subcommands().all(|command| BRANCH_SUBCOMMANDS.contains(&command.get_name())));
     }
 }
