@@ -149,6 +149,9 @@ def test_branches_are_unknown_while_their_directory_is_missing(host: Directory) 
     assert (family.declared, list(family.branches)) == (None, ["pr-1"])
     with pytest.raises(FileNotFoundError):
         remove_strays(host, "demo", [])
+    write_status(host, None, ClusterStatus(branches=(BranchEntry(name="pr-1", branch="1", state=BranchState.MADE),)))
+    with pytest.raises(NotReady, match="had the branches pr-1: put it back"):
+        create_branch(host, manifest("pr-2"))
 
 
 @pytest.mark.parametrize("name", ["demo-0", "a-name-of-more-than-twelve-characters"])
@@ -238,14 +241,18 @@ def test_news_concern_only_the_lakebase_the_parent_and_the_branch(host: Director
 
 
 def test_a_removed_compute_gives_its_ports_back_unless_it_may_start_again(host: Directory) -> None:
-    """Each restore brings computes with new names."""
+    """Each restore brings computes with new names.
+
+    Regression: the ports were given back during a round, which kept them in its cache. After an undo, the compute of the same
+    name listened on ports that `ports.json` did not have.
+    """
     site = LocalSite(host, host.settings())
     for name in ("demo-0", "demo-1"):
         site.place(name, Role.COMPUTE)
-    write_status(host, None, ClusterStatus(computes=(ComputeGrant(name="demo-1", writer=""),)))
+        site.note_removed(name)
+    assert len(host.ports.all()) == 6
 
-    for name in ("demo-0", "demo-1"):
-        site.forget(name)
+    site.forget_removed(ClusterStatus(computes=(ComputeGrant(name="demo-1", writer=""),)))
 
     assert {what.split()[0] for what in host.ports.all()} == {"demo-1"}
 

@@ -25,7 +25,6 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
-from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.calls import Answer, call, outcome_of
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, declare
@@ -70,7 +69,7 @@ class Applier:
 
     async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome."""
-        return await outcome_of(self._carry_out(cluster, step), StoreDamaged, StatusUnreadable, NotReady)
+        return await outcome_of(self._carry_out(cluster, step), StoreDamaged, NotReady)
 
     async def _carry_out(self, cluster: LakebaseCluster, step: Step) -> Answer:
         match step:
@@ -163,7 +162,7 @@ class Applier:
             shutil.rmtree(self._directory.volume(name), ignore_errors=True)
         # The member's files go after its volume: while they exist, the planner repeats an interrupted removal.
         shutil.rmtree(self._directory.member(name), ignore_errors=True)
-        self._site.forget(name)
+        self._site.note_removed(name)
 
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 

@@ -106,9 +106,10 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             stored = create_branch(directory, manifest)
         else:
             stored = change_branch(own, read_branch(own), manifest)
+        branches.generations[name] = stored.manifest.metadata.generation
         try:
-            # The status may be older than the manifest, or than the last `down`.
-            while not _is_in_force(own, await_ready(branches, person, name, seconds), stored.manifest):
+            # The status may be older than the last `down`.
+            while not _is_in_force(own, await_ready(branches, person, name, seconds)):
                 if time.monotonic() > deadline:
                     raise CommandFailed(
                         f"branch {name} is not as declared after {seconds:g} s: see {own.status_command}"
@@ -120,7 +121,7 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             raise
         if manifest.spec.postgres.superuser_access and (lacks := shortcomings()):
             person.remark(
-                f"the superuser of {name} can reach the data of {branches.lakebase}: this machine lacks {lacks}"
+                f"{name} is not fully confined, so its superuser can reach {branches.lakebase}: this machine lacks {lacks}"
             )
         person.tell(f"branch {name} is ready\n{branches.how_to_connect(name)}")
 
@@ -133,6 +134,8 @@ class LocalBranches:
         self.lakebase = directory.settings().name
         # The branches that `find` has returned last, so that `delete` spares another command's branch of the same name.
         self._uids: dict[str, str] = {}
+        self.generations: dict[str, int] = {}
+        """By name: `find` leaves out a status that is about an earlier generation of the manifest."""
 
     def command(self, verb: str) -> str:
         """Returns the command line for a verb on the lakebase."""
@@ -153,7 +156,8 @@ class LocalBranches:
             self._uids.pop(name, None)
             return FoundBranch(self.lakebase, 0, None) if own.home.exists() else None
         self._uids[name] = stored.manifest.metadata.uid
-        return FoundBranch(stored.manifest.spec.cluster, stored.created_ms, status)
+        is_current = status is not None and status.observed_generation >= self.generations.get(name, 0)
+        return FoundBranch(stored.manifest.spec.cluster, stored.created_ms, status if is_current else None)
 
     def create(self, branch: Branch) -> None:
         """Declares a new branch."""
@@ -197,8 +201,8 @@ def _status(directory: Directory) -> ClusterStatus | None:
     return stored.status if stored is not None else None
 
 
-def _is_in_force(directory: Directory, status: ClusterStatus, manifest: Branch) -> bool:
-    if status.observed_generation < manifest.metadata.generation or status.not_in_force:
+def _is_in_force(directory: Directory, status: ClusterStatus) -> bool:
+    if status.not_in_force:
         return False
     try:
         return asyncio.run(probe(LOOPBACK, directory.endpoint(READ_WRITE)))

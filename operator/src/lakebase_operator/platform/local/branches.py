@@ -23,6 +23,7 @@ from lakebase_operator.api.branch import BRANCHES_MAX, Branch
 from lakebase_operator.api.changes import check_branch_change
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.naming import check_cluster_name
+from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
@@ -33,8 +34,7 @@ MANIFEST = "branch.json"
 _DELETED = "deleted"
 # Only one command at a time prepares a branch here, so what an interrupted command left is removed by the next one.
 _PREPARED = ".new"
-_OPERATOR_WAKE = ".operator.wake"
-_FORWARDER_WAKE = ".forwarder.wake"
+_WAKE = "branches.wake"
 _TAKEN = "exists already: choose another name, or delete that branch first"
 
 
@@ -58,6 +58,26 @@ def branch_names(directory: Directory) -> list[str]:
 def all_branches(directory: Directory) -> list[Directory]:
     """Returns the directories of all branches; none in a lakebase that an earlier release started last. Raises: OSError."""
     return [directory.of_branch(name) for name in branch_names(directory)] if directory.branches.exists() else []
+
+
+def allow_branches(host: Directory) -> None:
+    """Creates the directory for branches if it is missing.
+
+    Raises: NotReady if the lakebase has branches, which an empty directory would delete; OSError.
+    """
+    if host.branches.is_dir():
+        return
+    try:
+        stored = read_status(host)
+    except StatusUnreadable:
+        # The operator plans nothing with such a status. Without one, it takes the branches for unclaimed, and keeps them.
+        return
+    if names := ", ".join(entry.name for entry in stored.status.branches) if stored is not None else "":
+        raise NotReady(
+            f"{host.branches} is missing, and had the branches {names}: put it back, or create it empty to delete them "
+            "with their data"
+        )
+    make_way(host.branches, for_others=bool(host.settings().engine.postgres_user))
 
 
 def existing_branch(directory: Directory, name: str) -> Directory:
@@ -112,6 +132,7 @@ def create_branch(host: Directory, manifest: Branch) -> StoredBranch:
             f"{host.root} is {excess} bytes too long for the Unix sockets of a branch {name}: choose a name of at most "
             f"{len(settings.name)} characters, or stop the lakebase and move it to a shorter path"
         )
+    allow_branches(host)
     with locked(host):
         names = branch_names(host)
         if name in names:
@@ -170,12 +191,12 @@ def delete_branch(directory: Directory, uid: str = "") -> None:
 
 def operator_wake(directory: Directory) -> Path:
     """Returns the named pipe that tells the operator of new, changed and deleted branches."""
-    return directory.branches / _OPERATOR_WAKE
+    return directory.supervisor.root / _WAKE
 
 
 def forwarder_wake(directory: Directory) -> Path:
     """Returns the same for the forwarder."""
-    return directory.branches / _FORWARDER_WAKE
+    return directory.host.endpoints / _WAKE
 
 
 def announce(directory: Directory) -> None:

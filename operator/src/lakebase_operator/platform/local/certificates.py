@@ -4,13 +4,16 @@ import asyncio
 import time
 from collections.abc import Iterable
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.lifetime import lifetime
 from lakebase_operator.platform.local.directory import LOOPBACK, Directory, Settings
 from lakebase_operator.platform.local.files import write_durably
 from lakebase_operator.platform.programs import ProgramFailed, run
-from lakebase_operator.storage_api import Credentials
+
+if TYPE_CHECKING:
+    from lakebase_operator.storage_api import Credentials
 
 OPERATOR = "operator"
 
@@ -29,8 +32,11 @@ class Authority:
         """Returns the UUID of the lakebase that the authority is for; empty where there is no authority yet."""
         return self._lakebase_directory.cluster()
 
-    def credentials(self) -> Credentials | None:
+    def credentials(self) -> "Credentials | None":
         """Returns the operator's own certificate, None where there is none yet."""
+        # Imported late: the HTTP client would be a third of the start-up time of commands that call no member.
+        from lakebase_operator.storage_api import Credentials
+
         files = [self._directory / name for name in ("ca.pem", f"{OPERATOR}.pem", f"{OPERATOR}.key")]
         return Credentials(*files) if all(file.exists() for file in files) else None
 

@@ -41,7 +41,6 @@ from lakebase_operator.platform.local.interrupts import unwrapped
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.picture import failovers
-from lakebase_operator.platform.local.psql import become_psql
 from lakebase_operator.platform.local.reshard import change_shards
 from lakebase_operator.platform.local.stopped import is_stopped, stopped
 from lakebase_operator.platform.local.store import StoreDamaged
@@ -321,6 +320,8 @@ def _dsn(arguments: argparse.Namespace) -> int:
 
 
 def _psql(arguments: argparse.Namespace) -> int:
+    from lakebase_operator.platform.local.psql import become_psql
+
     directory = _serving(arguments)
     port = directory.endpoint(READ_ONLY if arguments.read_only else READ_WRITE)
     has_login = read_manifest(directory).spec.bootstrap.login is not None

@@ -193,7 +193,7 @@ class Directory:
             )
         try:
             # As root, initdb and PostgreSQL run as another user, and have files below these.
-            for path in (self.jobs, self.members, self.root / "volumes", self.branches):
+            for path in (self.jobs, self.members, self.root / "volumes"):
                 make_way(path, for_others=bool(settings.engine.postgres_user))
             for path in (self.root / "store", self.certificates, self.logs, self.endpoints):
                 path.mkdir(mode=0o755, exist_ok=True)

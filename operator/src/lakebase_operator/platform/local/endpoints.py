@@ -7,7 +7,6 @@ from contextlib import suppress
 
 from lakebase_operator.platform.local.branches import branch_names, forwarder_wake, is_deleted
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory
-from lakebase_operator.platform.local.files import make_way
 from lakebase_operator.platform.local.forwarder import Forwarder, Port
 from lakebase_operator.platform.local.wake import wait_for, waking
 from lakebase_operator.platform.open_files import raise_open_files_limit
@@ -49,7 +48,6 @@ class BranchEndpoints:
     async def run(self) -> None:
         """Forwards until it is cancelled."""
         woken = asyncio.Event()
-        make_way(self._directory.branches, for_others=bool(self._directory.settings().engine.postgres_user))
         try:
             with waking(forwarder_wake(self._directory), woken.set):
                 while True:

@@ -18,7 +18,6 @@ from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.branches import operator_wake
 from lakebase_operator.platform.local.directory import LOOPBACK, METRICS, UI, Directory
 from lakebase_operator.platform.local.family import Family
-from lakebase_operator.platform.local.files import make_way
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.tcp import naming
@@ -51,7 +50,6 @@ class Operator:
         """has_ui: serves the web page. Raises: NotReady if the directory holds no lakebase."""
         self._directory = directory
         self._has_ui = has_ui
-        make_way(directory.branches, for_others=bool(directory.settings().engine.postgres_user))
         self._family = Family(directory)
         self._registry = CollectorRegistry()
         self._branches = _Branches(directory, self._family, planner, self._wake)
@@ -180,7 +178,7 @@ class _Branches:
         """Removes files beside the rounds, because a large disk takes seconds."""
         try:
             are_gone = [await asyncio.to_thread(tear_down, directory) for directory in deleted]
-            if not deleted:
+            if not deleted and self._family.declared is not None:
                 await asyncio.to_thread(remove_strays, self._directory, self._name, list(self._tasks))
         except (OSError, ValueError) as error:
             if str(error) != self._problem:

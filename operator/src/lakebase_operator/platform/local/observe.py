@@ -66,6 +66,8 @@ class Observer:
         stored = read_status(self._directory) if branch else self._family.stored()
         request = read_request(self._directory)
         host, declared = self._family.host(branch) if branch else None, self._family.declared
+        if stored is not None:
+            self._site.forget_removed(stored.status)
         began_at = time.monotonic()
         roles = self._roles()
         polled = await self.poller.observe(

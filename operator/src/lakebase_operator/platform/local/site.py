@@ -7,12 +7,13 @@ from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.api.branch_status import BranchState
+from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server, safekeeper
 from lakebase_operator.platform.clients import AdminAddress
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.directory import Directory, Settings, owner_of
-from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_operator.storage_api import Credentials
 
@@ -27,6 +28,7 @@ class LocalSite:
         self._directory = directory
         self._settings = settings
         self._places: dict[str, Place] = {}
+        self._removed: set[str] = set()
 
     @property
     def postgres_bin_dir(self) -> str:
@@ -112,26 +114,38 @@ class LocalSite:
             secret_variables=list(_STORAGE_VARIABLES),
         )
 
-    def forget(self, name: str) -> None:
-        """Gives up the ports and the certificate of a removed member, unless something may still lead to its ports."""
-        if not self._keeps_place(name):
-            self._places.pop(name, None)
+    def note_removed(self, name: str) -> None:
+        """Marks a member for `forget_removed`. Safe to call from any thread."""
+        self._removed.add(name)
+
+    def forget_removed(self, status: ClusterStatus) -> None:
+        """Gives up the ports and certificates of removed members, unless they may start again.
+
+        Call it only at the start of an observation: a place must not change while a round still uses the member's name.
+
+        Raises: OSError; ValueError if a file is damaged.
+        """
+        for name in list(self._removed):
+            self._removed.discard(name)
+            if self._directory.member(name).exists() or self._keeps_place(name, status):
+                continue
             self._directory.ports.release(name)
+            self._places.pop(name, None)
             for suffix in ("pem", "key"):
                 (self._directory.certificates / f"{name}.{suffix}").unlink(missing_ok=True)
 
-    def _keeps_place(self, name: str) -> bool:
-        """Whether the member is a safekeeper, whose address is in the log's membership, or a compute that may start again."""
-        owner = owner_of(name)
-        if name.startswith(page_server(owner, 0)[:-1]):
+    def _keeps_place(self, name: str, status: ClusterStatus) -> bool:
+        """Whether a member is still granted, or something may lead to its ports: an endpoint, or a log's membership."""
+        owner, targets = owner_of(name), self._directory.targets.wanted()
+        if status.phase in (BranchState.EXPIRED, BranchState.REFUSED):
             return False
-        stored = read_status(self._directory)
-        if stored is None or name.startswith(safekeeper(owner, 0)[:-1]):
-            return True
-        status, targets = stored.status, self._directory.targets.wanted()
-        successor = status.restore.successor if status.restore else None
-        granted = [grant.name for grant in (*status.computes, *(successor.computes if successor else ()))]
-        return name in granted or any(target.member == name for target in (*targets.read_write, *targets.read_only))
+        states = [status, *([status.restore.successor] if status.restore and status.restore.successor else [])]
+        shards = [*status.owned_shards, *(grant for state in states for grant in state.shards)]
+        return name.startswith(safekeeper(owner, 0)[:-1]) or name in (
+            *(grant.name for state in states for grant in state.computes),
+            *(page_server(owner, grant.shard) for grant in shards),
+            *(target.member for target in (*targets.read_write, *targets.read_only)),
+        )
 
     def superuser_at(self, compute: str) -> str:
         """Returns libpq's connection string of the superuser, through the socket of a compute, without a database."""

@@ -24,6 +24,7 @@ from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
 from lakebase_operator.platform.local.branch_commands import apply_branches, check_branches
+from lakebase_operator.platform.local.branches import allow_branches
 from lakebase_operator.platform.local.copies import holder_of, recovery_advice, settle
 from lakebase_operator.platform.local.directory import (
     FORWARDER,
@@ -98,6 +99,7 @@ def bring_up(
         try:
             with unwrapped():
                 directory.create(settings)
+                allow_branches(directory)
                 _choose_ports(directory, port)
                 generation = declare(directory, wish.completed(directory, settings.object_storage_url))
                 _print_location(directory, wish, settings)

@@ -1,0 +1,291 @@
+"""Branches and restores by the commands of `lakebase-operator local`. All tests share one lakebase, in any order."""
+
+import json
+import os
+import pty
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from pathlib import Path
+
+import psycopg
+import pytest
+from psycopg import sql
+from psycopg.conninfo import make_conninfo
+
+from lakebase_operator.naming import page_server
+from lakebase_operator.platform.local.confinement import shortcomings
+from lakebase_operator.platform.local.directory import FORWARDER, OPERATOR, READ_WRITE, is_free, owner_of, owner_of_port
+from lakebase_operator.platform.local.supervisor import running_supervisor
+from lakebase_operator.resources.site import Port
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn, time_of_first_write
+from lakebase_testing.postgres import Connection, value
+from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
+
+SECRET = "not-for-branches"
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[LocalLakebase]:
+    """One lakebase for all tests. A credential in its environment must not reach a branch."""
+    with LocalLakebase(shards=1, environment={"AWS_SECRET_ACCESS_KEY": SECRET}) as started:
+        yield started
+
+
+@pytest.fixture
+def lakebase(shared: LocalLakebase) -> LocalLakebase:
+    """The lakebase, with the row 1 in the table `t`. Each test deletes its branches."""
+    with shared.connect() as connection:
+        connection.execute("drop table if exists t; create table t as select 1 as id")
+    return shared
+
+
+def insert(database: LocalLakebase | LocalBranch, row: int) -> tuple[str, str]:
+    """Commits a row; returns a position and a time behind that commit."""
+    with database.connect() as connection:
+        connection.execute("insert into t values (%s)", [row])
+        time = value(connection, "select clock_timestamp()")
+        assert isinstance(time, datetime)
+        return str(value(connection, "select pg_current_wal_lsn()")), time.isoformat()
+
+
+def rows(database: LocalLakebase | LocalBranch) -> object:
+    """The rows of `t`."""
+    with database.connect() as connection:
+        return value(connection, "select array_agg(id order by id) from t")
+
+
+def as_superuser(dsn: str) -> Connection:
+    """Opens a connection in autocommit mode."""
+    return psycopg.connect(dsn, autocommit=True)
+
+
+def refusal(lakebase: LocalLakebase, *arguments: str) -> str:
+    """Runs a command that must fail; returns its last line."""
+    result = lakebase.command(*arguments, check=False)
+    assert result.returncode == 1, result.stdout + result.stderr
+    assert "Traceback" not in result.stderr
+    return result.stderr.splitlines()[-1]
+
+
+def wait_no_branch_is_left(lakebase: LocalLakebase) -> None:
+    """Checks that no process, port, disk or certificate of a branch is left, and waits until their logs are gone."""
+    directory = lakebase.directory
+    names = [path.stem for place in ("volumes", "certificates") for path in (directory.root / place).iterdir()]
+    assert {*map(owner_of, (*names, *directory.supervisor.names())), *map(owner_of_port, directory.ports.all())} == {
+        "",
+        NAME,
+    }
+    assert not list(directory.branches.glob("[a-z]*"))
+    status = lakebase.wait_status(
+        "the removal of the branches", lambda status: not status.branches and not status.removing
+    )
+    logs = lakebase.admin(f"{NAME}-sk-0").get("/v1/status")["logs"]
+    assert isinstance(logs, list)
+    assert len(logs) == 1 + len(status.kept)
+
+
+def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: LocalLakebase) -> None:
+    """Now, a time, a position, and a branch of a branch. None sees what another one writes."""
+    position, _ = insert(lakebase, 2)
+    _, time = insert(lakebase, 3)
+    insert(lakebase, 4)
+
+    # The longest name does not fit into the path of a socket, and `demo-0` is the name of a compute, too.
+    now = lakebase.branch("a-branch-with-a-name-of-forty-characters")
+    by_time, by_position = lakebase.branch(f"{NAME}-0", "--at", time), lakebase.branch("position", "--at", position)
+    insert(lakebase, 5)
+    insert(now, 6)
+    child = lakebase.branch("child", "--from", now.name)
+    insert(child, 7)
+
+    expected = {lakebase: [1, 2, 3, 4, 5], now: [1, 2, 3, 4, 6], by_time: [1, 2, 3], by_position: [1, 2]}
+    assert {database: rows(database) for database in expected} == expected
+    assert by_time.command("psql", "-Atc", "select count(*) from t").stdout == "3\n"
+    assert "child-ps-0" in child.command("status").stdout
+    assert {now.name, "position", "child"} <= set(lakebase.command("branch").stdout.split())
+    parents_login = make_conninfo(lakebase.dsn(), port=now.directory.endpoint(READ_WRITE))
+    with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+        psycopg.connect(parents_login)
+    assert "there is a branch child already" in refusal(lakebase, "branch", "--name", "child")
+
+    port = now.directory.endpoint(READ_WRITE)
+    for branch in (now, by_time, by_position):
+        branch.delete()
+    lakebase.wait_status("the removal", lambda status: len(status.branches) == 1 and not status.removing)
+    wait_for("its port to be free", lambda: is_free(port))
+    # The child has to read its pages from object storage again.
+    term = child.status().term
+    child.command("kill", "child-ps-0", "--lose-disk")
+    child.command("failover", "--force")
+    assert child.status().term > term
+    assert rows(child) == [1, 2, 3, 4, 6, 7]
+    child.delete()
+    wait_no_branch_is_left(lakebase)
+
+
+def test_nobody_connects_before_a_branch_is_prepared(lakebase: LocalLakebase) -> None:
+    """`onCreateSQL` makes data anonymous, and a copy's subscription would take changes away from its original."""
+    parent = superuser_dsn(lakebase.directory, lakebase.status().primary)
+    with as_superuser(parent) as connection:
+        connection.execute("create subscription s connection 'host=/nowhere' publication p with (connect = false)")
+        connection.execute("alter subscription s enable")
+    branch = LocalBranch(lakebase, "anonymous")
+    # The first statement waits until this test has tried to connect.
+    gate = "do $$ begin while not exists (select from t where id = 0) loop perform pg_sleep(0.02); end loop; end $$"
+    statements = ("--on-create-sql", gate, "--on-create-sql", "update t set id = id + 100")
+
+    with lakebase.spawn("branch", "--name", branch.name, *statements) as command:
+
+        def waiting() -> bool:
+            try:
+                with as_superuser(branch.superuser()) as connection:
+                    return bool(value(connection, "select count(*) from pg_stat_activity where query like 'do $$%%'"))
+            except (KeyError, psycopg.OperationalError):
+                return False
+
+        wait_for("onCreateSQL to run", waiting)
+        assert branch.directory.targets.wanted().read_write == []
+        own_port = lakebase.directory.ports.all()[f"{branch.status().primary} {Port.POSTGRES}"]
+        with pytest.raises(psycopg.OperationalError, match=r"pg_hba\.conf"):
+            psycopg.connect(make_conninfo(lakebase.dsn(), port=own_port))
+        with as_superuser(branch.superuser()) as connection:
+            connection.execute("insert into t values (0)")
+        said, errors = command.communicate()
+
+    assert command.returncode == 0, said + errors
+    assert (rows(branch), rows(lakebase)) == ([100, 101], [1])
+    with as_superuser(branch.superuser()) as copy, as_superuser(parent) as original:
+        assert [value(each, "select subenabled from pg_subscription") for each in (copy, original)] == [False, True]
+        original.execute("alter subscription s disable; alter subscription s set (slot_name = none)")
+        original.execute("drop subscription s")
+    branch.delete()
+
+
+def test_a_refused_branch_leaves_nothing(lakebase: LocalLakebase) -> None:
+    """Each refusal is a sentence."""
+    for options, expected in (
+        (["--at", "2001-01-01T00:00:00Z"], "history"),
+        (["--at", "2999-01-01T00:00:00Z"], "future"),
+        (["--on-create-sql", "delete from missing"], 'relation "missing" does not exist'),
+    ):
+        assert expected in refusal(lakebase, "branch", "--name", "refused", *options)
+
+    wait_no_branch_is_left(lakebase)
+
+
+def answer(lakebase: LocalLakebase, typed: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Runs a command with a terminal as its input, on which a line is typed."""
+    ours, theirs = pty.openpty()
+    try:
+        with lakebase.spawn(*arguments, stdin=theirs) as command:
+            os.write(ours, f"{typed}\n".encode())
+            said, errors = command.communicate(timeout=PATIENCE_SECONDS)
+    finally:
+        os.close(ours)
+        os.close(theirs)
+    return subprocess.CompletedProcess(arguments, command.returncode, said, errors)
+
+
+def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None:
+    """The address and the password stay, old connections end, and a branch of the state that is left goes on."""
+    _, time = insert(lakebase, 2)
+    insert(lakebase, 3)
+    branch, ports = lakebase.branch("beside"), len(lakebase.directory.ports.all())
+
+    declined = answer(lakebase, "n", "restore", "--to", time)
+    assert (declined.returncode, rows(lakebase)) == (1, [1, 2, 3])
+    assert "Lost: " in declined.stdout
+    with lakebase.connect() as old:
+        accepted = answer(lakebase, "y", "restore", "--to", time)
+        assert accepted.returncode == 0, accepted.stdout + accepted.stderr
+        with pytest.raises(psycopg.OperationalError):
+            old.execute("insert into t values (9)")
+    insert(lakebase, 4)
+    assert (rows(lakebase), rows(branch)) == ([1, 2, 4], [1, 2, 3])
+
+    lakebase.undo()
+    assert rows(lakebase) == [1, 2, 3]
+    wait_for("the ports of the old members to be given back", lambda: len(lakebase.directory.ports.all()) == ports)
+    assert "no interrupted transaction" in lakebase.command("orphans").stdout
+    branch.delete()
+
+
+def test_one_of_two_restores_at_once_is_refused(lakebase: LocalLakebase) -> None:
+    """The first one waits meanwhile, since its page server is held back."""
+    first, _ = insert(lakebase, 2)
+    second, _ = insert(lakebase, 3)
+    status, supervisor = lakebase.status(), lakebase.directory.supervisor
+    held = page_server(NAME, max(status.first_free_shard, status.next_shard, status.shards[-1].shard + 1))
+    supervisor.hold(held)
+
+    with lakebase.spawn("restore", "--to", first, "--yes") as command:
+        try:
+            wait_for("the restore's page server", lambda: supervisor.wanted_member(held))
+            assert "is under way" in refusal(lakebase, "restore", "--to", second, "--yes")
+            assert rows(lakebase) == [1, 2, 3]
+        finally:
+            supervisor.release(held)
+        said, errors = command.communicate(timeout=PATIENCE_SECONDS)
+
+    assert command.returncode == 0, said + errors
+    assert rows(lakebase) == [1, 2]
+
+
+def test_a_manifest_declares_a_branch_that_survives_restarts_until_it_expires(
+    lakebase: LocalLakebase, tmp_path: Path
+) -> None:
+    """Its superuser reaches nothing of the lakebase, although both run as one system user.
+
+    This test comes last, so that `down` and `up` meet a lakebase that was restored.
+    """
+    head = {"apiVersion": "lakebase.dev/v1alpha1", "kind": "Branch", "metadata": {"name": "kept"}}
+    file = tmp_path / "branch.yaml"
+    file.write_text(json.dumps({**head, "spec": {"cluster": NAME, "postgres": {"superuserAccess": True}}}))
+    branch = LocalBranch(lakebase, "kept", lakebase.command("branch", "-f", str(file)).stdout.splitlines()[-1])
+    insert(branch, 2)
+    check_confined(lakebase, branch)
+
+    lakebase.kill_supervisor()
+    wait_for("another supervisor", lambda: running_supervisor(lakebase.directory.supervisor))
+    for name in (OPERATOR, FORWARDER, branch.status().primary):
+        lakebase.kill(name)
+    time_of_first_write(branch.dsn(), "insert into t select 3 where not exists (select from t where id = 3)")
+    lakebase.command("down")
+    lakebase.command("up", "-f", str(file))
+    assert (rows(branch), rows(lakebase)) == ([1, 2, 3], [1])
+
+    lakebase.command("branch", "--name", branch.name, "--extend", "1s")
+    wait_for("its expiry", lambda: branch.status().phase == "Expired" and not branch.directory.volumes())
+    assert "has expired" in refusal(lakebase, "psql", "--branch", branch.name)
+    branch.delete()
+    wait_no_branch_is_left(lakebase)
+
+
+def check_confined(lakebase: LocalLakebase, branch: LocalBranch) -> None:
+    """The lakebase's own superuser can run each of these programs, and the branch's cannot."""
+    directory, primary = lakebase.directory, lakebase.status().primary
+    parent = superuser_dsn(directory, primary)
+    data, postmaster = directory.volume(primary) / "data", lakebase.postmaster(primary).pid
+    programs = [f"env | grep {SECRET}"]
+    if not shortcomings():
+        programs += [
+            f"{directory.settings().engine.postgres_bin_dir}/psql -Atc 'select 1' \"{parent}\"",
+            f"cat {data}/pgdata/PG_VERSION",
+            f"cat /proc/{postmaster}/cwd/PG_VERSION",
+            *(f"test -e {directory.root / name}" for name in ("certificates/ca.key", "secrets", "objects")),
+        ]
+
+    def succeeding(dsn: str) -> list[str]:
+        found: list[str] = []
+        with as_superuser(dsn) as connection:
+            connection.execute("create temporary table output (line text)")
+            for program in ("true", *programs):
+                with suppress(psycopg.errors.ExternalRoutineException):
+                    connection.execute(sql.SQL("copy output from program {}").format(program))
+                    found.append(program)
+        return found
+
+    assert succeeding(parent) == ["true", *programs]
+    assert succeeding(branch.superuser()) == ["true"]
