@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from bench import (
     append,
+    branches,
     bulk_load,
     cold_start,
     commits,
@@ -52,6 +53,10 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "replicas": (("R-start", "R-lag-p50", "R-lag-p99", "R-replay", "R-select"), replicas.measure),
     "reshard": (("R-reshard-read", "R-reshard-commit", "R-reshard-500MB"), reshard.measure),
     "reshard_large": (("R-reshard-5GB",), reshard.measure_large),
+    "branch": (("R-branch-500MB",), branches.measure),
+    "branch_large": (("R-branch-5GB",), branches.measure_large),
+    "restore": (("R-restore",), branches.measure_restore),
+    "idle_branches": (("R-idle-memory", "R-idle-commits"), branches.measure_idle),
     "endpoint": (("dsn-reads", "dsn-tpcb"), endpoint.measure),
     "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure_pooled),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
@@ -66,7 +71,9 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
 # These parts prepare for minutes to measure for seconds, and a whole run has to end within 45 minutes on two cores. The documents
 # show their figures from the last run that named them, with its date.
 LONG: Sequence[str] = (
-    () if os.environ.get("LAKEBASE_BENCH_LARGE") else ("cold_start_large", "reshard_large", "bulk_load")
+    ()
+    if os.environ.get("LAKEBASE_BENCH_LARGE")
+    else ("cold_start_large", "reshard_large", "branch_large", "idle_branches", "bulk_load")
 )
 _ON_DISK = "/var/tmp"
 
