@@ -76,7 +76,8 @@ spec:
                   parameters:
                     additionalProperties:
                       type: string
-                    description: Settings that take the place of the lakebase's settings of the same name.
+                    description: Settings that take the place of the lakebase's settings of the same name. Unless they are set here,
+                      `wal_buffers` is 2MB and `max_wal_size` 256MB.
                     maxProperties: 200
                     type: object
                     x-kubernetes-validations:

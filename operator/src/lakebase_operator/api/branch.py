@@ -32,6 +32,12 @@ FIXED = ("cluster", "parent", "at", "id")
 """The fields of `spec` that say which data the branch has. They cannot change."""
 
 
+SMALL_SETTINGS = {"wal_buffers": "2MB", "max_wal_size": "256MB"}
+"""Settings of a branch unless it declares them itself. PostgreSQL keeps all of `wal_buffers` in memory even while it is idle, and
+up to `max_wal_size` stays on the safekeepers' disks, which all branches share.
+"""
+
+
 def _optional_name(name: str) -> str:
     return name and check_cluster_name(name)
 
@@ -59,7 +65,9 @@ class BranchPostgres(Model):
     superuser_access: bool = False
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
     parameters: Parameters = Field(default_factory=dict)
-    """Settings that take the place of the lakebase's settings of the same name."""
+    """Settings that take the place of the lakebase's settings of the same name. Unless they are set here, `wal_buffers` is 2MB
+    and `max_wal_size` 256MB.
+    """
 
 
 class BranchSpec(Model):
@@ -116,9 +124,11 @@ class Branch(Model):
 def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
     """Returns the manifest that the planner and the platforms take for a branch: that of its lakebase, with the differences."""
     own, base = branch.spec, host.spec
-    replaced = {name.lower() for name in own.postgres.parameters}
-    inherited = {name: value for name, value in base.postgres.parameters.items() if name.lower() not in replaced}
-    postgres = {"parameters": inherited | own.postgres.parameters, "superuser_access": own.postgres.superuser_access}
+    parameters = base.postgres.parameters
+    for layer in (SMALL_SETTINGS, own.postgres.parameters):
+        replaced = {name.lower() for name in layer}
+        parameters = {name: value for name, value in parameters.items() if name.lower() not in replaced} | layer
+    postgres = {"parameters": parameters, "superuser_access": own.postgres.superuser_access}
     changes = {
         "postgres": base.postgres.model_copy(update=postgres),
         "compute": Compute(

@@ -63,12 +63,13 @@ async def read_description(
         return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
     try:
         found = TypeAdapter(_ClusterJson).validate_json(text).description()
-        if not is_known:
-            found = replace(found, may_be_written=await _may_have_owners(lakebase, url, found.identity, environment))
     except ValidationError as error:
         problem = error.errors()[0]
         return StoreAnswer.UNKNOWN, None, StorageTrouble(f"cluster.json: {problem['loc']}: {problem['msg']}")
     try:
+        if not is_known:
+            may_be_written = await _may_have_owners(lakebase, url, found.identity, environment, is_branch=bool(branch))
+            found = replace(found, may_be_written=may_be_written)
         found = replace(found, shard_map=await _read_shard_map(lakebase, url, found.identity, environment))
     except ProgramFailed as error:
         return StoreAnswer.UNKNOWN, None, _trouble(error)
@@ -76,7 +77,7 @@ async def read_description(
         return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
     except ValidationError as error:
         problem = error.errors()[0]
-        return StoreAnswer.UNKNOWN, None, StorageTrouble(f"the shard map: {problem['loc']}: {problem['msg']}")
+        return StoreAnswer.UNKNOWN, None, StorageTrouble(f"the shards: {problem['loc']}: {problem['msg']}")
     return StoreAnswer.FOUND, found, None
 
 
@@ -103,12 +104,17 @@ def _trouble(error: ProgramFailed) -> StorageTrouble:
     return StorageTrouble(str(error), is_denied=error.exit_status == DENIED)
 
 
-async def _may_have_owners(lakebase: str, url: str, identity: Identity, environment: Mapping[str, str] | None) -> bool:
-    """Returns whether a page server may have owned a shard. Raises: ValidationError."""
+async def _may_have_owners(
+    lakebase: str, url: str, identity: Identity, environment: Mapping[str, str] | None, *, is_branch: bool
+) -> bool:
+    """Returns whether a page server may have owned a shard. Raises: ValidationError; for a branch also ProgramFailed."""
     where = ["--object-storage", url, "--cluster", identity.cluster, "--branch", identity.branch]
     try:
         text = await run([lakebase, "inspect", "shards", *where], environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
     except ProgramFailed:
+        if is_branch:
+            # Every new branch is asked this, and one that counts as written would never get its log.
+            raise
         # With a hundred shards the command times out. Assume that a lakebase of that size has been in use.
         return True
     return any(shard.generation > 0 for shard in TypeAdapter(tuple[_ShardOwner, ...]).validate_json(text))
