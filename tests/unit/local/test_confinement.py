@@ -44,6 +44,8 @@ FORBIDDEN = [
     "cat /proc/$OTHER/environ",
     "test -S $R/d/socket",
     "echo x >> config",
+    "chmod 600 $R/d/ca.pem",
+    "touch $R/new",
     "echo x >> $R/outside",
     "truncate -s 0 $R/outside",
     'test -n "$AWS_KEY"',

@@ -13,7 +13,9 @@ from functools import cache
 from pathlib import Path
 
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
-_MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
+_MS_RDONLY, _MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 0x1, 0x20, 0x1000, 0x4000, 0x80000
+# A user namespace must keep these flags when it mounts again. statvfs(3) and mount(2) have the same values for them.
+_LOCKED_FLAGS = os.ST_NOSUID | os.ST_NODEV | os.ST_NOEXEC
 _PR_SET_NO_NEW_PRIVS = 38
 # Landlock's system calls have the same numbers on x86_64 and aarch64.
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446
@@ -101,6 +103,10 @@ def _hide(confinement: Confinement) -> None:
             path.touch()
         _mount(f"/proc/self/fd/{descriptor}", os.fspath(path), "", _MS_BIND | _MS_REC)
         os.close(descriptor)
+        if path != Path(confinement.writable):
+            # Landlock does not forbid chmod, by which the owner could make a shared file unreadable.
+            locked = os.statvfs(path).f_flag & _LOCKED_FLAGS
+            _mount("none", os.fspath(path), "", _MS_REMOUNT | _MS_BIND | _MS_RDONLY | locked)
     os.umask(umask)
 
 
@@ -135,7 +141,7 @@ def _mount_problem() -> str:
     child = os.fork()
     if child == 0:
         try:
-            _hide(Confinement(["/dev"], [], "/dev/null", []))
+            _hide(Confinement(["/dev"], ["/dev/zero"], "/dev/null", []))
         except OSError as error:
             os.write(writer, str(error).encode())
         finally:
