@@ -27,6 +27,7 @@ mod data_dir;
 mod fault_point;
 mod feed;
 mod flush;
+mod free_memory;
 mod history;
 mod images_between;
 mod ingest;

@@ -20,7 +20,7 @@ use crate::{
     answer, attach, compaction,
     config::Config,
     data_dir::DataDir,
-    feed, flush, history, kept_files,
+    feed, flush, free_memory, history, kept_files,
     metrics::Metrics,
     orphans,
     owner::Owner,
@@ -102,6 +102,7 @@ async fn serve(
     driver::spawn(compaction::compact_in_background(owner.clone()));
     driver::spawn(history::keep_by_time(owner.clone()));
     driver::spawn(history::show_figures(owner.clone()));
+    driver::spawn(free_memory::return_when_idle(owner.clone()));
     driver::spawn(orphans::remove_orphans(owner.clone()));
     driver::spawn(resharding::watch_map(owner.clone()));
     driver::spawn(resharding::start_heirs(owner.clone()));

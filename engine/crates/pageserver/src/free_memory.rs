@@ -1,0 +1,27 @@
+//! Returns freed memory to the system when the page server has become idle.
+//!
+//! The allocator keeps what the start, a flush or a compaction has freed, if memory in use lies above it. Most branches are idle
+//! from their start on, and each would keep it for ever.
+
+use std::{rc::Rc, time::Duration};
+
+use crate::owner::Owner;
+
+/// How often the load is checked while memory waits to be returned.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// The server is idle below this share of a core. Returning memory locks the allocator, which would delay readers.
+const IDLE_PERMILLE: u32 = 20;
+
+/// Returns memory once after the start and after each new manifest, until the process stops.
+pub async fn return_when_idle(owner: Rc<Owner>) {
+    while owner.pause(INTERVAL).await {
+        if owner.load.borrow().busy_permille() < IDLE_PERMILLE {
+            let sequence = owner.manifest().sequence;
+            // SAFETY: no pointers. The result only says whether there was anything to return.
+            #[cfg(target_env = "gnu")]
+            driver::unblock(|| unsafe { libc::malloc_trim(0) }).await;
+            owner.until(|| owner.manifest().sequence != sequence).await;
+        }
+    }
+}
