@@ -120,3 +120,44 @@ def test_branches_have_their_parents_rows_up_to_a_position_and_go_their_own_way(
         assert notes(last) == "early"
         assert ask(last, "select sum(n) from numbers") == 20000 * 20001 // 2
         amcheck(last.port, ["postgres"])
+
+
+def clock(compute: Writer) -> int:
+    """PostgreSQL's time, in microseconds since 1970."""
+    with compute.connect() as connection:
+        return number(connection, "select (extract(epoch from clock_timestamp()) * 1000000)::bigint")
+
+
+def position(cluster: LocalCluster, time_us: int) -> int | str:
+    """The position of a time as a number, or the word of the refusal."""
+    reply = cluster.page_servers[0].admin.call("GET", f"/v1/moment?time_us={time_us}")
+    return as_number(str(reply.body["lsn"])) if reply.status == 200 else str(reply.body["error"])
+
+
+def as_number(lsn: str) -> int:
+    """A position like 0/16B3748 as a number."""
+    high, low = lsn.split("/")
+    return int(high, 16) << 32 | int(low, 16)
+
+
+def test_a_branch_answers_no_time_with_a_later_state_or_with_its_parents_later_commits() -> None:
+    """The parent's layer file goes on behind the branch point, with a commit that no branch has."""
+    with LocalCluster(members=1, page_service=SETTINGS) as cluster:
+        parent = cluster.start_writer({"autovacuum": "off"})
+        with parent.connect() as connection:
+            connection.execute("create table notes (id serial primary key, note text)")
+        ends, times = zip(*((write(parent, note), clock(parent)) for note in ("one", "two", "three")), strict=True)
+        one, two = (position(cluster, time) for time in times[:2])
+        assert isinstance(one, int)
+        assert isinstance(two, int)
+        assert one <= as_number(ends[0]) < two <= as_number(ends[1])
+
+        with_history = start_branch(cluster, "restored", 1, f"--at={ends[1]}", "--keep-history")
+        without = start_branch(cluster, "copy", 1, f"--at={ends[1]}")
+
+        assert position(with_history, times[0]) == one
+        assert position(without, times[0]) == "before_history"
+        for branch in (with_history, without):
+            newest = branch.page_servers[0].admin.call("GET", "/v1/moment").body
+            assert times[0] // 1000 < int(str(newest["commit_ms"])) <= times[1] // 1000 + 1
+            assert position(branch, times[1]) == position(branch, times[2]) == as_number(str(newest["lsn"]))
