@@ -14,7 +14,6 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration
 from lakebase_operator.plan.branch_model import BranchList, ListedBranch
-from lakebase_operator.plan.branches import ENDED
 from lakebase_operator.plan.model import DeclareDatabase, EnsureMember, Observed, Plan, RemoveMember, Request
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.resources.site import Role
@@ -154,7 +153,8 @@ class Rules:
     def judge_status(self, loop: Loop, before: ClusterStatus, spec: ClusterSpec) -> None:
         """Checks a write of a status."""
         after = loop.status
-        if after.identity is not None and parse_lsn(after.commit_lsn) > self.storage.data[after.identity.branch].end:
+        acceptors = self.members.acceptors(after.identity.branch if after.identity else "")
+        if acceptors and parse_lsn(after.commit_lsn) > max(acceptor.flush for acceptor in acceptors):
             raise Violation(
                 f"the status of {loop.name} has a commit of another log, which would stop the next failover"
             )
@@ -272,8 +272,7 @@ class Rules:
     def _waits_for_ever(self, loop: Loop) -> bool:
         """Whether a branch names a UUID or a parent that is not there, and says so."""
         declared, parent = loop.declared, self.branches.get(loop.declared.parent)
-        entries = [entry for entry in self.host.status.branches if entry.name == declared.parent]
-        has_no_parent = parent is None or not entries or entries[0].state in (*ENDED, BranchState.WAITING)
+        has_no_parent = parent is None or parent.status.phase != "Ready"
         return bool(loop.status.waiting) and (declared.exists or (bool(declared.parent) and has_no_parent))
 
     def _not_serving(self, loop: Loop, branch: str, shards: int, safekeepers: int, now: int) -> Iterator[str]:

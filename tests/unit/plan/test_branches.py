@@ -160,6 +160,25 @@ def test_a_branch_takes_nothing_from_the_members_of_an_earlier_one() -> None:
     assert branch.status.stored_map_version == 0
 
 
+def test_a_branch_that_is_two_replacements_behind_catches_up() -> None:
+    """Regression: it tried to leave out the member that still answered, and waited for ever for a quorum without that one."""
+    world = ready()
+    branch = world.declare_branch("a")
+    world.settle()
+    lost = world.members.safekeepers()["demo-sk-1"]
+    lost.running, lost.disk, lost.logs = False, "", {}
+    for cut_off in ((), ("demo-sk-0",)):
+        world.host.operators[0].cut_off.update(cut_off)
+        for count in range(15):
+            world.round(world.host, world.host.operators[0])
+            world.now += HOUR_MS if count == 0 else 0
+            world.tick()
+    assert [grant.member for grant in world.host.status.safekeepers] == [3, 4, 5]
+    world.heal()
+    world.settle()
+    assert [grant.member for grant in branch.status.safekeepers] == [3, 4, 5]
+
+
 def test_an_expired_branch_says_so_and_its_children_stay() -> None:
     """A child names its layers itself, and needs no parent."""
     world = ready()

@@ -94,7 +94,9 @@ def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
         return
     joining = [grant for grant in lent if not _is_in(present.members, grant)][:1]
     disks = {grant.disk for grant in lent}
-    leaving = [grant for grant in stored.safekeepers if grant.disk not in disks][:1]
+    # A silent member leaves first: the others may be no quorum without one that answers.
+    former = [grant for grant in stored.safekeepers if grant.disk not in disks]
+    leaving = sorted(former, key=lambda grant: grant.disk in log.acceptors)[:1]
     if any(draft.safekeeper(grant.name) is None for grant in joining):
         draft.wait(f"safekeepers: waits for {joining[0].name} to answer")
     elif any(not _is_quorum_without(log, present, grant) for grant in leaving):
