@@ -693,6 +693,13 @@ spec:
                   isPrepared:
                     description: 'In a branch or a restored state: the primary runs with the declared settings, and clients may connect.'
                     type: boolean
+                  preparedLsn:
+                    type: string
+                  preparedMs:
+                    description: 'In a branch with `onCreateSQL`: a position and a time behind those statements. No branch is made of
+                      an earlier moment.'
+                    type: integer
+                    format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               term:
@@ -1245,6 +1252,10 @@ spec:
                     state:
                       description: How far a branch is in storage.
                       type: string
+                    uid:
+                      description: 'The Branch''s `metadata.uid`, if that is not `branch`: the Branch was restored from a backup, or
+                        has `spec.id`.'
+                      type: string
                     parent:
                       description: Name of the branch that it was made of; empty for the lakebase itself.
                       type: string
@@ -1348,6 +1359,13 @@ spec:
                             description: 'In a branch or a restored state: the primary runs with the declared settings, and clients
                               may connect.'
                             type: boolean
+                          preparedLsn:
+                            type: string
+                          preparedMs:
+                            description: 'In a branch with `onCreateSQL`: a position and a time behind those statements. No branch is
+                              made of an earlier moment.'
+                            type: integer
+                            format: int64
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       term:

@@ -12,6 +12,7 @@ from control_plane.branching.world import BranchWorld
 from lakebase_operator.api.branch import BranchPageServers
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import Observed, Plan
@@ -177,6 +178,41 @@ def test_a_branch_that_is_two_replacements_behind_catches_up() -> None:
     world.heal()
     world.settle()
     assert [grant.member for grant in branch.status.safekeepers] == [3, 4, 5]
+
+
+def test_no_branch_has_the_data_from_before_its_parents_statements() -> None:
+    """`onCreateSQL` makes data anonymous, and the parent's history has the moments before it."""
+    world = ready()
+    world.now += 5_000
+    parent = world.declare_branch("a", onCreateSQL=["DELETE FROM secrets"])
+    world.settle()
+    world.now += 5_000
+    early = [world.declare_branch("b", parent="a", at="0/3E9")]
+    early.append(world.declare_branch("c", parent="a", at=format_time(parent.created_ms)))
+    late = world.declare_branch("d", parent="a", at=format_time(world.now))
+    world.settle()
+    for branch in early:
+        assert "the onCreateSQL of a may not have run by then: name a moment from 0/" in branch.status.summary
+    assert late.status.phase == "Ready"
+
+
+def test_a_branch_from_a_backup_keeps_its_data_when_it_loses_its_status() -> None:
+    """Regression: its UUID was only in that status, so the data counted as that of a deleted Branch."""
+    world = ready()
+    branch = world.declare_branch("a")
+    world.settle()
+    first = branch.declared.branch
+    assert branch.manifest is not None
+    metadata = branch.manifest.metadata.model_copy(update={"uid": world.id()})
+    branch.manifest = branch.manifest.model_copy(update={"metadata": metadata})
+    world.settle()
+    world.reset_status(branch, ClusterStatus())
+    until(world, lambda: branch.status.phase == "Refused")
+    assert f"take it up with spec.id: {first}" in branch.status.summary
+    world.delete_branch("a")
+    again = world.declare_branch("a", id=first)
+    world.settle()
+    assert again.status.phase == "Ready"
 
 
 def test_an_expired_branch_says_so_and_its_children_stay() -> None:

@@ -1,7 +1,7 @@
 """The model check of branches and restores (`tests/control_plane/branching`), and planted bugs that it has to find.
 
 LAKEBASE_WALKS and LAKEBASE_WALK_SEED select other walks, as in `test_model_check.py`. A walk here takes several times as long, so
-there are a sixth as many.
+there are an eighth as many.
 """
 
 import os
@@ -21,7 +21,7 @@ from lakebase_operator.plan.branch_model import BranchList
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.quorum import Log
 
-WALKS = int(os.environ.get("LAKEBASE_WALKS", "120")) // 6
+WALKS = int(os.environ.get("LAKEBASE_WALKS", "120")) // 8
 FIRST_SEED = int(os.environ.get("LAKEBASE_WALK_SEED", "0"))
 LENGTH = 50
 SEARCH_MAX = 300
@@ -121,9 +121,9 @@ BUGS: list[tuple[Callable[[pytest.MonkeyPatch], None], int, str]] = [
     (never_seals, 0, "admits clients before"),
     (opens_a_branch_at_once, 0, "open before its statements"),
     (removes_safekeepers_of_other_logs, 25, "is a member of the log"),
-    (takes_kept_states_for_leftovers, 0, "is kept"),
+    (takes_kept_states_for_leftovers, 10, "is kept"),
     (reuses_shard_numbers, 0, "two states have a member|does not end"),
-    (repeats_a_restore_from_a_backup, 0, "changes the main branch twice|clients have left"),
+    (repeats_a_restore_from_a_backup, 128, "changes the main branch twice|clients have left"),
     (leaves_logs_behind, 0, "does not end"),
 ]
 """Each bug, the seed at which the search begins, and the violation. The seed's own walk finds the bug, which saves time."""

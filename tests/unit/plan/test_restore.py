@@ -10,10 +10,12 @@ from control_plane.branching.walk import HOUR_MS, ready, rounds, until
 from control_plane.branching.world import BranchWorld
 from control_plane.clusters import demo
 from control_plane.page_service import ShardMaps
+from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, ReshardPhase, RestorePhase
-from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.plan.cluster import plan
+from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
 
 
 def ask_for_restore(world: BranchWorld) -> Request:
@@ -75,6 +77,20 @@ def with_a_lost_status(world: BranchWorld) -> Request:
     return ask_for_restore(world)
 
 
+def before_the_new_log(world: BranchWorld) -> Request:
+    """Names a position that only the left state has. In the engine a restored state's log begins behind a gap."""
+
+    def with_a_gap(cluster: LakebaseCluster, observed: Observed) -> Plan:
+        assert observed.description is not None
+        return plan(cluster, replace(observed, description=replace(observed.description, start_lsn=Lsn(at + 50))))
+
+    restore(world)
+    at = parse_lsn(world.host.status.restores[0].lsn)
+    world.tick(200)
+    world.planner = with_a_gap
+    return world.ask(RequestKind.RESTORE, format_lsn(Lsn(at + 1)))
+
+
 BAD_REQUESTS: list[tuple[Callable[[BranchWorld], Request], str]] = [
     (lambda world: world.ask(RequestKind.PREVIEW, "2030-01-01T00:00:00Z"), "is in the future, it is 2027-01-15T"),
     (lambda world: world.ask(RequestKind.RESTORE, "2027-01-15 08:00"), "has no time zone: add Z for UTC"),
@@ -83,6 +99,7 @@ BAD_REQUESTS: list[tuple[Callable[[BranchWorld], Request], str]] = [
     (lambda world: world.ask(RequestKind.UNDO), "no earlier state is kept: a restore can be undone only for"),
     (in_a_left_state, "go back to that state with restore --undo first"),
     (lambda world: in_a_left_state(world, 25 * HOUR_MS), "is not kept any more: name a time up to 2027-01-15T"),
+    (before_the_new_log, "Z: go back to that state with restore --undo first"),
     (asked_long_ago, "ask again, and check the clocks"),
     (during_another, "another restore is under way"),
     (while_fenced, "the lakebase is fenced: release it first"),
@@ -159,6 +176,33 @@ def test_a_lost_status_takes_no_commit_position_from_another_state() -> None:
     rounds(world, 1)
     assert parse_lsn(world.host.status.commit_lsn) <= world.storage.data[world.storage.list.main].end
     world.settle()
+
+
+def test_an_old_report_under_a_reused_name_gives_no_commit_position() -> None:
+    """Regression: an operator that had slept through a restore took the old primary's last report for a new replica's."""
+    world = ready()
+    world.tick(200)
+    rounds(world, 1, operator=1)
+    restore(world)
+    world.declare(compute=demo(compute={"replicas": 3}).spec.compute)
+    world.settle()
+    world.host.operators[1].cut_off.add("demo-0")
+    world.declare(paused=True)
+    rounds(world, 2, operator=1)
+    assert world.members.by_name["demo-0"].branch == world.storage.list.main
+    assert parse_lsn(world.host.status.commit_lsn) <= world.storage.data[world.storage.list.main].end
+
+
+def test_the_time_for_an_undo_counts_from_the_switch() -> None:
+    """Regression: a long phase `commit` used it up."""
+    world = ready()
+    ask_for_restore(world)
+    reach(world, RestorePhase.COMMIT)
+    world.now += 25 * HOUR_MS
+    world.settle()
+    kept = world.host.status.kept[0]
+    assert kept.until_ms == kept.left_ms + 24 * HOUR_MS
+    assert kept.until_ms - world.storage.list.branches[0].expires_ms <= 60_000
 
 
 def test_a_restore_whose_state_is_removed_fails() -> None:

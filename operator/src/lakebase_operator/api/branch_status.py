@@ -35,6 +35,8 @@ class BranchEntry(OperatorModel):
     name: str
     branch: str
     state: BranchState
+    uid: str = ""
+    """The Branch's `metadata.uid`, if that is not `branch`: the Branch was restored from a backup, or has `spec.id`."""
     parent: str = ""
     """Name of the branch that it was made of; empty for the lakebase itself."""
     parent_branch: str = ""

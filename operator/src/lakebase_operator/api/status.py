@@ -310,6 +310,9 @@ class Bootstrap(OperatorModel):
     """The declared user and database exist, and so do the operator's objects in the schema `lakebase`."""
     is_prepared: bool = False
     """In a branch or a restored state: the primary runs with the declared settings, and clients may connect."""
+    prepared_lsn: str = ""
+    prepared_ms: int = 0
+    """In a branch with `onCreateSQL`: a position and a time behind those statements. No branch is made of an earlier moment."""
 
 
 class Grants(OperatorModel):

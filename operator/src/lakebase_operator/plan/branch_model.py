@@ -38,6 +38,8 @@ class DeclaredBranch:
     """The manifest names the UUID of a branch that object storage has already, so none is made."""
     mistake: str = ""
     """Why the manifest is refused, for people. Such a branch is neither made nor removed, and does not expire."""
+    uid: str = ""
+    """The manifest's `metadata.uid`; empty if it is unknown."""
     refusal: str = ""
     """Why the branch was refused, from its own status. So the host learns what a parent has decided."""
 
@@ -58,6 +60,7 @@ class DeclaredBranch:
             shards=spec.page_servers.shards,
             on_create_sql=spec.on_create_sql,
             exists=bool(spec.id) or identity is not None,
+            uid=branch.metadata.uid,
             refusal=refused.message if refused is not None else "",
         )
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 from lakebase_operator.api.branch import BRANCHES_MAX
 from lakebase_operator.api.branch_status import BranchEntry, BranchState
-from lakebase_operator.api.moments import format_time, parse_moment
+from lakebase_operator.api.moments import Time, format_time, parse_moment
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.plan.branch_list import (
     current_list,
@@ -110,6 +110,12 @@ def _of_host(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[Bra
         elif (entry := _declared_entry(draft, branch, entry, found, declared)) is not None:
             claimed.add(entry.branch)
             yield entry
+    # A Branch from a backup has its UUID only in its status. If it loses that, it was not deleted, and its data stays.
+    uids = {branch.uid for branch in declared if branch.uid}
+    for entry in stored.branches:
+        if entry.state is BranchState.MADE and entry.uid in uids and entry.branch not in claimed:
+            claimed.add(entry.branch)
+            yield entry.model_copy(update={"state": BranchState.UNCLAIMED, "uid": "", "expires_ms": 0})
     if found is None:
         yield from (it for it in stored.branches if it.state is BranchState.UNCLAIMED and it.branch not in claimed)
         return
@@ -140,7 +146,8 @@ def _declared_entry(
     entry = entry or BranchEntry(name=branch.name, branch=branch.branch, state=BranchState.WAITING)
     if entry.state in ENDED:
         return entry
-    entry = entry.model_copy(update={"parent": branch.parent, "expires_ms": branch.expires_ms})
+    uid = "" if branch.uid == branch.branch else branch.uid
+    entry = entry.model_copy(update={"uid": uid, "parent": branch.parent, "expires_ms": branch.expires_ms})
     if 0 < branch.expires_ms <= draft.observed.now_ms:
         text = f"it expired at {format_time(branch.expires_ms)}, and its data is gone: delete it, or make it anew"
         return _ended(entry, BranchState.EXPIRED, text)
@@ -246,7 +253,16 @@ def _position(draft: Draft, log: Log, branch: DeclaredBranch) -> tuple[str, int]
         return lsn if isinstance(lsn, Impossible | NotYet) else (format_lsn(lsn), draft.observed.now_ms)
     moment = parse_moment(branch.at)
     found = find_moment(draft, log, moment, branch.branch)
-    return found if isinstance(found, Impossible | NotYet) else (format_lsn(found.lsn), time_of(moment, found))
+    if isinstance(found, Impossible | NotYet):
+        return found
+    state = draft.stored.bootstrap
+    first = parse_lsn(state.prepared_lsn or "0/0")
+    # A later time resolves to an earlier position if nothing was committed since.
+    is_later = isinstance(moment, Time) and moment.unix_ms >= state.prepared_ms
+    if found.lsn < first and not is_later:
+        since = f"{state.prepared_lsn} or {format_time(state.prepared_ms + 999)}"
+        return Impossible(f"the onCreateSQL of {draft.name} may not have run by then: name a moment from {since} on")
+    return format_lsn(max(found.lsn, first)), time_of(moment, found)
 
 
 def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEntry:

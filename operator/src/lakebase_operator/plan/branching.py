@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
 from lakebase_operator.api.moments import Moment, Time, format_time
-from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch_list import metadata_server
 from lakebase_operator.plan.branch_model import (
@@ -149,25 +149,40 @@ def _trouble(draft: Draft, calls: list[Applied]) -> NotYet:
 
 def _mistake_in(draft: Draft, log: Log, moment: Moment) -> str:
     """Why the status' state has no such moment, as far as the planner can tell; otherwise empty."""
-    if not isinstance(moment, Time):
+    if isinstance(moment, Time):
+        named, record = format_time(moment.unix_ms), _restore_that_left(draft, moment.unix_ms)
+        if moment.unix_ms > draft.observed.now_ms + _CLOCKS_DIFFER_MS_MAX:
+            return f"{named} is in the future, it is {format_time(draft.observed.now_ms)}: check the time and its zone"
+    else:
+        named, record = format_lsn(moment), _restore_that_skipped(draft, log, moment)
         written = max(acceptor.log.flush_lsn for acceptor in log.acceptors.values())
-        text = (
-            f"{format_lsn(moment)} is not written yet: the log ends at {format_lsn(written)}; name an earlier position"
-        )
-        return text if moment > written else ""
-    if moment.unix_ms > draft.observed.now_ms + _CLOCKS_DIFFER_MS_MAX:
-        now = format_time(draft.observed.now_ms)
-        return f"{format_time(moment.unix_ms)} is in the future, it is {now}: check the time and its zone"
-    record = _restore_that_left(draft, moment.unix_ms)
+        if moment > written:
+            return f"{named} is not written yet: the log ends at {format_lsn(written)}; name an earlier position"
     if record is None:
         return ""
-    text = (
-        f"{format_time(moment.unix_ms)} belongs to a state that was left by the {record.kind.value.lower()} of "
-        f"{format_time(record.finished_ms)}"
-    )
+    text = f"{named} belongs to a state that was left by the {record.kind.value.lower()} of {format_time(record.finished_ms)}"
     if any(state.branch == record.from_branch for state in draft.stored.kept):
         return f"{text}: go back to that state with restore --undo first"
-    return f"{text}, and is not kept any more: name a time up to {format_time(record.at_ms)}, or a later one than that"
+    last = f"a time up to {format_time(record.at_ms)}" if isinstance(moment, Time) else f"a position up to {record.lsn}"
+    return f"{text}, and is not kept any more: name {last}, or a moment after that {record.kind.value.lower()}"
+
+
+def _restore_that_skipped(draft: Draft, log: Log, lsn: Lsn) -> RestoreRecord | None:
+    """The restore that went back to before this position, and whose new log begins behind it."""
+    identity, description = draft.stored.identity, draft.observed.description
+    branch = identity.branch if identity else ""
+    segment_bytes = max(acceptor.log.segment_bytes for acceptor in log.acceptors.values())
+    for record in draft.stored.restores:
+        if record.problem or record.kind is not RestoreKind.RESTORE or record.branch != branch:
+            continue
+        at, branch = parse_lsn(record.lsn), record.from_branch
+        if lsn <= at:
+            continue
+        if description is not None and description.identity.branch == record.branch:
+            return record if lsn < description.start_lsn else None
+        # The log of an earlier state began with the next segment at the earliest.
+        return record if lsn // segment_bytes == at // segment_bytes else None
+    return None
 
 
 def _restore_that_left(draft: Draft, time_ms: int) -> RestoreRecord | None:

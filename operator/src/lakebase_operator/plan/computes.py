@@ -128,7 +128,9 @@ def highest_commit_lsn_seen(draft: Draft, log: Log) -> Lsn:
     # A status that was lost does not tell the states apart yet, and the log of another state may be longer.
     own = ("", draft.stored.identity.branch if draft.stored.identity else "")
     answers = [
-        last.report for name, last in observed.computes.items() if last.report and state_of(observed, name) in own
+        last.report
+        for name, last in observed.computes.items()
+        if last.report is not None and state_of(observed, name) in own and not _is_earlier(draft, name, last.report)
     ]
     # Replicas have no term.
     found += [report.commit_lsn for report in answers if report.term == 0 or report.term >= term]
@@ -136,6 +138,12 @@ def highest_commit_lsn_seen(draft: Draft, log: Log) -> Lsn:
         if server.report is not None and state_of(observed, name) in own:
             found += [server.report.commit_lsn, server.report.ingested_lsn]
     return max([*found, last_commit_lsn(draft)])
+
+
+def _is_earlier(draft: Draft, name: str, report: ComputeReport) -> bool:
+    """Whether the last report is from an earlier compute of this name, which may have belonged to another state."""
+    member = draft.observed.members.get(name)
+    return member is not None and member.labels.get("writer", report.writer) != report.writer
 
 
 def last_commit_lsn(draft: Draft) -> Lsn:

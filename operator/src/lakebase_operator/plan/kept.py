@@ -43,7 +43,7 @@ def _follow_list(draft: Draft, found: BranchList) -> None:
     left = sorted((listed for listed in unknown if listed.expires_ms), key=lambda listed: -listed.expires_ms)
     # A status from a backup does not know that a state has served again since, and is kept for longer.
     staying = tuple(
-        state.model_copy(update={"until_ms": listed.expires_ms})
+        state.model_copy(update={"until_ms": max(state.until_ms, listed.expires_ms)})
         for state in stored.kept
         if (listed := found.get(state.branch)) is not None
     )

@@ -5,6 +5,7 @@ operator, and runs neither subscriptions nor scheduled jobs. Leaving that costs 
 """
 
 from lakebase_operator.api.branch_status import RestoreKind
+from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
@@ -49,5 +50,11 @@ def note_prepared(draft: Draft, log: Log) -> None:
         return
     member = draft.observed.members.get(stored.primary)
     is_current = member is not None and member.running and not member.leaving and stored.primary not in draft.outdated
-    if is_current and is_primary(current_report(draft, stored.primary), stored.term):
-        draft.note(bootstrap=draft.status.bootstrap.model_copy(update={"is_prepared": True}))
+    report, host = current_report(draft, stored.primary), draft.observed.host
+    if not is_current or report is None or not is_primary(report, stored.term):
+        return
+    changes: dict[str, object] = {"is_prepared": True}
+    if host is not None and host.declared.on_create_sql:
+        lsn = max(report.commit_lsn, report.end_of_log or report.commit_lsn)
+        changes |= {"prepared_lsn": format_lsn(lsn), "prepared_ms": draft.observed.now_ms}
+    draft.note(bootstrap=draft.status.bootstrap.model_copy(update=changes))

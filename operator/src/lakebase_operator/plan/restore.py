@@ -121,10 +121,10 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
     """Has the successor stored as main. Then it becomes the status' state, and the old one gets the term that fences it."""
     stored, successor, (version, main) = draft.stored, restore.successor, newest_main(draft)
     assert successor is not None, "the phase `start` ends only with a successor"
-    until_ms = restore.phase_started_ms + draft.spec.retention.undo_for
+    now_ms, undo_for = draft.observed.now_ms, draft.spec.retention.undo_for
     if main == restore.branch and version > stored.branch_list_version:
         term = max(stored.term, log.term) + 1
-        left = KeptState(branch=restore.from_branch, term=term, left_ms=draft.observed.now_ms, until_ms=until_ms)
+        left = KeptState(branch=restore.from_branch, term=term, left_ms=now_ms, until_ms=now_ms + undo_for)
         # The present grants of the safekeepers stay, since they count restarts.
         known = {grant.member for grant in stored.safekeepers}
         safekeepers = (*stored.safekeepers, *(grant for grant in successor.safekeepers if grant.member not in known))
@@ -150,6 +150,8 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
         draft.wait("restore: waits for a majority of the safekeepers")
         return
     server = page_server(draft.name, successor.shards[0].shard)
+    # The list's time counts if the status is lost. It moves by whole minutes, since new steps bring rounds at once.
+    until_ms = max(restore.phase_started_ms, now_ms - now_ms % 60_000) + undo_for
     draft.do(SetMain(server, restore.branch, restore.from_branch, until_ms))
     draft.wait("restore: waits for object storage to take the new state as the main one")
 
