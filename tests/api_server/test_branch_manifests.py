@@ -1,10 +1,13 @@
 """Manifests of branches on a real API server: which are refused, at their creation and as a change. No operator runs."""
 
+import asyncio
 import json
 
 import pytest
 import yaml
 
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.credentials import find_access
 from lakebase_testing.examples import branch_examples, example_manifest
 from lakebase_testing.kubernetes import CommandFailed, Namespace
 
@@ -74,3 +77,26 @@ def test_statements_can_be_corrected_until_they_have_run(namespace: Namespace) -
     namespace.kubectl("patch", "branch/anonymous", "--subresource=status", "--type=merge", "--patch", prepared)
 
     assert "spec.onCreateSQL: it was carried out" in refusal(namespace, corrected)
+
+
+def test_a_branch_without_a_spec_is_invalid_only_while_its_namespace_is_not_being_deleted(namespace: Namespace) -> None:
+    """The operator relies on this order of checks before it removes a deleted branch's data (`deleted_branches.py`)."""
+    going = Namespace("going", has_object_store=False)
+    going.delete(wait=False)
+
+    def status(where: Namespace) -> int:
+        async def ask() -> None:
+            api, meta = Api(find_access()), {"name": "pr", "namespace": where.name}
+            try:
+                await api.create(
+                    {"apiVersion": "lakebase.dev/v1alpha1", "kind": "Branch", "metadata": meta}, dry_run=True
+                )
+            finally:
+                await api.close()
+
+        with pytest.raises(ApiFailed) as refused:
+            asyncio.run(ask())
+        return refused.value.status
+
+    assert status(namespace) == 422
+    assert status(going) in (403, 404)

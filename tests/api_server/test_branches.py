@@ -1,16 +1,14 @@
 """Branches and restores with a real API server, garbage collector and operator. The members are simulated, and have no rows.
 
-The tests share one lakebase, and each begins with what the one before has left.
+Expiry, and the deletion of the lakebase or of the definition: `test_many_branches.py`.
 """
 
 import base64
-import json
-from pathlib import Path
 
 import pytest
 
-from lakebase_testing.kubernetes import TOP, Lakebase, kubectl, run, wait_for
-from lakebase_testing.kubernetes_branch import Branch, listed_branches, typed_status
+from lakebase_testing.kubernetes import Lakebase, run, wait_for
+from lakebase_testing.kubernetes_branch import Branch, listed_branches, typed_status, uuid_of
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
 
@@ -21,19 +19,6 @@ def branch(lakebase: Lakebase) -> Branch:
     found = Branch(lakebase, "pr-1").apply()
     found.wait_ready(60)
     return found
-
-
-def uuid_of(found: Lakebase) -> str:
-    """Returns the UUID of a branch, or of the state that a lakebase serves."""
-    identity = typed_status(found).identity
-    assert identity is not None
-    return identity.branch
-
-
-def stored(simulation: Simulation) -> set[str]:
-    """Returns the UUIDs in the newest branch list in object storage."""
-    newest = max(Path(simulation.object_storage.removeprefix("file://")).glob("*/branch-lists/*"))
-    return {each["branch"] for each in json.loads(newest.read_text())["branches"]}
 
 
 def certificate(found: Lakebase, member: str, field: str) -> str:
@@ -86,57 +71,15 @@ def test_a_restore_and_its_undo_replace_the_members_and_leave_branches_alone(
 def test_a_deleted_branch_goes_with_its_objects_and_its_name_is_free_at_once(
     simulation: Simulation, lakebase: Lakebase, branch: Branch
 ) -> None:
-    """A pipeline deletes and applies one name again and again. A branch of the deleted one stays."""
-    child = Branch(lakebase, "child").apply(parent=branch.name)
-    child.wait_ready(60)
+    """A pipeline deletes and applies one name again and again."""
     earlier = uuid_of(branch)
 
     lakebase.namespace.kubectl("delete", branch.resource, branch.name)
     branch.apply().wait_ready(60)
 
-    assert uuid_of(branch) != earlier
     assert uuid_of(branch) in certificate(branch, "pr-1-0", "-subject")
-    assert stored(simulation) & {earlier, uuid_of(branch), uuid_of(child)} == {uuid_of(branch), uuid_of(child)}
+    assert simulation.stored_branches(lakebase.status()) & {earlier, uuid_of(branch)} == {uuid_of(branch)} != {earlier}
 
-    expired = uuid_of(child)
-    child.change(expiresAfter="1s")
+    branch.delete()
 
-    child.wait_phase("Expired")
-    wait_for("its members and data are gone", lambda: not child.pods() and expired not in stored(simulation), 60)
-    child.delete()
-    wait_for("all of it is gone", lambda: not child.objects() and set(listed_branches(lakebase)) == {"pr-1"}, 30)
-
-
-def test_a_branch_waits_for_its_deleted_lakebase(lakebase: Lakebase, branch: Branch) -> None:
-    """With `Retain`, the same manifest finds the lakebase's data again, and that of its branches."""
-    before, found = uuid_of(branch), json.loads(lakebase.namespace.kubectl("get", "lakebase/demo", "-o", "json"))
-
-    lakebase.delete()
-
-    wait_for("the branch has no pods", lambda: not branch.pods(), 60)
-    assert branch.condition("Ready").startswith("LakebaseMissing: there is no LakebaseCluster demo")
-
-    again = {**found, "metadata": {"name": "demo"}, "status": None}
-    lakebase.namespace.kubectl("apply", "-f", "-", text=json.dumps(again))
-
-    branch.wait_ready(60)
-    assert uuid_of(branch) == before
-
-
-def test_branches_keep_their_data_when_their_definition_goes_and_are_managed_when_it_is_back(
-    simulation: Simulation, lakebase: Lakebase, branch: Branch, operator: OperatorProcess
-) -> None:
-    """`kubectl delete -f crds/` deletes all Branches before any lakebase. An upgrade without the definition looks the same."""
-    before, primary = uuid_of(branch), lakebase.primary()
-
-    kubectl("delete", "crd", branch.resource)
-    try:
-        wait_for("the operator has noticed", lambda: "Branches are not managed" in operator.process.log_text(), 30)
-        wait_for("the branch's pods are gone", lambda: not branch.pods(), 60)
-        simulation.kill(primary)
-        wait_for("the lakebase fails over", lambda: lakebase.primary() != primary, 30)
-        assert before in stored(simulation)
-    finally:
-        kubectl("apply", "-f", str(TOP / "crds" / "branches.yaml"))
-
-    wait_for("the deleted branch's data goes", lambda: before not in stored(simulation), 60)
+    wait_for("all of it is gone", lambda: not branch.objects() and not listed_branches(lakebase), 30)

@@ -48,6 +48,13 @@ def typed_status(found: Lakebase) -> ClusterStatus:
     return ClusterStatus.model_validate(found.status())
 
 
+def uuid_of(found: Lakebase) -> str:
+    """Returns the UUID of a branch, or of the state that a lakebase serves."""
+    identity = typed_status(found).identity
+    assert identity is not None
+    return identity.branch
+
+
 def listed_branches(lakebase: Lakebase) -> dict[str, str]:
     """Returns the state of each branch in the lakebase's status, by name."""
     return {entry.name: entry.state.value for entry in typed_status(lakebase).branches}

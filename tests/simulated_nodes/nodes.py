@@ -234,7 +234,8 @@ class Nodes:
     async def _end(self, container: Container, exit_code: int, *, hand_over: bool = False) -> None:
         member = container.member
         for _ in range(_HAND_OVER_LOOKS if hand_over else 0):
-            if not isinstance(member, Agent) or member.role is not ComputeRole.PRIMARY:
+            # As the real hook does, stop waiting for a primary that has no quorum.
+            if not isinstance(member, Agent) or member.role is not ComputeRole.PRIMARY or not member.quorum:
                 break
             await asyncio.sleep(_RETRY_SECONDS)
         self._stop(container.pod)

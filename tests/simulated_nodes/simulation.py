@@ -11,11 +11,11 @@ import json
 import shutil
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from types import TracebackType
-from typing import Self
+from typing import Self, cast
 
 from aiohttp import web
 
@@ -104,6 +104,12 @@ class Simulation:
     def kill(self, compute: str) -> None:
         """Stops a compute as SIGKILL would."""
         asyncio.run_coroutine_threadsafe(self._nodes.kill(compute), self._loop).result(_CALL_SECONDS)
+
+    def stored_branches(self, status: Mapping[str, object]) -> set[str]:
+        """Returns the UUIDs in the newest branch list of the lakebase that has this status."""
+        cluster = cast("dict[str, str]", status["identity"])["cluster"]
+        newest = max((self.directory / "objects" / cluster / "branch-lists").iterdir())
+        return {each["branch"] for each in json.loads(newest.read_text())["branches"]}
 
     def cut_watches(self) -> None:
         """Aborts all API responses in progress, including watches."""

@@ -46,6 +46,8 @@ _log = logging.getLogger("lakebase.operator")
 _REQUEST_SECONDS = 10
 _VANISHED_SECONDS = 60.0
 _REMOVAL_SECONDS = 10.0
+# Branches wait for their turn among themselves, so that fifty new ones delay no lakebase's round by more than a few of theirs.
+_BRANCHES_OBSERVED_MAX = 4
 UI_PORT = 8081
 """The web page's port, on loopback."""
 
@@ -64,6 +66,7 @@ class Fleet(Collector):
         self._ending: set[asyncio.Task[None]] = set()
         self._is_closed = False
         self._share = TimeShare(lambda: len(self._reconcilers) + len(self._branches))
+        self._share_of_branches = TimeShare(self._share.lakebases, _BRANCHES_OBSERVED_MAX)
         # UIDs of lakebases deleted with `Retain`. Their removal note may still exist, if the policy changed just before the
         # deletion or while they were paused.
         self._retained: set[str] = set()
@@ -142,7 +145,7 @@ class Fleet(Collector):
             self._start(key, self._reconcilers[key][1].found)
 
     def _reconciler(self, found: Object, family: Family, host: ClusterReconciler | None = None) -> ClusterReconciler:
-        shared = self._settings, plan, self._share
+        shared = self._settings, plan, self._share if host is None else self._share_of_branches
         return ClusterReconciler(self._api, self.objects, self.nodes, found, *shared, family, host)
 
     def _host(self, namespace: str, name: str) -> ClusterReconciler | None:

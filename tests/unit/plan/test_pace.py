@@ -6,7 +6,10 @@ import pytest
 
 from control_plane.observations import changing
 from control_plane.scenes import cluster, look, ready, silent, with_compute
+from lakebase_operator.api.branch_status import BranchEntry, BranchState
 from lakebase_operator.api.quantities import Lsn
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
 from lakebase_operator.plan.pace import PATIENCE_SECONDS, STEP_SECONDS, glance_seconds, is_same, round_seconds
@@ -134,3 +137,18 @@ def test_a_glance_sees_what_matters(well: Observed) -> None:
         replace(said, last_error="no space"),
     ):
         assert not is_same(said, other)
+
+
+@pytest.mark.parametrize(
+    ("state", "expected"), [(BranchState.WAITING, 5.0), (BranchState.MAKING, 5.0), (BranchState.MADE, 0.1)]
+)
+def test_a_branch_does_not_poll_until_its_parent_has_made_it(
+    well: Observed, state: BranchState, expected: float
+) -> None:
+    """Regression: fifty new branches filled the operator's core while their parent made one at a time, and it lost its lease."""
+    assert well.stored is not None
+    listing = well.stored.status.model_copy(update={"branches": (BranchEntry(name="pr", branch="b", state=state),)})
+    observed = replace(well, stored=None, host=Host("demo", listing, DeclaredBranch("pr", "b")))
+    waiting = Plan(ClusterStatus(phase="Bootstrapping"), waiting=("branch: waits",))
+
+    assert seconds(observed, still=1, decided=waiting) == expected

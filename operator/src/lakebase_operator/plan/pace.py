@@ -7,6 +7,7 @@ primary just as soon. A change seen in a glance, or reported by the platform, tr
 
 from dataclasses import replace
 
+from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.quantities import NO_LSN
 from lakebase_operator.api.status import MemberCounts
 from lakebase_operator.plan.computes import is_primary
@@ -56,8 +57,16 @@ def round_seconds(
     """
     if plan.steps and still_seconds == 0:
         return STEP_SECONDS
-    status = plan.status
-    is_new_branch = observed.host is not None and status.phase == "Bootstrapping"
+    status, host = plan.status, observed.host
+    calm = min(max(CALM_SECONDS_MIN, lakebases / CALM_ROUNDS_PER_SECOND), CALM_SECONDS_MAX) * (0.5 + chance)
+    if (
+        host is not None
+        and status.identity is None
+        and (host.entry is None or host.entry.state is not BranchState.MADE)
+    ):
+        # The status that lists the branch as made wakes it. Fifty that polled would leave their parent no time to make them.
+        return max(usual_seconds, calm)
+    is_new_branch = host is not None and status.phase == "Bootstrapping"
     is_urgent = is_new_branch or any(
         change is not None for change in (status.failover, status.resharding, status.restore)
     )
@@ -65,7 +74,6 @@ def round_seconds(
         return min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND))
     if _is_changing(observed, plan) and still_seconds < PATIENCE_SECONDS:
         return usual_seconds
-    calm = min(max(CALM_SECONDS_MIN, lakebases / CALM_ROUNDS_PER_SECOND), CALM_SECONDS_MAX) * (0.5 + chance)
     report = observed.computes.get(plan.status.primary, LastReport[ComputeReport]()).now
     if plan.status.primary and report is None and plan.status.holds("WriteQuorum"):
         # The primary does not answer the operator, but may be writing. A glance could not tell that from its death.

@@ -58,11 +58,11 @@ _EVENTS_MAX = 20
 class TimeShare:
     """Shares the operator's time among its lakebases."""
 
-    def __init__(self, lakebases: Callable[[], int] = lambda: 1) -> None:
-        """lakebases: returns the current number of lakebases."""
+    def __init__(self, lakebases: Callable[[], int] = lambda: 1, observed_max: int = _OBSERVED_MAX) -> None:
+        """lakebases: returns the current number of lakebases; observed_max: how many of this share are observed at once."""
         self.lakebases = lakebases
         # Semaphores are first come, first served, so no lakebase starves.
-        self._observing = asyncio.Semaphore(_OBSERVED_MAX)
+        self._observing = asyncio.Semaphore(observed_max)
         self._observing_first = asyncio.Semaphore(_FIRST_OBSERVED_MAX)
 
     def turn(self, *, is_first: bool) -> asyncio.Semaphore:
