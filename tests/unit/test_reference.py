@@ -34,7 +34,7 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
         ("custom-resources.md", "| `safekeepers.storage.size` | size: `20Gi` | `20Gi` |"),
         ("custom-resources.md", "| `objectStorage.url` | text | required |"),
         ("chart.md", "| `images.pullPolicy` | `Always`, `IfNotPresent`, `Never` | `IfNotPresent` |"),
-        ("lakebase-operator.md", "| `-f, --file FILE` | manifest: a LakebaseCluster |"),
+        ("lakebase-operator.md", "| `-f, --file FILE` | manifest: a LakebaseCluster, Branches, or both |"),
         ("kubectl-lakebase.md", "| `--to COMPUTE` | the new primary (default: the most advanced replica) |"),
         ("configuration.md", '| `disk.headroom` | size | `"256MiB"` | restart | Free space'),
         ("configuration.md", '| `retention.lease_period` | duration | `"10min"` | restart |'),

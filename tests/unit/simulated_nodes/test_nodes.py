@@ -49,7 +49,7 @@ class Refusing:
             "status": {"phase": "Pending"},
         }
         self._store.write(f"/api/v1/pods/{name}", pod)
-        files: Object = {"compute.toml": f'writer = "{name}"'}
+        files: Object = {"compute.toml": f'writer = "{name}"\nbranch = "b"'}
         for path, data in ((f"configmaps/{name}", files), (f"secrets/{certificate(name)}", self._tls)):
             self._store.write(f"{_SHOP}/{path}", {"metadata": {}, "data": data})
 
