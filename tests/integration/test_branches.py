@@ -289,3 +289,11 @@ def check_confined(lakebase: LocalLakebase, branch: LocalBranch) -> None:
 
     assert succeeding(parent) == ["true", *programs]
     assert succeeding(branch.superuser()) == ["true"]
+    if shortcomings():
+        return
+    own = branch.directory.volume(branch.status().primary)
+    [socket], [parents] = (list((place / "run").glob(".s.PGSQL.*[0-9]")) for place in (own / "data", data))
+    with as_superuser(branch.superuser()) as connection:
+        connection.execute(sql.SQL("copy (select where false) to program {}").format(f"test ! -e {own}/identity"))
+        connection.execute(sql.SQL("copy (select where false) to program {}").format(f"ln -sf {parents} {socket}"))
+    assert "it is no socket" in refusal(lakebase, "orphans", "--branch", branch.name)

@@ -1,8 +1,10 @@
 """Declaring, reading and removing the branches of a directory. No member runs."""
 
 import asyncio
+import json
 import shutil
 import socket
+import uuid
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -12,8 +14,8 @@ from lakebase_operator.__main__ import main
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry, BranchState
 from lakebase_operator.api.manifest import parse_branch
-from lakebase_operator.api.status import ClusterStatus, ComputeGrant
-from lakebase_operator.platform.local import branches
+from lakebase_operator.api.status import ClusterStatus, ComputeGrant, Identity, ShardGrant
+from lakebase_operator.platform.local import branches, takeover
 from lakebase_operator.platform.local.branch_commands import check_branches
 from lakebase_operator.platform.local.branches import MANIFEST, change_branch, create_branch, delete_branch, is_deleted
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, is_free, owner_of
@@ -255,6 +257,26 @@ def test_a_removed_compute_gives_its_ports_back_unless_it_may_start_again(host: 
     site.forget_removed(ClusterStatus(computes=(ComputeGrant(name="demo-1", writer=""),)))
 
     assert {what.split()[0] for what in host.ports.all()} == {"demo-1"}
+
+
+def test_inherited_layers_do_not_hide_that_a_copy_is_outdated(host: Directory, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: their files begin with a UUID, and counted as newer than any layer that the original had written since."""
+    grant = ShardGrant(shard=0, begin=0, end=1 << 32, generation=1)
+    write_status(host, None, ClusterStatus(identity=Identity(cluster="c", branch="b"), shards=(grant,)))
+    layers = host.volume("demo-ps-0") / "data" / "layers"
+    layers.mkdir(parents=True)
+    (layers / f"{uuid.UUID(int=0xF << 124)}_{0:08x}-{1:016x}-{9:016x}.layer").touch()
+    shards = [{"shard": 0, "generation": 1, "newest_layer": f"{0:08x}/{1:016x}-{2:016x}"}]
+    answers = {"branches": {"version": 0, "main": "b", "branches": []}, "shards": shards}
+
+    def inspect(what: str, *_: str) -> str:
+        return json.dumps(answers[what])
+
+    monkeypatch.setattr(takeover, "_inspect", inspect)
+
+    assert takeover.is_older(host, "file:///objects")
+    (layers / f"{0:08x}-{1:016x}-{2:016x}.layer").touch()
+    assert not takeover.is_older(host, "file:///objects")
 
 
 def test_a_taken_port_of_one_branch_leaves_the_others_alone(host: Directory) -> None:

@@ -177,6 +177,19 @@ def test_bytes_go_both_ways_and_so_does_the_end(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
+@pytest.mark.parametrize("is_directory", [False, True], ids=["the socket", "its directory"])
+def test_no_connection_is_handed_over_through_a_link(tmp_path: Path, is_directory: bool) -> None:
+    """A branch's superuser could lead the branch's port to the lakebase."""
+    (tmp_path / "link").symlink_to(tmp_path if is_directory else tmp_path / "c.socket")
+    path = tmp_path / "link" / "c.socket" if is_directory else tmp_path / "link"
+
+    async def story(it: Scene) -> None:
+        await it.set([], [Target("linked", "127.0.0.1", 1, str(path)), it.b.target])
+        assert [await it.name(Port.READ_ONLY) for _ in range(3)] == ["b", "b", "b"]
+
+    run(tmp_path, story)
+
+
 def test_a_connection_to_a_member_that_left_is_reset(tmp_path: Path) -> None:
     """The client must not continue to talk to an old primary; its next connection reaches the new one."""
 

@@ -140,6 +140,18 @@ def clear(directory: Path) -> None:
             entry.unlink()
 
 
+def remove_tree(directory: Path) -> None:
+    """Removes a directory, also if its owner has closed directories in it. Follows no links. Raises: OSError."""
+    try:
+        shutil.rmtree(directory)
+    except PermissionError:
+        for parent, names, _ in os.walk(directory):
+            for path in (Path(parent, name) for name in names):
+                if not path.is_symlink():
+                    path.chmod(0o700)
+        shutil.rmtree(directory)
+
+
 def last_line(log: Path) -> str:
     """Returns the last line of a log, cut to a bearable length."""
     if not log.exists():

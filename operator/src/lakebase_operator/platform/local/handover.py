@@ -5,6 +5,8 @@ import socket
 import struct
 from pathlib import Path
 
+from lakebase_operator.platform.local.sockets import pinned
+
 _NAME = "\0lakebase/"
 _FIRST, _AGAIN = b"F", b"A"
 _TAKEN, _READ = b"T", b"R"
@@ -33,7 +35,8 @@ class Offer:
         try:
             self._control.setblocking(False)
             self._control.bind(f"{_NAME}{address}/{secrets.token_hex(8)}")
-            self._control.connect(str(path))
+            with pinned(path) as socket_path:
+                self._control.connect(socket_path)
             socket.send_fds(self._control, [_AGAIN + earlier if earlier else _FIRST], [client.fileno()])
         except OSError:
             self._control.close()

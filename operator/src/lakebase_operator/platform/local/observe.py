@@ -12,6 +12,8 @@ from lakebase_operator.plan.model import (
     Observed,
     ObservedMember,
 )
+from lakebase_operator.plan.reports import CallProblem
+from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import clusters_in, read_description
 from lakebase_operator.platform.local.certificates import Authority
@@ -165,6 +167,9 @@ class Observer:
         return Endpoints(first, tuple(target.member for target in forwarded.read_only))
 
     async def _probe(self) -> bool:
+        if not self._endpoints().read_write:
+            # The forwarder would say the same only after 50 ms, which each round of a start or a restore would wait for.
+            raise CallFailed(CallProblem.OTHER, "the read-write endpoint leads to no compute")
         # Read once: the file has the ports of all branches.
         self._read_write_port = self._read_write_port or self._directory.endpoint(READ_WRITE)
         return await probe(LOOPBACK, self._read_write_port)

@@ -110,7 +110,8 @@ class LocalSite:
             shown=list(
                 map(os.fspath, (directory.member(name), directory.certificates, directory.authority / "ca.pem"))
             ),
-            writable=os.fspath(directory.volume(name)),
+            # Not the whole volume: the operator reads its `identity`.
+            writable=os.fspath(directory.volume(name) / "data"),
             secret_variables=list(_STORAGE_VARIABLES),
         )
 
@@ -147,12 +148,15 @@ class LocalSite:
             *(target.member for target in (*targets.read_write, *targets.read_only)),
         )
 
+    def socket_of(self, compute: str) -> Path:
+        """Returns the Unix socket at which a compute admits the superuser."""
+        place = self.place(compute, Role.COMPUTE)
+        return Path(place.data_dir) / "run" / f".s.PGSQL.{place.ports[Port.POSTGRES]}"
+
     def superuser_at(self, compute: str) -> str:
         """Returns libpq's connection string of the superuser, through the socket of a compute, without a database."""
-        place = self.place(compute, Role.COMPUTE)
-        return make_conninfo(
-            host=os.fspath(Path(place.data_dir) / "run"), port=place.ports[Port.POSTGRES], user="postgres"
-        )
+        port = self.place(compute, Role.COMPUTE).ports[Port.POSTGRES]
+        return make_conninfo(host=os.fspath(self.socket_of(compute).parent), port=port, user="postgres")
 
 
 class Loopback:

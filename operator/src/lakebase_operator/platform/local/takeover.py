@@ -121,5 +121,7 @@ def _inspect(what: str, url: str, *options: str) -> str:
 def _last_layer(directory: Directory, grant: ShardGrant) -> str:
     """Returns the object name of the newest layer on a shard's local disk; page servers keep their latest layers there."""
     name = page_server(directory.branch or directory.settings().name, grant.shard)
-    names = [path.stem.replace("-", "/", 1) for path in (directory.volume(name) / "data" / "layers").glob("*.layer")]
+    files = (directory.volume(name) / "data" / "layers").glob("*.layer")
+    # The files of inherited layers begin with another branch's UUID and `_`, and would sort above the branch's own.
+    names = [path.stem.replace("-", "/", 1) for path in files if "_" not in path.name]
     return max([*names, f"{grant.shard:08x}/{grant.generation:016x}-"])

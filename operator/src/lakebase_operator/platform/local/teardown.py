@@ -11,7 +11,7 @@ from collections.abc import Collection
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.branches import announce, branch_names, is_deleted, locked
 from lakebase_operator.platform.local.directory import Directory, owner_of, owner_of_port
-from lakebase_operator.platform.local.files import sync_directory
+from lakebase_operator.platform.local.files import remove_tree, sync_directory
 from lakebase_operator.platform.local.members import Phase, boot_id
 
 _REMOVED = ".removed"
@@ -28,7 +28,7 @@ def tear_down(directory: Directory) -> bool:
     if not _end_members(directory):
         return False
     for volume in directory.volumes():
-        shutil.rmtree(volume)
+        remove_tree(volume)
     removed = directory.branches / _REMOVED
     if removed.exists():
         shutil.rmtree(removed)
@@ -53,7 +53,7 @@ def remove_strays(host: Directory, name: str, busy: Collection[str]) -> None:
         for stray in map(host.of_branch, owners - known):
             if _end_members(stray):
                 for volume in stray.volumes():
-                    shutil.rmtree(volume)
+                    remove_tree(volume)
                 host.ports.release_where(lambda what, gone=stray.branch: owner_of_port(what) == gone)
 
 
