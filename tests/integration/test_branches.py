@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
+from typing import cast
 
 import psycopg
 import pytest
@@ -82,8 +83,7 @@ def wait_no_branch_is_left(lakebase: LocalLakebase) -> None:
         "the removal of the branches", lambda status: not status.branches and not status.removing
     )
     logs = lakebase.admin(f"{NAME}-sk-0").get("/v1/status")["logs"]
-    assert isinstance(logs, list)
-    assert len(logs) == 1 + len(status.kept)
+    assert len(cast("list[object]", logs)) == 1 + len(status.kept)
 
 
 def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: LocalLakebase) -> None:

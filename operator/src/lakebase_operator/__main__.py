@@ -1,6 +1,8 @@
 """Command line of the control plane."""
 
 import argparse
+import atexit
+import gc
 from collections.abc import Sequence
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
@@ -11,6 +13,8 @@ from lakebase_operator.platform.local.engine import NotReady
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Runs the command line; returns the exit status."""
+    # Skips the last collections of garbage, which walk all loaded modules: a quarter of the time of a short command.
+    atexit.register(gc.freeze)
     parser = argparse.ArgumentParser(
         prog="lakebase-operator",
         description="Control plane of Lakebase.",

@@ -267,7 +267,7 @@ def test_inherited_layers_do_not_hide_that_a_copy_is_outdated(host: Directory, m
     layers.mkdir(parents=True)
     (layers / f"{uuid.UUID(int=0xF << 124)}_{0:08x}-{1:016x}-{9:016x}.layer").touch()
     shards = [{"shard": 0, "generation": 1, "newest_layer": f"{0:08x}/{1:016x}-{2:016x}"}]
-    answers = {"branches": {"version": 0, "main": "b", "branches": []}, "shards": shards}
+    answers: dict[str, object] = {"branches": {"version": 0, "main": "b", "branches": []}, "shards": shards}
 
     def inspect(what: str, *_: str) -> str:
         return json.dumps(answers[what])
