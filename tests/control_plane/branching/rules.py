@@ -154,7 +154,8 @@ class Rules:
         """Checks a write of a status."""
         after = loop.status
         acceptors = self.members.acceptors(after.identity.branch if after.identity else "")
-        if acceptors and parse_lsn(after.commit_lsn) > max(acceptor.flush for acceptor in acceptors):
+        is_listed = after.identity is not None and self.storage.list.get(after.identity.branch) is not None
+        if is_listed and acceptors and parse_lsn(after.commit_lsn) > max(acceptor.flush for acceptor in acceptors):
             raise Violation(
                 f"the status of {loop.name} has a commit of another log, which would stop the next failover"
             )
@@ -260,7 +261,7 @@ class Rules:
         kept = {state.branch: state for state in status.kept}
         unclaimed = {entry.branch for entry in status.branches if entry.state is BranchState.UNCLAIMED}
         for each in listed.branches:
-            is_kept = each.branch in kept and kept[each.branch].end_of_log and now < each.expires_ms
+            is_kept = each.branch in kept and kept[each.branch].end_of_log and now < kept[each.branch].until_ms
             # Only a lost status forgets that a deleted Branch had the data.
             is_unclaimed = each.branch in unclaimed and self.host.was_reset
             if not each.is_made or not (each.branch in serving or is_kept or is_unclaimed):

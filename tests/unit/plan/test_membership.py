@@ -362,3 +362,15 @@ def test_a_member_of_the_log_is_not_removed_whatever_the_status_calls_it() -> No
     decided = plan(cluster(), with_status(observed, safekeepers=renamed))
 
     assert not [step for step in acts(decided) if isinstance(step, RemoveMember)]
+
+
+def test_a_new_safekeeper_that_loses_its_disk_before_it_joins_gets_another() -> None:
+    """Regression: it was neither started again nor replaced, and the change waited for ever for its answer."""
+    world = ready()
+    world.cluster = cluster(safekeepers={"count": 5})
+    for _ in range(10):
+        if "demo-sk-3" not in world.acceptors:
+            world.round(world.operators[0])
+    world.acceptors["demo-sk-3"].up, world.acceptors["demo-sk-3"].disk = False, ""
+    world.settle()
+    assert sum(acceptor.serves for acceptor in world.acceptors.values()) == 5

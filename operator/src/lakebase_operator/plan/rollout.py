@@ -174,7 +174,9 @@ def _ensure(draft: Draft, manifest: Manifest) -> list[Manifest]:
         draft.ensure(manifest)
         return []
     if not member.running:
-        if manifest.digest != member.digest or _is_due_to_start(member):
+        # Only a safekeeper that has not joined yet gets here without a disk, and the platform cannot restart it without one.
+        lacks_disk = member.role is Role.SAFEKEEPER and member.sighted and not member.disk
+        if manifest.digest != member.digest or lacks_disk or _is_due_to_start(member):
             draft.ensure(manifest)
         elif member.quick_ends:
             draft.wait(f"{manifest.name}: crashed at startup {member.quick_ends} times ({member.exit}); restarts later")
