@@ -4,6 +4,8 @@ A branch and the successor of a restore take the same steps, but find their page
 Each part leaves alone what already exists, and says what it waits for.
 """
 
+from dataclasses import replace
+
 from lakebase_operator.api.status import Configuration, SafekeeperGrant
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.computes import current_report, is_primary
@@ -247,9 +249,13 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
     if failed:
         draft.wait(f"bootstrap: the declared database: {failed[-1]}")
     database, owner = draft.spec.bootstrap.login or ("", "")
-    draft.do(
-        DeclareDatabase(stored.primary, database, owner, _statements(draft), lacks_operator(draft), first_start(draft))
+    step = DeclareDatabase(
+        stored.primary, database, owner, _statements(draft), lacks_operator(draft), first_start(draft)
     )
+    if draft.observed.host is None:
+        draft.do(step)
+    elif draft.observed.description is not None:
+        draft.do(replace(step, system_id=draft.observed.description.system_id))
 
 
 def _statements(draft: Draft) -> tuple[str, ...]:

@@ -491,6 +491,8 @@ class DeclareDatabase:
     """The database was imported, and may not have the operator's role yet."""
     first_start: FirstStart | None = None
     """Set in a branch, whose `post_init_sql` is its `onCreateSQL`, and in the successor of a restore."""
+    system_id: str = ""
+    """In a branch: the system identifier that the server must have."""
 
 
 @dataclass(frozen=True)

@@ -11,6 +11,7 @@ import logging
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 import psycopg
 from psycopg import sql
@@ -119,6 +120,8 @@ class Declaration:
     first_start: FirstStart | None = None
     # libpq's connection string of a superuser on the primary that `first_start` takes the passwords from; empty if there is none.
     previous: str = ""
+    # If set, every connection is refused unless its server has this system identifier.
+    system_id: str = ""
 
 
 def declare(where: str, declaration: Declaration) -> None:
@@ -129,9 +132,10 @@ def declare(where: str, declaration: Declaration) -> None:
     Raises: DeclarationFailed.
     """
     start, login = declaration.first_start, declaration.login
+    connect = partial(_connect_to, declaration.system_id, where)
     try:
         passwords = _present_passwords(declaration.previous) if start is not None else None
-        with _connect(where, "postgres") as connection:
+        with connect("postgres") as connection:
             if login is not None:
                 # The password in another state's pages may be any earlier one.
                 _declare_user(connection, login, is_known=declaration.knows_login and start is None)
@@ -141,16 +145,16 @@ def declare(where: str, declaration: Declaration) -> None:
             if passwords is not None:
                 first_start.write_passwords(connection, passwords)
         database = login.dbname if login is not None else "postgres"
-        with _connect(where, database) as connection:
+        with connect(database) as connection:
             _declare_schema(connection)
             if (
                 start is not None
                 and start.kind is not StartKind.UNDO
                 and not first_start.is_prepared(connection, start)
             ):
-                _prepare(where, connection, start)
+                _prepare(connect, connection, start)
         if declaration.post_init_sql:
-            with _connect(where, database, _USER_SQL_SETTINGS) as connection:
+            with connect(database, _USER_SQL_SETTINGS) as connection:
                 carry_out(connection, declaration.post_init_sql)
     except StatementFailed as error:
         raise DeclarationFailed(f"{POST_INIT_FIELD if start is None else ON_CREATE_FIELD}, {error}".strip()) from error
@@ -214,6 +218,28 @@ def _connect(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_
     )
 
 
+def _connect_to(
+    system_id: str, where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS
+) -> _Connection:
+    """Connects, and checks that the server is the expected one.
+
+    On one machine, a branch's superuser can replace its socket by a link to the parent's. The branch's statements, such as a
+    TRUNCATE, would then run there.
+    """
+    connection = _connect(where, database, settings)
+    try:
+        query = "SELECT system_identifier FROM pg_catalog.pg_control_system()"
+        # PostgreSQL shows the unsigned identifier as a signed number.
+        if system_id and [int(str(row[0])) % (1 << 64) for row in connection.execute(query)] != [int(system_id)]:
+            raise DeclarationFailed(
+                f"another server answers in place of the one with the system identifier {system_id}"
+            )
+    except BaseException:
+        connection.close()
+        raise
+    return connection
+
+
 def _options(settings: Mapping[str, str]) -> str:
     return " ".join(f"-c {name}={_escaped(value)}" for name, value in settings.items())
 
@@ -235,11 +261,11 @@ def _present_passwords(previous: str) -> dict[str, str | None] | None:
         return None
 
 
-def _prepare(where: str, connection: _Connection, start: FirstStart) -> None:
+def _prepare(connect: Callable[[str], _Connection], connection: _Connection, start: FirstStart) -> None:
     first_start.stop_subscriptions(connection, start)
     jobs = first_start.database_of_jobs(connection) if start.kind is StartKind.BRANCH else None
     if jobs is not None:
-        with _connect(where, jobs) as of_jobs:
+        with connect(jobs) as of_jobs:
             first_start.stop_jobs(of_jobs)
     first_start.mark_prepared(connection, start)
 

@@ -15,19 +15,23 @@ Connection = psycopg.Connection[tuple[object, ...]]
 
 
 def is_prepared(connection: Connection, start: FirstStart) -> bool:
-    """Whether `mark_prepared` has run in this branch, and not only in the one that it was made of."""
-    if connection.execute("SELECT to_regprocedure('lakebase.branch_id()') IS NULL").fetchone() == (True,):
-        return False
-    return connection.execute("SELECT lakebase.branch_id()").fetchone() == (uuid.UUID(start.branch),)
+    """Whether `mark_prepared` has run in this branch, and not only in the one that it was made of.
+
+    The function is read, not called: a user who owns the schema may have written one of that name.
+    """
+    query = """
+        SELECT 1 FROM pg_proc JOIN pg_roles ON pg_roles.oid = proowner
+        WHERE pg_proc.oid = to_regprocedure('lakebase.branch_id()') AND rolsuper AND prosrc = %s
+    """
+    return connection.execute(query, [_body(start)]).fetchone() is not None
 
 
 def mark_prepared(connection: Connection, start: FirstStart) -> None:
     """Records the preparation in the schema `lakebase`, so that it is not repeated after the loss of a status."""
-    function = sql.SQL(
-        "CREATE OR REPLACE FUNCTION lakebase.branch_id() RETURNS uuid LANGUAGE sql STABLE RETURN {}::uuid"
-    )
+    function = sql.SQL("CREATE OR REPLACE FUNCTION lakebase.branch_id() RETURNS uuid LANGUAGE sql STABLE AS {}")
     with connection.transaction():
-        connection.execute(function.format(sql.Literal(start.branch)))
+        connection.execute(function.format(sql.Literal(_body(start))))
+        connection.execute("ALTER FUNCTION lakebase.branch_id() OWNER TO CURRENT_USER")
         if start.kind is StartKind.BRANCH:
             # The comment says how many of the parent's statements have run. Those of the branch begin at the first.
             connection.execute("COMMENT ON SCHEMA lakebase IS NULL")
@@ -74,3 +78,7 @@ def write_passwords(connection: Connection, passwords: dict[str, str | None]) ->
                 connection.execute(
                     sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(name), sql.Literal(passwords[name]))
                 )
+
+
+def _body(start: FirstStart) -> str:
+    return f"SELECT '{uuid.UUID(start.branch)}'::pg_catalog.uuid"

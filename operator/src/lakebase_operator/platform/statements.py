@@ -31,7 +31,9 @@ _PROGRESS_READ = re.compile(
     rf"(?:({_BEGUN})|, and a part of the next \(([0-9a-f]+)\))?\."
 )
 # Makes a restarted operator wait until the server has ended the previous operator's session.
-_LOCK = "SELECT pg_advisory_lock(hashtext('lakebase: declared statements'))"
+# All names here are qualified: the session has the user's search path, and in a branch `public` has the owner's functions.
+_LOCK = "SELECT pg_catalog.pg_advisory_lock(pg_catalog.hashtext('lakebase: declared statements'))"
+_COMMENT = "SELECT pg_catalog.obj_description('lakebase'::pg_catalog.regnamespace, 'pg_namespace')"
 # A SET affects the statements after it, so it is repeated when a new session resumes the list.
 _SET = re.compile(r"\s*SET\s[^;]*;?\s*", re.IGNORECASE)
 
@@ -75,7 +77,7 @@ def _run_in_transaction(connection: Connection, statements: Sequence[str], done:
     while end > done:
         number = done
         connection.execute("BEGIN")
-        transaction = connection.execute("SELECT pg_current_xact_id()::text").fetchone()
+        transaction = connection.execute("SELECT pg_catalog.pg_current_xact_id()::pg_catalog.text").fetchone()
         try:
             for number in range(done, end):
                 connection.execute(statements[number].encode())
@@ -110,7 +112,7 @@ def _record_partial_commit(
     connection.execute("ROLLBACK")
     if transaction is None:
         return
-    row = connection.execute("SELECT pg_xact_status(%s::xid8)", transaction).fetchone()
+    row = connection.execute("SELECT pg_catalog.pg_xact_status(%s::pg_catalog.xid8)", transaction).fetchone()
     if row is None or row[0] != "committed":
         return
     with connection.transaction():
@@ -147,7 +149,7 @@ def _read_progress(connection: Connection, statements: Sequence[str]) -> tuple[i
 
     Raises: StatementFailed if a completed statement has been edited, because the edit would never run.
     """
-    row = connection.execute("SELECT obj_description('lakebase'::regnamespace, 'pg_namespace')").fetchone()
+    row = connection.execute(_COMMENT).fetchone()
     comment = str(row[0]) if row else ""
     if comment == _ALL_DONE:
         return len(statements), False

@@ -129,7 +129,9 @@ def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
 
 
 def has_scheduled_jobs(spec: ClusterSpec) -> bool:
-    """Whether PostgreSQL loads pg_cron."""
+    """Whether PostgreSQL may load pg_cron: the manifest says so, or an imported `postgresql.conf` may."""
+    if spec.bootstrap.import_ is not None:
+        return True
     parameters = spec.postgres.parameters.items()
     return any(name.lower() == "shared_preload_libraries" and "pg_cron" in value for name, value in parameters)
 

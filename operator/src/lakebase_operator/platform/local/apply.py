@@ -175,7 +175,13 @@ class Applier:
         source = step.first_start.passwords_from if step.first_start else ""
         previous = self._site.superuser_at(source) if source else ""
         declaration = Declaration(
-            login, step.post_init_sql, superuser, knows_login, first_start=step.first_start, previous=previous
+            login,
+            step.post_init_sql,
+            superuser,
+            knows_login,
+            first_start=step.first_start,
+            previous=previous,
+            system_id=step.system_id,
         )
         where = self._site.superuser_at(step.member)
         await asyncio.to_thread(declare, where, declaration)
