@@ -34,6 +34,12 @@ declare -A rules=(
     [pages/no-claim-check]="was removed, but|is missing, but|WAL was released"
     [pages/manifest-before-upload]="is missing, but"
     [pages/sweep-own-layers]="was removed, but|is missing, but"
+    [pages/census-skips-branches]="was removed, but|is missing, but"
+    [pages/census-skips-unmade]="was removed, but|is missing, but"
+    [pages/census-skips-first-shards]="was removed, but|is missing, but"
+    [pages/census-ignores-new-branches]="was removed, but|is missing, but"
+    [pages/all-own-layers-are-private]="was removed, but|is missing, but"
+    [pages/sweep-listed-branches]="serves without a manifest|kept files are lost"
 )
 
 # A build with all bugs, of which `--planted` switches one on. A copy: another build of `sim` takes its place.

@@ -78,7 +78,8 @@ impl Census {
             (Reading::Map(branch, first), Answer::Map(map)) => {
                 let Some(map) = map.or_else(|| first.clone()) else {
                     // The first shards of the own branch share only what they have inherited. The list will name them.
-                    if self.has_inherited(own) {
+                    // Planted bug: a branch without a shard map counts as having one shard.
+                    if self.has_inherited(own) && !Bug::CensusSkipsFirstShards.is_planted() {
                         self.covered.remove(&branch);
                     }
                     return self.go_on();

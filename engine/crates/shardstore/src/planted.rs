@@ -16,6 +16,7 @@ pub enum Bug {
     SweepOwnLayers,
     CensusSkipsBranches,
     CensusSkipsUnmade,
+    CensusSkipsFirstShards,
     CensusIgnoresNewBranches,
     AllOwnLayersArePrivate,
     SweepListedBranches,
@@ -27,7 +28,7 @@ static PLANTED: core::sync::atomic::AtomicU8 = core::sync::atomic::AtomicU8::new
 impl Bug {
     /// All bugs, by the names that scripts use.
     #[cfg(feature = "planted-bugs")]
-    pub const ALL: [(&str, Bug); 13] = [
+    pub const ALL: [(&str, Bug); 14] = [
         ("remove-without-survey", Bug::RemoveWithoutSurvey),
         ("survey-ignores-claims", Bug::SurveyIgnoresClaims),
         ("survey-ignores-map-change", Bug::SurveyIgnoresMapChange),
@@ -38,6 +39,7 @@ impl Bug {
         ("sweep-own-layers", Bug::SweepOwnLayers),
         ("census-skips-branches", Bug::CensusSkipsBranches),
         ("census-skips-unmade", Bug::CensusSkipsUnmade),
+        ("census-skips-first-shards", Bug::CensusSkipsFirstShards),
         ("census-ignores-new-branches", Bug::CensusIgnoresNewBranches),
         ("all-own-layers-are-private", Bug::AllOwnLayersArePrivate),
         ("sweep-listed-branches", Bug::SweepListedBranches),

@@ -16,12 +16,12 @@ use super::{
 const NUMBERS_OF_A_LIFE: u64 = 10_000;
 
 impl Server {
-    /// Takes the shard over; `None` if it is retired, or has a newer owner.
+    /// Takes the shard over; `None` if it is retired or removed, or has a newer owner.
     pub async fn attach(self: &Rc<Self>) -> Option<ShardMachine> {
         let world = &self.world;
         self.find_start().await?;
         world.tasks.sleep(world.latency()).await;
-        world.safekeepers.borrow_mut().register(self.span.shard, self.generation).then_some(())?;
+        world.safekeepers(self.branch).register(self.span.shard, self.generation).then_some(())?;
         loop {
             match self.claim().await {
                 Some(true) => break,
@@ -44,12 +44,12 @@ impl Server {
 
     /// Whether this process has written the layer.
     pub fn has_written(&self, layer: LayerId) -> bool {
-        (layer.shard, layer.generation, layer.number / NUMBERS_OF_A_LIFE)
-            == (self.span.shard, self.generation, self.life)
+        (layer.branch, layer.shard, layer.generation, layer.number / NUMBERS_OF_A_LIFE)
+            == (self.branch, self.span.shard, self.generation, self.life)
     }
 
     async fn find_start(&self) -> Option<Start> {
-        let mut attach = Attach::new(crate::world::log_id().branch, self.span);
+        let mut attach = Attach::new(self.branch, self.span);
         loop {
             let request = attach.request();
             let answer = self.world.read(|store| store.answer(request)).await;
@@ -59,10 +59,10 @@ impl Server {
                 Ok(Attaching::Ready(start)) => {
                     return Some(*start).filter(|start| start.manifest.generation <= self.generation);
                 }
-                Err(AttachError::Retired) => return None,
+                Err(AttachError::Retired | AttachError::NotListed) => return None,
                 Err(error) => {
-                    // A sweep may remove the manifests of a retired shard between two requests.
-                    if !self.world.store.borrow().map().is_retired(self.span.shard) {
+                    // A sweep may remove the manifests of a retired shard or removed branch between two requests.
+                    if self.world.store.borrow().is_live(self.branch, self.span.shard) {
                         self.world.fail(format!("{self} cannot attach: {error}"));
                     }
                     return None;
@@ -75,7 +75,7 @@ impl Server {
     /// generation has only one disk here, so an existing claim of this generation is this server's own.
     async fn claim(self: &Rc<Self>) -> Option<bool> {
         let shard = self.span.shard;
-        if self.world.read(|store| store.newest_claim(shard)).await? < Some(self.generation) {
+        if self.world.read(|store| store.log(self.branch).newest_claim(shard)).await? < Some(self.generation) {
             self.world.write(self, Write::Claim(shard, self.generation)).await?;
         }
         self.is_owner().await
@@ -83,6 +83,6 @@ impl Server {
 
     /// Whether no higher generation is claimed; `None` if the request fails.
     pub async fn is_owner(&self) -> Option<bool> {
-        self.world.read(|store| store.newest_claim(self.span.shard) <= Some(self.generation)).await
+        self.world.read(|store| store.log(self.branch).newest_claim(self.span.shard) <= Some(self.generation)).await
     }
 }

@@ -40,10 +40,31 @@ pub enum Case {
     /// An heir took over kept files that a parent had confirmed.
     FilesInherited,
     ArchiveRemoved,
+    BranchMade,
+    /// A branch was made that names layers of two other branches.
+    BranchOfBranch,
+    /// A branch was made at a position before its parent's own log.
+    BranchBeforeParent,
+    /// An attempt to make a branch found a manifest of another attempt.
+    BranchResumed,
+    /// The parent's horizon passed the position of a listed branch.
+    BranchBeforeHistory,
+    /// Another step of the branch list came first.
+    ListStepOvertaken,
+    MainSwitched,
+    FirstBranchRemoved,
+    /// A branch was removed while a child of it stayed.
+    ParentRemoved,
+    /// A branch was removed before it was made.
+    UnmadeRemoved,
+    /// A shard removed a layer of another branch that is listed.
+    OtherBranchLayerRemoved,
+    /// An object of a removed branch arrived.
+    RemovedBranchWrote,
 }
 
 impl Case {
-    const ALL: [Case; 19] = [
+    const ALL: [Case; 31] = [
         Case::Event,
         Case::Split,
         Case::Merge,
@@ -63,6 +84,18 @@ impl Case {
         Case::RemovalPutOff,
         Case::FilesInherited,
         Case::ArchiveRemoved,
+        Case::BranchMade,
+        Case::BranchOfBranch,
+        Case::BranchBeforeParent,
+        Case::BranchResumed,
+        Case::BranchBeforeHistory,
+        Case::ListStepOvertaken,
+        Case::MainSwitched,
+        Case::FirstBranchRemoved,
+        Case::ParentRemoved,
+        Case::UnmadeRemoved,
+        Case::OtherBranchLayerRemoved,
+        Case::RemovedBranchWrote,
     ];
 }
 

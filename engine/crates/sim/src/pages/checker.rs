@@ -1,45 +1,57 @@
 //! Checks the rules of the page side after each change of the store and of the safekeepers.
 //!
-//! A manifest *counts* if the present or the next owner of a live shard goes on from it: the shard's newest one, and the one from
-//! which the owner with the newest claim has started. The checker sees all of them at one moment, which no page server can.
+//! A manifest *counts* if the present or the next owner of a live shard of a listed branch goes on from it: the shard's newest one,
+//! and the one from which the owner with the newest claim has started. The checker sees all of them at one moment, which no page
+//! server can.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::rc::Rc;
 
-use layers::{Choice, LayerDescription, LayerKind, Manifest, ShardId};
-use pgtypes::Lsn;
+use layers::{Choice, LayerDescription, LayerId, LayerKind, Manifest, ShardGeneration, ShardId};
+use pgtypes::{BranchId, Lsn};
+use shardstore::Branch;
 
 use super::{
     cases::Case,
     rows::{CELLS, cells},
     server::Server,
-    store::{Store, Write},
+    store::{Log, Store, Write, short},
     world::World,
 };
 
 impl World {
-    /// Checks what a write that took effect may have broken.
-    pub fn check_write(&self, write: &Write) {
+    /// Checks what a write to the objects of `branch` that took effect may have broken.
+    pub fn check_write(&self, branch: BranchId, write: &Write) {
         let store = self.store.borrow();
         match write {
             Write::Manifest(manifest) => {
-                let is_newest = store.newest_manifest(manifest.shard).is_some_and(|new| Rc::ptr_eq(new, manifest));
+                let newest = store.log(branch).newest_manifest(manifest.shard);
                 self.check_shape(manifest);
-                if is_newest && !store.map().is_retired(manifest.shard) {
+                if newest.is_some_and(|new| Rc::ptr_eq(new, manifest)) && store.is_live(branch, manifest.shard) {
                     self.check_layers(&store, manifest);
                     self.check_wal_of(manifest);
                 }
             }
             Write::DeleteLayers(removed) => self.for_each_that_counts(|manifest| {
                 if let Some(layer) = manifest.layers.iter().find(|layer| removed.contains(&layer.id)) {
-                    self.fail(format!("layer {} was removed, but {} names it", layer.id, name(manifest)));
+                    self.fail(format!("layer {} was removed, but {} names it", layer_name(layer.id), name(manifest)));
                 }
             }),
-            Write::Map(_) | Write::DeleteRecords(..) | Write::Files(..) => {
-                if let Some(span) = store.map().serving.iter().find(|span| store.newest_manifest(span.shard).is_none())
-                {
-                    self.fail(format!("shard {} serves without a manifest", span.shard.0));
+            Write::List(list) => {
+                for listed in &list.branches {
+                    // The log of a new branch keeps its WAL for the first shards from the beginning.
+                    if !self.safekeepers(listed.id).shards.is_empty() {
+                        self.check_serving(&store, listed.id);
+                    } else {
+                        listed
+                            .shards
+                            .iter()
+                            .for_each(|span| _ = self.safekeepers(listed.id).register(span.shard, ShardGeneration(0)));
+                    }
                 }
-                self.check_kept_files();
+            }
+            Write::Map(_) | Write::DeleteRecords(..) | Write::DeleteBranch(..) | Write::Files(..) => {
+                self.check_serving(&store, branch);
+                self.check_kept_files(branch);
             }
             Write::Claim(..) | Write::Layer(_) => {}
         }
@@ -60,11 +72,12 @@ impl World {
     }
 
     /// The object that the next owner of hash 0 will read has every confirmed file.
-    pub fn check_kept_files(&self) {
+    pub fn check_kept_files(&self, branch: BranchId) {
         let store = self.store.borrow();
-        let parent = store.map().metadata_handover().map(|(parent, _)| parent);
-        let newest = store.newest_files(store.map().serving[0].shard).or_else(|| store.newest_files(parent?));
-        let lost = self.confirmed_files.get() & !newest.map_or(0, |(_, files)| files);
+        let Some(log) = store.list().get(branch).map(|_| store.log(branch)) else { return };
+        let parent = log.map().metadata_handover().map(|(parent, _)| parent);
+        let newest = log.newest_files(log.map().serving[0].shard).or_else(|| log.newest_files(parent?));
+        let lost = self.confirmed_files(branch) & !newest.map_or(0, |(_, files)| files);
         if lost != 0 {
             self.fail(format!("confirmed kept files are lost: {lost:b}"));
         }
@@ -83,24 +96,34 @@ impl World {
     }
 
     /// After the last sweeps the store has only what live shards need, and all other WAL is released.
-    pub fn check_end(&self, owners: &BTreeMap<ShardId, Rc<Server>>) {
+    pub fn check_end<'a>(&self, owners: impl Iterator<Item = &'a Rc<Server>>) {
         let store = self.store.borrow();
         let mut unnamed = store.layers.clone();
-        for (shard, owner) in owners {
+        for owner in owners {
             let machine = owner.machine();
             machine.manifest().layers.iter().for_each(|layer| _ = unnamed.remove(&layer.id));
             // A sweep leaves the layers of its own process alone. A repeated upload that brings one back is the next start's.
             unnamed.retain(|id, _| !(owner.has_written(*id) && store.uploaded_late.contains(id)));
-            if self.safekeepers.borrow().kept_for(*shard) != machine.manifest().through.record_end {
+            if self.safekeepers(owner.branch).kept_for(owner.span.shard) != machine.manifest().through.record_end {
                 self.lacks_progress(format!("{owner} has not released the WAL that its manifest has"));
             }
         }
         if let Some(layer) = unnamed.keys().next() {
-            self.lacks_progress(format!("layer {layer} is left over"));
+            self.lacks_progress(format!("layer {} is left over", layer_name(*layer)));
         }
-        for shard in (0..store.map().next_shard).map(ShardId).filter(|shard| store.map().is_retired(*shard)) {
-            let records = store.of(shard);
-            let is_as_due = match shard.0 < store.maps[0].next_shard {
+        for (branch, log) in &store.logs {
+            match store.list().get(*branch) {
+                Some(listed) => self.check_retired(listed, log),
+                None if log.is_empty() => {}
+                None => self.lacks_progress(format!("the removed branch {} still has objects", short(*branch))),
+            }
+        }
+    }
+
+    fn check_retired(&self, branch: &Branch, log: &Log) {
+        for shard in (0..log.map().next_shard).map(ShardId).filter(|shard| log.map().is_retired(*shard)) {
+            let records = log.of(shard);
+            let is_as_due = match branch.parent.is_none() && shard.0 < log.maps[0].next_shard {
                 true => !records.claims.is_empty() && records.manifests.len() == 1 && records.files.is_empty(),
                 false => records.is_empty(),
             };
@@ -110,9 +133,20 @@ impl World {
         }
     }
 
+    /// Each serving shard of a branch that is made has a manifest.
+    fn check_serving(&self, store: &Store, branch: BranchId) {
+        let log = store.log(branch);
+        let bare = log.map().serving.iter().find(|span| log.newest_manifest(span.shard).is_none());
+        if let Some(span) = bare.filter(|_| store.list().made(branch).is_ok()) {
+            self.fail(format!("shard {} of {} serves without a manifest", span.shard.0, short(branch)));
+        }
+    }
+
     fn for_each_that_counts(&self, check: impl Fn(&Manifest)) {
         let store = self.store.borrow();
-        store.map().live().filter_map(|span| store.newest_manifest(span.shard)).for_each(|manifest| check(manifest));
+        for log in store.list().branches.iter().map(|branch| store.log(branch.id)) {
+            log.map().live().filter_map(|span| log.newest_manifest(span.shard)).for_each(|manifest| check(manifest));
+        }
         for server in self.servers.borrow().iter().filter(|server| has_start_that_counts(&store, server)) {
             check(server.machine().manifest());
         }
@@ -134,9 +168,18 @@ impl World {
     }
 
     fn check_layers(&self, store: &Store, manifest: &Manifest) {
+        let point = store.list().get(manifest.log.branch).map_or(Lsn::MAX, |branch| branch.lsn);
         for layer in &manifest.layers {
+            // An inherited layer may be extended, but only one whose file has no later values.
+            let end =
+                store.layers.get(&layer.id).map_or(Lsn::INVALID, |file| file.lsns.through.min(layer.lsns.through));
+            if layer.id.branch != manifest.log.branch && end > point {
+                self.fail(format!("{} has changes of another branch up to {}", name(manifest), end.0));
+            }
             match store.layers.get(&layer.id) {
-                None => self.fail(format!("layer {} is missing, but {} names it", layer.id, name(manifest))),
+                None => {
+                    self.fail(format!("layer {} is missing, but {} names it", layer_name(layer.id), name(manifest)))
+                }
                 Some(file) if layer != file && !layer.is_of(file) => {
                     self.fail(format!("{} describes layer {} unlike its file", name(manifest), layer.id));
                 }
@@ -146,7 +189,7 @@ impl World {
     }
 
     fn check_wal_of(&self, manifest: &Manifest) {
-        let safekeepers = self.safekeepers.borrow();
+        let safekeepers = self.safekeepers(manifest.log.branch);
         let (kept, end) = (safekeepers.kept_for(manifest.shard), manifest.through.record_end);
         if kept > end {
             self.fail(format!("WAL was released up to {}, but {} ends at {}", kept.0, name(manifest), end.0));
@@ -160,11 +203,11 @@ impl World {
 
 /// Whether `server` is the present owner of a live shard, and will go on from another manifest than the shard's newest.
 fn has_start_that_counts(store: &Store, server: &Server) -> bool {
-    let shard = server.span.shard;
+    let (log, shard) = (store.log(server.branch), server.span.shard);
     server.is_attached()
-        && !store.map().is_retired(shard)
-        && store.newest_claim(shard) == Some(server.generation)
-        && store.newest_manifest(shard).is_none_or(|newest| newest.generation < server.generation)
+        && store.is_live(server.branch, shard)
+        && log.newest_claim(shard) == Some(server.generation)
+        && log.newest_manifest(shard).is_none_or(|newest| newest.generation < server.generation)
 }
 
 /// The first of the `wanted` cells, and a position, at which a read as of a position in `from..=to` finds no layer.
@@ -184,5 +227,10 @@ fn first_gap(layers: &[LayerDescription], wanted: u32, from: Lsn, to: Lsn) -> Op
 }
 
 fn name(manifest: &Manifest) -> String {
-    format!("manifest {}-{} of shard {}", manifest.generation.0, manifest.sequence, manifest.shard.0)
+    let Manifest { generation, sequence, shard, log, .. } = manifest;
+    format!("manifest {}-{sequence} of shard {} of {}", generation.0, shard.0, short(log.branch))
+}
+
+fn layer_name(layer: LayerId) -> String {
+    format!("{layer} of {}", short(layer.branch))
 }

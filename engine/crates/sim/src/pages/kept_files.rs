@@ -48,8 +48,8 @@ pub async fn keep(server: Rc<Server>) {
         if !server.process.is_running() || server.machine().standing() != Standing::Serving {
             return;
         }
-        world.confirmed_files.set(world.confirmed_files.get() | files.contents);
-        world.check_kept_files();
+        *world.confirmed_files.borrow_mut().entry(server.branch).or_default() |= files.contents;
+        world.check_kept_files(server.branch);
     }
 }
 
@@ -59,17 +59,19 @@ async fn load(server: &Server) -> Option<Files> {
     let handover = server.machine().shard_map().and_then(ShardMap::metadata_handover);
     // The parent's object is read first, because a sweep may remove it as soon as any owner of the heir has written an object.
     let inherited = match handover.filter(|(_, heir)| *heir == shard) {
-        Some((parent, _)) => Some(world.read(|store| store.newest_files(parent)).await?.map_or(0, |(_, files)| files)),
+        Some((parent, _)) => {
+            Some(world.read(|store| store.log(server.branch).newest_files(parent)).await?.map_or(0, |(_, files)| files))
+        }
         None => None,
     };
-    Some(match world.read(|store| store.newest_files(shard)).await? {
+    Some(match world.read(|store| store.log(server.branch).newest_files(shard)).await? {
         Some(((generation, sequence), contents)) => {
             let sequence = if generation == server.generation { sequence } else { 0 };
             Files { contents, sequence, is_inherited: false }
         }
         None => {
             let contents = inherited.unwrap_or(0);
-            world.count_if(contents & world.confirmed_files.get() != 0, Case::FilesInherited);
+            world.count_if(contents & world.confirmed_files(server.branch) != 0, Case::FilesInherited);
             Files { contents, sequence: 0, is_inherited: inherited.is_some() }
         }
     })

@@ -1,10 +1,12 @@
-//! The page side: page servers that split and merge, on an object store that fails, delays and repeats.
+//! The page side: page servers that split, merge and branch, on an object store that fails, delays and repeats.
 //!
 //! The decisions are those of the product: `shardstore` and `layers`. A layer is only its description, so nothing here knows a
-//! page. The shell around the decisions is imitated (`attach.rs`, `server.rs`, `kept_files.rs`), task for task as in the crate
-//! `pageserver`. Read next: `world.rs`, then `checker.rs` for the rules.
+//! page. The shell around the decisions is imitated (`attach.rs`, `server.rs`, `kept_files.rs`, `branches.rs`), task for task as
+//! in the crate `pageserver`. Read next: `world.rs`, then `checker.rs` for the rules.
 
 mod attach;
+mod branch_operator;
+mod branches;
 mod cases;
 mod checker;
 mod kept_files;

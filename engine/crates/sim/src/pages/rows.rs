@@ -1,4 +1,4 @@
-//! Makes the descriptions of new layers: those of an import, a flush and a compaction. Sizes and cuts are random.
+//! Makes the descriptions of new layers: those of an import, a branch, a flush and a compaction. Sizes and cuts are random.
 //!
 //! The hash space has [`CELLS`] equal parts, and every bound of a shard or layer is a bound of a cell. So a set of keys is a
 //! set of bits.
@@ -9,11 +9,11 @@ use layers::{
     Choice, Edit, HashRange, Key, KeyRange, LayerDescription, LayerId, LayerKind, LsnRange, Manifest, ShardGeneration,
     ShardId,
 };
-use pgtypes::{FrameSummary, Lsn};
-use shardstore::{ShardMap, Span};
+use pgtypes::{FrameSummary, Lsn, PgTimeline};
+use shardstore::{Branch, BranchList, Span};
 
 use super::{
-    store::Records,
+    store::{Log, Records},
     world::{IMPORT_END, World},
 };
 use crate::world::{PG_SEGMENT_BYTES, SYSTEM, log_id};
@@ -42,7 +42,9 @@ pub fn import(world: &World) {
     let spans: Vec<Span> =
         ranges.into_iter().zip(0..).map(|(range, shard)| Span { shard: ShardId(shard), range }).collect();
     let mut store = world.store.borrow_mut();
-    for Span { shard, range } in spans.iter().copied() {
+    let first = first_branch(spans);
+    let mut log = Log::new(&first);
+    for Span { shard, range } in first.shards.iter().copied() {
         let generation = ShardGeneration(0);
         let id = |number| LayerId { branch: log_id().branch, shard, generation, number };
         let deltas = world.range(0, 3);
@@ -71,10 +73,43 @@ pub fn import(world: &World) {
             layers,
         };
         let manifests = [((generation, 1), Rc::new(manifest))].into();
-        store.records.push(Records { claims: [generation].into(), manifests, ..Records::default() });
-        world.safekeepers.borrow_mut().register(shard, generation);
+        log.records[shard.0 as usize] = Records { claims: [generation].into(), manifests, ..Records::default() };
+        world.safekeepers(first.id).register(shard, generation);
     }
-    store.maps.push(Rc::new(ShardMap::imported(spans)));
+    store.logs.insert(first.id, log);
+    store.lists.push(Rc::new(BranchList::imported(first)));
+}
+
+fn first_branch(shards: Vec<Span>) -> Branch {
+    Branch {
+        id: log_id().branch,
+        parent: None,
+        name: String::new(),
+        lsn: IMPORT_END,
+        commit_ms: 0,
+        created_ms: 0,
+        expires_ms: 0,
+        is_made: true,
+        has_subscriptions: false,
+        keeps_history: false,
+        system_id: SYSTEM,
+        start_lsn: IMPORT_END,
+        timeline: PgTimeline(1),
+        next_full_xid: 3,
+        shards,
+    }
+}
+
+/// The first own layer of a branch's shard. Every attempt to make the branch gives the same name the same description.
+pub fn bridge(id: LayerId, keys: KeyRange, lsns: LsnRange) -> LayerDescription {
+    LayerDescription {
+        kind: LayerKind::Delta,
+        level: 0,
+        lsns,
+        file_bytes: 1,
+        values: 1,
+        ..image(id, keys, lsns.through)
+    }
 }
 
 pub fn delta(world: &World, id: LayerId, level: u8, keys: KeyRange, lsns: LsnRange) -> LayerDescription {

@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, rc::Rc};
 
 use layers::{ShardGeneration, ShardId};
-use pgtypes::Lsn;
+use pgtypes::{BranchId, Lsn};
 
 use super::{cases::Case, world::World};
 
@@ -53,23 +53,26 @@ impl Safekeepers {
 pub async fn remove_archived(world: Rc<World>) {
     while !world.is_resting() {
         world.tasks.sleep(world.range(1, 200)).await;
-        let needed_from = needed_from(&world).await.unwrap_or_default();
-        if needed_from > world.safekeepers.borrow().oldest_archived {
+        let Some(branch) = world.pick(&world.store.borrow().list().branches).map(|branch| branch.id) else { return };
+        let needed_from = needed_from(&world, branch).await.unwrap_or_default();
+        if needed_from > world.safekeepers(branch).oldest_archived {
             world.note(format_args!("the archive begins at {}", needed_from.0));
             world.count(Case::ArchiveRemoved);
-            world.safekeepers.borrow_mut().oldest_archived = needed_from;
+            world.safekeepers(branch).oldest_archived = needed_from;
             world.check_wal();
         }
     }
 }
 
 /// The lowest horizon of all manifests of live shards, read as `remote_storage::WalArchive::remove_unneeded` reads it.
-async fn needed_from(world: &World) -> Option<Lsn> {
-    let map = world.read(|store| store.map().clone()).await?;
+async fn needed_from(world: &World, branch: BranchId) -> Option<Lsn> {
+    world.read(|store| store.list().made(branch).is_ok()).await?.then_some(())?;
+    let map = world.read(|store| store.log(branch).map().clone()).await?;
     let mut needed_from = Lsn::MAX;
     for span in map.live() {
-        let oldest = world.read(|store| store.of(span.shard).manifests.values().map(|manifest| manifest.horizon).min());
+        let oldest = world
+            .read(|store| store.log(branch).of(span.shard).manifests.values().map(|manifest| manifest.horizon).min());
         needed_from = needed_from.min(oldest.await??);
     }
-    (world.read(|store| store.map().version).await? == map.version).then_some(needed_from)
+    (world.read(|store| store.log(branch).map().version).await? == map.version).then_some(needed_from)
 }

@@ -11,15 +11,15 @@ use std::{
 };
 
 use layers::{LayerDescription, LayerId, Leases, LsnRange, ShardGeneration, ShardId};
-use pgtypes::{FrameSummary, Instant, Lsn};
+use pgtypes::{BranchId, FrameSummary, Instant, Lsn};
 use shardstore::{
-    Answer, Change, Command, Durable, Lane, Read, Request, ShardMachine, ShardMap, Span, Step, Tending, Work,
+    Answer, Branch, Change, Command, Durable, Lane, Read, Request, ShardMachine, ShardMap, Span, Step, Tending, Work,
 };
 
 use super::{
     cases::Case,
     kept_files, rows,
-    store::{Names, Store, Write},
+    store::{Log, Names, Store, Write, short},
     tasks::{Process, Ticks},
     world::{Trap, World},
 };
@@ -40,6 +40,7 @@ const VERSIONS_KEPT: usize = 2;
 pub struct Server {
     pub world: Rc<World>,
     pub process: Rc<Process>,
+    pub branch: BranchId,
     pub span: Span,
     pub generation: ShardGeneration,
     /// Counts the earlier processes with this generation and disk.
@@ -50,7 +51,9 @@ pub struct Server {
     pub is_compaction_idle: Cell<bool>,
     /// Whether it has waited so long for object storage that the operator takes it for dead.
     pub seems_dead: Cell<bool>,
-    /// Requests of the machine that are under way.
+    /// The position up to which a branch waits for a flush.
+    pub wanted: Cell<Lsn>,
+    /// Requests of the machine, and of the operator about branches, that are under way.
     requests: Cell<u32>,
     /// The position that the safekeepers were told last.
     released: Cell<Option<Durable>>,
@@ -59,21 +62,36 @@ pub struct Server {
 
 impl fmt::Display for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "shard {} generation {} life {}", self.span.shard.0, self.generation.0, self.life)
+        write!(
+            f,
+            "{} shard {} generation {} life {}",
+            short(self.branch),
+            self.span.shard.0,
+            self.generation.0,
+            self.life
+        )
     }
 }
 
 impl Server {
-    pub fn start(world: &Rc<World>, span: Span, generation: ShardGeneration, life: u64) -> Rc<Server> {
+    pub fn start(
+        world: &Rc<World>,
+        branch: BranchId,
+        span: Span,
+        generation: ShardGeneration,
+        life: u64,
+    ) -> Rc<Server> {
         let server = Rc::new(Server {
             world: world.clone(),
             process: Rc::default(),
+            branch,
             span,
             generation,
             life,
             has_kept_files: Cell::default(),
             is_compaction_idle: Cell::default(),
             seems_dead: Cell::default(),
+            wanted: Cell::default(),
             requests: Cell::default(),
             released: Cell::default(),
             machine: OnceCell::new(),
@@ -87,6 +105,16 @@ impl Server {
 
     pub fn spawn(&self, task: impl Future<Output = ()> + 'static) {
         self.world.tasks.spawn(Some(&self.process), task);
+    }
+
+    /// Works on a request of the operator. The server is not idle meanwhile.
+    pub fn serve(self: &Rc<Self>, work: impl AsyncFnOnce(&Rc<Server>) + 'static) {
+        let server = self.clone();
+        self.requests.set(self.requests.get() + 1);
+        self.spawn(async move {
+            work(&server).await;
+            server.requests.set(server.requests.get() - 1);
+        });
     }
 
     /// Ends the process. Its writes that are under way still arrive.
@@ -131,11 +159,11 @@ impl Server {
     }
 
     /// `storage.rs`: passes an event to the machine, and carries out its commands.
-    fn tell<T>(self: &Rc<Self>, event: impl FnOnce(&mut ShardMachine) -> T) -> T {
+    pub fn tell<T>(self: &Rc<Self>, event: impl FnOnce(&mut ShardMachine) -> T) -> T {
         let mut machine = self.machine.get().expect("only an attached server has events").borrow_mut();
         let result = event(&mut machine);
         if machine.end().is_some() {
-            self.end("it is superseded or retired");
+            self.end("it is superseded, retired or removed");
         }
         while let Some(command) = machine.poll_command() {
             self.requests.set(self.requests.get() + 1);
@@ -170,13 +198,25 @@ impl Server {
                 }
             }
             (Trap::OvertakenSurveys, Request::Read(Read::NewestManifest(..))) => {
-                let map = world.store.borrow().map().clone();
+                let map = world.store.borrow().log(self.branch).map().clone();
                 if map.joining.is_empty() && world.fault(70) {
-                    while world.has_faults() && world.store.borrow().map().next_shard == map.next_shard {
+                    while world.has_faults() && world.store.borrow().log(self.branch).map().next_shard == map.next_shard
+                    {
                         world.tasks.sleep(4 * PAUSE).await;
                     }
                     world.tasks.sleep(world.range(60, 160)).await;
                 }
+            }
+            (Trap::OvertakenCensuses, Request::Read(Read::NewestMap(other)))
+                if *other != self.branch && world.fault(70) =>
+            {
+                let list = world.store.borrow().list().clone();
+                let is_new =
+                    |branch: &Branch| branch.is_made && branch.parent == Some(*other) && list.get(branch.id).is_none();
+                while world.has_faults() && !world.store.borrow().list().branches.iter().any(is_new) {
+                    world.tasks.sleep(4 * PAUSE).await;
+                }
+                world.tasks.sleep(world.range(60, 160)).await;
             }
             _ => {}
         }
@@ -192,13 +232,21 @@ impl Server {
             Request::DeleteLayers(layers) => Write::DeleteLayers(layers),
             Request::DeleteOldManifests => {
                 let old = |store: &Store| {
-                    store.of(self.span.shard).manifests.keys().rev().skip(VERSIONS_KEPT).copied().collect()
+                    store
+                        .log(self.branch)
+                        .of(self.span.shard)
+                        .manifests
+                        .keys()
+                        .rev()
+                        .skip(VERSIONS_KEPT)
+                        .copied()
+                        .collect()
                 };
                 Write::DeleteRecords(self.span.shard, Names { manifests: world.read(old).await?, ..Names::default() })
             }
-            Request::DeleteBranch(_) => unreachable!("this world has no branch list"),
+            Request::DeleteBranch(branch) => world.read(|store| removal_of(store.log(branch), branch)).await?,
             Request::DeleteRecords(shard) => {
-                Write::DeleteRecords(shard, world.read(|store| records_to_delete(store, shard)).await?)
+                Write::DeleteRecords(shard, world.read(|store| records_to_delete(store.log(self.branch), shard)).await?)
             }
         };
         Some(if world.write(self, write).await? { Answer::Done } else { Answer::Taken })
@@ -224,10 +272,15 @@ impl Server {
     async fn flush(self: Rc<Self>) {
         let world = &self.world;
         loop {
-            self.until_or(world.range(1, world.plan.flush_interval), ShardMachine::has_waiting_heirs).await;
+            let is_due = |machine: &ShardMachine| {
+                machine.has_waiting_heirs() || self.wanted.get() > machine.manifest().through.record_end
+            };
+            self.until_or(world.range(1, world.plan.flush_interval), is_due).await;
+            self.wanted.take();
             let has_heirs = self.machine().has_waiting_heirs();
             let lag = if world.fault(30) { world.long_delay() } else { 0 };
-            let (after, ingested) = (self.machine().manifest().through.record_end, Lsn(world.log_end().0 - lag));
+            let (after, ingested) =
+                (self.machine().manifest().through.record_end, Lsn(world.log_end(self.branch).0 - lag));
             if ingested > after && !world.is_resting() {
                 let id = self.tell(|machine| machine.take_layer_ids(1));
                 let layer = rows::delta(world, id, 0, self.span.range.keys(), LsnRange { after, through: ingested });
@@ -249,13 +302,13 @@ impl Server {
             let told = self.machine().durable();
             world.tasks.sleep(world.latency()).await;
             self.released.set(told);
-            if !world.safekeepers.borrow_mut().register(shard, self.generation) {
+            if !world.safekeepers(self.branch).register(shard, self.generation) {
                 if world.chance(20) {
                     return self.end("the safekeepers know a newer owner");
                 }
             } else if let Some(durable) = told {
                 world.note(format_args!("{self}: releases WAL before {}", durable.end().0));
-                world.safekeepers.borrow_mut().confirm(shard, durable.end());
+                world.safekeepers(self.branch).confirm(shard, durable.end());
                 world.check_wal();
             }
         }
@@ -270,6 +323,13 @@ impl Server {
             // A shard that is behind with compaction passes inherited layers on to its heirs.
             self.until_or(world.plan.healing - world.tasks.now(), ShardMachine::has_waiting_heirs).await;
             world.tasks.sleep(world.range(20, 70)).await;
+        }
+        if world.plan.trap == Trap::OvertakenCensuses && self.machine().branch_list().is_some() && world.fault(60) {
+            // A branch that is behind with compaction passes inherited layers on to its children.
+            let is_child = |branch: &Branch| branch.is_made && branch.parent == Some(self.branch);
+            let has_child =
+                |machine: &ShardMachine| machine.branch_list().is_some_and(|list| list.branches.iter().any(is_child));
+            self.until_or(world.plan.healing - world.tasks.now(), has_child).await;
         }
         while !world.is_resting() || world.plan.compacts_to_the_end {
             let seen = self.machine().manifest().through;
@@ -294,7 +354,7 @@ impl Server {
             self.commit(&made, Change::Compacted { edit, horizon }).await;
             gone.retain(|id| self.machine().manifest().layers.iter().all(|layer| layer.id != *id));
             self.tell(|machine| machine.handle_unused(gone));
-            self.until(ShardMachine::is_removal_idle).await;
+            self.until(|machine| machine.is_removal_idle() || machine.branch_list().is_some()).await;
             world.count_if(self.machine().is_removal_put_off(), Case::RemovalPutOff);
         }
         self.is_compaction_idle.set(true);
@@ -333,7 +393,7 @@ impl Server {
 
     /// Reads the shard map, and passes it to the machine; `None` if the request fails.
     pub async fn read_map(self: &Rc<Self>) -> Option<()> {
-        let map = self.world.read(|store| store.map().clone()).await?;
+        let map = self.world.read(|store| store.log(self.branch).map().clone()).await?;
         self.learn(&map);
         Some(())
     }
@@ -352,7 +412,8 @@ impl Server {
     /// `remote-storage/src/shard_maps.rs`: takes `step` if the newest version is `after`; `None` if it is refused, or fails.
     pub async fn take_step(self: &Rc<Self>, after: u64, step: &Step) -> Option<()> {
         let world = &self.world;
-        let map = world.read(|store| store.map().clone()).await?;
+        world.read(|store| store.list().get(self.branch).is_some()).await?.then_some(())?;
+        let map = world.read(|store| store.log(self.branch).map().clone()).await?;
         if map.version > after {
             world.count(Case::StaleStep);
             self.learn(&map);
@@ -361,10 +422,11 @@ impl Server {
         let next = map.after(step).inspect_err(|error| world.fail(format!("{step:?} does not fit: {error}"))).ok()?;
         let mut is_ready = true;
         for heir in map.joining.iter().filter(|_| *step == Step::Switch) {
-            is_ready = is_ready && world.read(|store| store.newest_manifest(heir.shard).is_some()).await?;
+            is_ready =
+                is_ready && world.read(|store| store.log(self.branch).newest_manifest(heir.shard).is_some()).await?;
         }
         if let Some((_, heir)) = map.metadata_handover() {
-            is_ready = world.read(|store| store.newest_files(heir).is_some()).await?;
+            is_ready = world.read(|store| store.log(self.branch).newest_files(heir).is_some()).await?;
         }
         world.count_if(!is_ready, Case::StepNotReady);
         // A change that began after the faults could disturb the rest at the end of the run.
@@ -375,12 +437,22 @@ impl Server {
 }
 
 /// What a retired shard does not keep. A shard of the import, which alone claims generation 0, keeps its claims and one manifest.
-pub fn records_to_delete(store: &Store, retired: ShardId) -> Names {
-    let records = store.of(retired);
+fn records_to_delete(log: &Log, retired: ShardId) -> Names {
+    let records = log.of(retired);
     let is_imported = records.claims.contains(&ShardGeneration(0));
     Names {
         claims: records.claims.iter().copied().filter(|_| !is_imported).collect(),
         manifests: records.manifests.keys().rev().skip(usize::from(is_imported)).copied().collect(),
         files: records.files.keys().copied().collect(),
     }
+}
+
+/// The removal of everything that a removed branch has apart from layers.
+fn removal_of(log: &Log, branch: BranchId) -> Write {
+    let names = log.records.iter().map(|records| Names {
+        claims: records.claims.iter().copied().collect(),
+        manifests: records.manifests.keys().copied().collect(),
+        files: records.files.keys().copied().collect(),
+    });
+    Write::DeleteBranch(branch, log.map().version, names.collect())
 }

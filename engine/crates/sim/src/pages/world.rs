@@ -3,14 +3,15 @@
 //! All decisions come from `Random`, and all collections are vectors or B-trees. So a seed always gives the same trace.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::{Cell, RefCell, RefMut},
+    collections::{BTreeMap, BTreeSet},
     fmt,
     hash::Hasher,
     rc::Rc,
 };
 
 use layers::Limits;
-use pgtypes::Lsn;
+use pgtypes::{BranchId, Lsn};
 
 use super::{
     cases::{Case, Cases},
@@ -22,10 +23,10 @@ use super::{
 };
 use crate::{Outcome, Rules, random::Random, trace::Trace};
 
-/// The end of the log at the start of a run. It grows by one position per tick.
+/// The end of the first branch's log at the start of a run. Every log grows by one position per tick.
 pub const IMPORT_END: Lsn = Lsn(1000);
 
-/// A run that has not ended at this time stands still. The faults end within its first thirtieth.
+/// A run that has not ended at this time stands still. The faults end within its first twentieth.
 const DEADLINE: Ticks = 20_000;
 
 /// Delays that are aimed at a race which random delays reach too seldom.
@@ -36,6 +37,8 @@ pub enum Trap {
     OvertakenManifests,
     /// Surveys are held up until the next change has begun, and some shards compact only once they have heirs.
     OvertakenSurveys,
+    /// Reads of other branches are held up until a further branch is made, and some branches compact only once they have children.
+    OvertakenCensuses,
 }
 
 /// What the seed chooses for the whole run. Each run has only some kinds of faults: with all of them little else happens.
@@ -49,6 +52,9 @@ pub struct Plan {
     pub failing: u64,
     /// Per cent of the operator's rounds in which it harms a page server.
     pub harming: u64,
+    /// Per cent of its rounds in which it may begin a split or merge, and in which it takes a step of the branches.
+    pub resharding: u64,
+    pub branching: u64,
     /// Per cent of the changes that are given up.
     pub giving_up: u64,
     /// The longest pause between two layers of a shard, and between two sweeps.
@@ -62,7 +68,22 @@ pub struct Plan {
 
 impl Plan {
     fn new(random: &mut Random) -> Plan {
-        let trap = *random.pick(&[Trap::None, Trap::None, Trap::OvertakenManifests, Trap::OvertakenSurveys]);
+        let trap = *random.pick(&[
+            Trap::None,
+            Trap::None,
+            Trap::None,
+            Trap::None,
+            Trap::OvertakenManifests,
+            Trap::OvertakenSurveys,
+            Trap::OvertakenManifests,
+            Trap::OvertakenSurveys,
+            Trap::OvertakenCensuses,
+        ]);
+        let branching = match trap {
+            Trap::None => *random.pick(&[0, 0, 20, 60]),
+            Trap::OvertakenManifests | Trap::OvertakenSurveys => 0,
+            Trap::OvertakenCensuses => 40,
+        };
         // A trap needs shards that share layers, and other faults would mostly keep a run from getting that far.
         let mut rate = |rates: &[u64]| *random.pick(if trap == Trap::None { rates } else { &rates[..2] });
         Plan {
@@ -71,7 +92,10 @@ impl Plan {
             failing: rate(&[0, 3, 10]),
             harming: rate(&[0, 5, 30, 60, 60]),
             giving_up: rate(&[0, 20, 50]),
-            healing: random.range(if trap == Trap::None { 150 } else { 350 }, 550),
+            resharding: if branching == 0 { 50 } else { *random.pick(&[0, 5, 30]) },
+            branching,
+            healing: random.range(if trap == Trap::None { 150 } else { 350 }, 550)
+                + if branching == 0 { 0 } else { 300 },
             flush_interval: *random.pick(&[80, 200, 400]),
             sweep_interval: *random.pick(&[60, 300, 2000]),
             history_bytes: *random.pick(&[0, 60, 400]),
@@ -90,15 +114,17 @@ pub struct World {
     pub tasks: Tasks,
     pub plan: Plan,
     pub store: RefCell<Store>,
-    pub safekeepers: RefCell<Safekeepers>,
     /// The page servers, including zombies. The operator removes those that have ended.
     pub servers: RefCell<Vec<Rc<Server>>>,
-    /// The kept files that a page server has confirmed, one bit each.
-    pub confirmed_files: Cell<u64>,
+    /// The kept files that a page server of each branch has confirmed, one bit each.
+    pub confirmed_files: RefCell<BTreeMap<BranchId, u64>>,
+    /// Listed branches that cannot be made any more, as a page server has answered.
+    pub hopeless: RefCell<BTreeSet<BranchId>>,
     /// The time at which the log stopped growing, so that the run can come to rest.
     pub resting_since: Cell<Option<Ticks>>,
     pub is_done: Cell<bool>,
     pub rules: Rules,
+    safekeepers: RefCell<BTreeMap<BranchId, Safekeepers>>,
     random: RefCell<Random>,
     cases: RefCell<Cases>,
     broken: RefCell<Option<String>>,
@@ -115,7 +141,10 @@ impl World {
         let mut trace = Trace::new(false);
         while !world.is_done.get() && world.broken.borrow().is_none() {
             let Some(task) = world.tasks.step().filter(|_| world.tasks.now() < DEADLINE) else {
-                world.lacks_progress(format!("the run stands still with {:?}", world.store.borrow().map()));
+                let store = world.store.borrow();
+                let maps: Vec<_> =
+                    store.list().branches.iter().map(|branch| (branch.is_made, store.log(branch.id).map())).collect();
+                world.lacks_progress(format!("the run stands still with {maps:?}"));
                 break;
             };
             trace.hasher().write_u64(world.tasks.now() << 32 | task as u64);
@@ -134,7 +163,8 @@ impl World {
             store: RefCell::default(),
             safekeepers: RefCell::default(),
             servers: RefCell::default(),
-            confirmed_files: Cell::default(),
+            confirmed_files: RefCell::default(),
+            hopeless: RefCell::default(),
             resting_since: Cell::default(),
             is_done: Cell::default(),
             rules,
@@ -153,9 +183,21 @@ impl World {
         self.resting_since.get().is_some()
     }
 
-    /// The end of the committed WAL.
-    pub fn log_end(&self) -> Lsn {
-        IMPORT_END.advance(self.resting_since.get().unwrap_or(self.tasks.now()))
+    /// The end of the committed WAL of a branch. A removed one gets no more.
+    pub fn log_end(&self, branch: BranchId) -> Lsn {
+        let now = self.resting_since.get().unwrap_or(self.tasks.now());
+        let store = self.store.borrow();
+        store.list().get(branch).map_or(IMPORT_END, |branch| branch.start_lsn.advance(now - branch.created_ms))
+    }
+
+    /// What the safekeepers know of the log of a branch.
+    pub fn safekeepers(&self, branch: BranchId) -> RefMut<'_, Safekeepers> {
+        RefMut::map(self.safekeepers.borrow_mut(), |logs| logs.entry(branch).or_default())
+    }
+
+    /// The kept files that page servers of a branch have confirmed.
+    pub fn confirmed_files(&self, branch: BranchId) -> u64 {
+        self.confirmed_files.borrow().get(&branch).copied().unwrap_or(0)
     }
 
     /// A random number in `[low, high)`.
