@@ -55,7 +55,7 @@ pub(crate) struct CreateArguments {
     #[arg(long, value_name = "UUID")]
     branch: Option<BranchId>,
     /// A name for people, which no other branch of the lakebase has
-    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     name: String,
     /// As of when: a position (1/5A28D0) or a time with its zone (2026-11-27T18:30:00Z); without it, with everything that
     /// is committed now

@@ -150,3 +150,37 @@ pub(crate) fn decode(bytes: &[u8], version: u64) -> Result<BranchList, String> {
     let list = BranchList { version, main: json.main.0, branches, removed };
     list.check().map(|()| list).map_err(|broken| format!("it is no valid branch list: {broken}"))
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    pub(crate) const FIXTURE: &str = include_str!("../../../../tests/compat/branch_list/v1.json");
+
+    #[test]
+    fn format_1_round_trips() {
+        let list = decode(FIXTURE.as_bytes(), 7).unwrap();
+        assert_eq!((BranchId([0x22; 16]), 2, 1), (list.main, list.branches.len(), list.removed.len()));
+        let child = &list.branches[1];
+        assert_eq!((Some(list.main), Lsn(0x500_01D8), Lsn(0x600_0000)), (child.parent, child.lsn, child.start_lsn));
+        assert_eq!(FIXTURE.as_bytes(), encode(&list));
+    }
+
+    #[test]
+    fn foreign_and_damaged_lists_are_refused() {
+        for (other, expected) in [
+            (FIXTURE.replace("\"format\":1", "\"format\":2,\"news\":0"), "format 2 is not known"),
+            (FIXTURE.replace("\"version\":7", "\"version\":8"), "of version 8"),
+            (FIXTURE.replace("\"main\":\"2", "\"main\":\"5"), "is not made"),
+            (
+                FIXTURE.replace("44444444-4444-4444-4444-444444444444", "33333333-3333-3333-3333-333333333333"),
+                "listed twice",
+            ),
+            (FIXTURE.replacen("\"begin\":0", "\"begin\":1", 1), "each hash once"),
+            (FIXTURE[..40].to_owned(), "no branch list"),
+        ] {
+            let refused = decode(other.as_bytes(), 7).unwrap_err();
+            assert!(refused.contains(expected), "{refused}");
+        }
+    }
+}

@@ -100,19 +100,22 @@ impl BranchLists {
         for _ in 0..ATTEMPTS_MAX {
             let list = self.current().await?;
             let Some(next) = list.after(step)? else { return Ok(list) };
-            let key = keys::branch_list(self.cluster, next.version);
-            let put = self.storage.put_new(&key, encode(&next)).await.map_err(ShardError::from)?;
-            // A slow writer may have created a version again that was removed long ago. So a step counts only if its version is the
-            // newest afterwards, or the newest has its result.
-            let versions = self.versions().await.map_err(ShardError::from)?;
-            if next.version.is_multiple_of(VERSIONS_KEPT) {
-                self.remove_old(&versions, next.version).await;
-            }
-            if put != (PutNew::AlreadyThere { same: false }) && versions.last() == Some(&next.version) {
+            if self.put_newest(&next).await.map_err(ShardError::from)? {
                 return Ok(next);
             }
         }
         Err(BranchError::Contended)
+    }
+
+    /// Creates a version; returns whether it is the newest afterwards. Only then is it known to count: a slow writer may have
+    /// created a version again that was removed long ago.
+    async fn put_newest(&self, list: &BranchList) -> Result<bool, StorageError> {
+        let put = self.storage.put_new(&keys::branch_list(self.cluster, list.version), encode(list)).await?;
+        let versions = self.versions().await?;
+        if list.version.is_multiple_of(VERSIONS_KEPT) {
+            self.remove_old(&versions, list.version).await;
+        }
+        Ok(put != (PutNew::AlreadyThere { same: false }) && versions.last() == Some(&list.version))
     }
 
     /// The branches that have any object, listed or not.
@@ -182,5 +185,31 @@ impl BranchLists {
         if let Err(error) = self.storage.delete(old).await {
             tracing::warn!(%error, "old branch lists stay for now");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{block_on, branch_json::tests::FIXTURE};
+
+    #[test]
+    fn slow_writer_learns_that_its_version_does_not_count() {
+        let root = std::env::temp_dir().join(format!("lakebase-branch-lists-{}", std::process::id()));
+        let storage = RemoteStorage::open(&format!("file://{}", root.display())).unwrap();
+        let lists = BranchLists::new(storage, ClusterId([0x11; 16]));
+        let first = decode(FIXTURE.as_bytes(), 7).unwrap();
+        let removal = |number| BranchStep::Remove { branch: BranchId([number; 16]), stored: Vec::new() };
+        let late = first.after(&removal(0xFF)).unwrap().unwrap();
+        assert!(block_on(lists.put_newest(&first)).unwrap());
+        for number in 0x80..0x80 + 25 {
+            block_on(lists.take_step(&removal(number))).unwrap();
+        }
+        assert_eq!((17..=32).collect::<Vec<_>>(), block_on(lists.versions()).unwrap());
+
+        assert!(!block_on(lists.put_newest(&late)).unwrap());
+
+        assert_eq!(33, block_on(lists.take_step(&removal(0xFF))).unwrap().version);
+        std::fs::remove_dir_all(&root).unwrap();
     }
 }

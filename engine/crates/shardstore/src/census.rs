@@ -20,20 +20,20 @@ use crate::{
     survey::{Survey, Surveyed},
 };
 
-/// The most branches that one census covers. If they come and go so fast that it needs more, it is put off.
+/// The most branches that one census covers. If they come and go so fast that it needs more, its layers stay for now.
 const COVERED_MAX: usize = 2 * BRANCHES_MAX;
 
 /// For each listed branch that is made, the first layer that this process named after it had learnt so. The branch had all its
 /// first manifests by then, so it never names that layer or a later one of this process.
 pub(crate) type PrivateFrom = BTreeMap<BranchId, LayerId>;
 
-/// How a census ended.
-#[derive(Debug)]
-pub(crate) enum Counted {
+/// The result of a census. A layer that is in neither set is named by another shard.
+#[derive(Default, Debug)]
+pub(crate) struct Counted {
     /// The layers that no other shard needs.
-    Unnamed(BTreeSet<LayerId>),
-    /// A shard has no settled manifest, or a branch is not made. It may need any layer.
-    PutOff,
+    pub unnamed: BTreeSet<LayerId>,
+    /// The layers that a shard without a settled manifest, or a branch that is not made, may need.
+    pub doubtful: BTreeSet<LayerId>,
 }
 
 /// The request that is under way.
@@ -50,6 +50,7 @@ enum Reading {
 pub(crate) struct Census {
     /// The layers that no manifest has named so far.
     unnamed: BTreeSet<LayerId>,
+    doubtful: BTreeSet<LayerId>,
     /// Branches that were surveyed, are about to be, or need not be.
     covered: BTreeSet<BranchId>,
     /// Branches that are yet to be surveyed, the last one first, each with its first shard map.
@@ -61,7 +62,7 @@ impl Census {
     /// A census for `layers`, which a durable manifest of a shard of `branch` does not name.
     pub(crate) fn new(branch: BranchId, layers: &[LayerId]) -> Census {
         let (unnamed, covered) = (layers.iter().copied().collect(), BTreeSet::from([branch]));
-        Census { unnamed, covered, unread: Vec::new(), reading: Reading::Map(branch, None) }
+        Census { unnamed, doubtful: BTreeSet::new(), covered, unread: Vec::new(), reading: Reading::Map(branch, None) }
     }
 
     pub(crate) fn request(&self) -> Read {
@@ -72,9 +73,13 @@ impl Census {
         }
     }
 
-    /// Takes the answer to [`Census::request`], other than [`Answer::Failed`]; `None` if there is a further request.
+    /// Takes the answer to [`Census::request`]; `None` if there is a further request.
     pub(crate) fn handle_answer(&mut self, answer: Answer, own: &Manifest, private: &PrivateFrom) -> Option<Counted> {
         match (core::mem::replace(&mut self.reading, Reading::List), answer) {
+            (Reading::Map(branch, _) | Reading::Survey(branch, ..), Answer::Failed) => {
+                return self.doubt(private.get(&branch).filter(|_| branch != own.log.branch));
+            }
+            (Reading::List, Answer::Failed) => return self.doubt(None),
             (Reading::Map(branch, first), Answer::Map(map)) => {
                 let Some(map) = map.or_else(|| first.clone()) else {
                     // The first shards of the own branch share only what they have inherited. The list will name them.
@@ -93,7 +98,9 @@ impl Census {
             (Reading::Survey(branch, first, mut survey), answer) => match survey.handle_answer(answer) {
                 None => self.reading = Reading::Survey(branch, first, survey),
                 Some(Surveyed::MapChanged) => self.reading = Reading::Map(branch, first),
-                Some(Surveyed::Unsettled(_)) => return Some(Counted::PutOff),
+                Some(Surveyed::Unsettled(_)) => {
+                    return self.doubt(private.get(&branch).filter(|_| branch != own.log.branch));
+                }
                 Some(Surveyed::Settled(manifests)) => {
                     for layer in manifests.iter().flat_map(|manifest| &manifest.layers) {
                         self.unnamed.remove(&layer.id);
@@ -136,13 +143,20 @@ impl Census {
                 continue;
             }
             if !branch.is_made || self.covered.len() > COVERED_MAX {
-                return Some(Counted::PutOff);
+                return self.doubt(None);
             }
             if !private.get(&branch.id).is_some_and(|from| self.unnamed.iter().all(|layer| is_private(*layer, *from))) {
                 self.unread.push((branch.id, branch.first_map()));
             }
         }
         if self.unread.is_empty() { Some(self.result()) } else { self.go_on() }
+    }
+
+    /// A branch cannot be surveyed now: goes on with the layers that are private from `from` on, if any. So a broken branch keeps
+    /// only what is older than it.
+    fn doubt(&mut self, from: Option<&LayerId>) -> Option<Counted> {
+        self.doubtful.extend(self.unnamed.extract_if(.., |layer| !from.is_some_and(|from| is_private(*layer, *from))));
+        self.go_on()
     }
 
     /// Goes on with the next branch, or with the list after the last one.
@@ -152,7 +166,7 @@ impl Census {
     }
 
     fn result(&mut self) -> Counted {
-        Counted::Unnamed(core::mem::take(&mut self.unnamed))
+        Counted { unnamed: core::mem::take(&mut self.unnamed), doubtful: core::mem::take(&mut self.doubtful) }
     }
 }
 

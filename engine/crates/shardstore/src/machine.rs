@@ -256,8 +256,8 @@ impl ShardMachine {
         self.removal.is_idle()
     }
 
-    /// Whether the last removal or sweep was put off, because object storage failed or another shard had no settled manifest. The
-    /// next sweep tries again.
+    /// Whether the last removal or sweep was put off, because object storage failed, another shard had no settled manifest, or a
+    /// branch was not made. The next sweep tries again.
     pub fn is_removal_put_off(&self) -> bool {
         self.removal.is_put_off()
     }

@@ -146,14 +146,13 @@ impl Removal {
                 self.removed.extend(removed);
                 sweep.request().and_then(|_| self.go_on(Step::Sweep(sweep)))
             }
-            (Some(_), Answer::Failed) => self.put_off(),
             (Some(Step::Census(batch, mut census)), answer) => {
                 match census.handle_answer(answer, own, &self.private_from) {
                     None => self.go_on(Step::Census(batch, census)),
-                    Some(Counted::PutOff) => self.put_off(),
-                    Some(Counted::Unnamed(unnamed)) => self.delete_unnamed(batch, &unnamed, own),
+                    Some(counted) => self.delete_unnamed(batch, &counted, own),
                 }
             }
+            (Some(_), Answer::Failed) => self.put_off(),
             (Some(Step::DeleteLayers(layers)), Answer::Done) => {
                 for layer in layers {
                     self.waiting.remove(&layer);
@@ -208,10 +207,12 @@ impl Removal {
         self.orphans.extend(found.into_iter().filter(|layer| self.waiting.contains(layer)));
     }
 
-    fn delete_unnamed(&mut self, batch: Vec<LayerId>, unnamed: &BTreeSet<LayerId>, own: &Manifest) -> Option<Request> {
+    fn delete_unnamed(&mut self, mut batch: Vec<LayerId>, counted: &Counted, own: &Manifest) -> Option<Request> {
+        self.is_put_off |= !counted.doubtful.is_empty();
+        batch.retain(|layer| !counted.doubtful.contains(layer));
         let named_here = names(own);
         let (unneeded, needed): (Vec<_>, Vec<_>) =
-            batch.into_iter().partition(|layer| unnamed.contains(layer) && !named_here.contains(layer));
+            batch.into_iter().partition(|layer| counted.unnamed.contains(layer) && !named_here.contains(layer));
         // The shard that names an inherited layer removes it later. A layer of this shard goes on waiting, because the heirs or
         // branches that name it may be given up.
         for layer in needed {

@@ -14,20 +14,20 @@ use crate::{
 };
 
 /// Shards that each take the same log at their own pace.
-struct Shards {
-    shards: Vec<Shard>,
-    next_number: u32,
-    model: Model,
-    lsn: Lsn,
+pub struct Shards {
+    pub shards: Vec<Shard>,
+    pub next_number: u32,
+    pub model: Model,
+    pub lsn: Lsn,
 }
 
 impl Shards {
-    fn new() -> Shards {
+    pub fn new() -> Shards {
         Shards { shards: vec![Shard::new()], next_number: 4, model: Model::default(), lsn: ORIGIN }
     }
 
     /// Appends to the log, or lets shard `which` work on its layers.
-    fn take(&mut self, step: Step, which: usize) {
+    pub fn take(&mut self, step: Step, which: usize) {
         let count = self.shards.len();
         let shard = &mut self.shards[which % count];
         match step {
@@ -46,7 +46,7 @@ impl Shards {
     }
 
     /// Replaces the shards by `count` others; `false` if the parents have no position in common.
-    fn reshard(&mut self, count: u32) -> bool {
+    pub fn reshard(&mut self, count: u32) -> bool {
         let parents: Vec<Manifest> = self.shards.iter().map(Shard::manifest).collect();
         let derived =
             (0..count).map(|at| derive(&parents, ShardId(self.next_number + at), HashRange::even_part(at, count)));
@@ -59,7 +59,7 @@ impl Shards {
         true
     }
 
-    fn check(&mut self) {
+    pub fn check(&mut self) {
         for shard in &mut self.shards {
             catch_up(shard, &self.model, self.lsn);
             self.model.check(shard);
@@ -78,7 +78,7 @@ fn catch_up(shard: &mut Shard, model: &Model, end: Lsn) {
     shard.open.advance(end);
 }
 
-fn record(number: u32) -> Step {
+pub fn record(number: u32) -> Step {
     Step::Put { key: number, kind: ValueKind::Record, value: vec![number as u8], lsn_step: 1 }
 }
 

@@ -3,6 +3,7 @@
 
 mod support;
 
+mod branches;
 mod compat;
 mod garbage;
 mod growth;

@@ -12,13 +12,13 @@ use std::{
 };
 
 use layers::{Edit, LayerId, Manifest, ManifestError, ShardGeneration, ShardId};
-use pgtypes::{BranchId, FrameSummary, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, FrameSummary, LogId, Lsn, PgTimeline, SystemId};
 use remote_storage::{
-    ARCHIVE_SEGMENT_BYTES, ArchiveError, ClaimNonce, ClusterDescription, ClusterError, Faults, ManifestVersion,
-    RemoteStorage, Removal, RemovalError, RemovedObjects, ShardError, ShardOwner, ShardRange, ShardStore, StorageError,
-    WalArchive, block_on, remove_lakebase,
+    ARCHIVE_SEGMENT_BYTES, ArchiveError, BranchLists, ClaimNonce, ClusterDescription, ClusterError, Faults,
+    ManifestVersion, RemoteStorage, Removal, RemovalError, RemovedObjects, ShardError, ShardOwner, ShardRange,
+    ShardStore, StorageError, WalArchive, block_on, remove_lakebase,
 };
-use shardstore::{Change, ShardMachine, Start};
+use shardstore::{Branch, BranchStep, Change, ShardMachine, Start};
 
 use crate::support::{self, LOG, SHARD, Scratch, faulty, impatient, layer_id, manifest, stores};
 
@@ -486,6 +486,69 @@ fn archive_keeps_at_most_16_gib_of_history() {
     }
     let removal = block_on(archive.remove_unneeded()).unwrap().unwrap();
     assert_eq!((2, segment_start(3)), (removal.segments, removal.needed_from));
+}
+
+/// A branch of the first one, with one shard.
+fn child(number: u8) -> Branch {
+    let first = description().as_branch();
+    let shards = vec![ShardRange { shard: 0, begin: 0, end: 1 << 32 }.span()];
+    let (id, name) = (BranchId([number; 16]), format!("pr-{number}"));
+    Branch { id, name, parent: Some(first.id), start_lsn: first.start_lsn.advance(1 << 24), shards, ..first }
+}
+
+#[test]
+fn branches_that_are_added_at_once_are_all_listed() {
+    let (_scratch, urls) = stores();
+    for url in urls {
+        let lists = || BranchLists::new(RemoteStorage::open(&url).unwrap(), LOG.cluster);
+        block_on(description().put(&RemoteStorage::open(&url).unwrap())).unwrap();
+        thread::scope(|scope| {
+            for first in [0x80, 0x90, 0xA0, 0xB0] {
+                let lists = lists();
+                let add = move |number| block_on(lists.take_step(&BranchStep::Add(Box::new(child(number))))).unwrap();
+                scope.spawn(move || (first..first + 5).for_each(|number| drop(add(number))));
+            }
+        });
+        let list = block_on(lists().current()).unwrap();
+        assert_eq!((20, 21), (list.version, list.branches.len()), "{url}");
+    }
+}
+
+#[test]
+fn branch_has_its_own_archive_and_bytes_once_it_is_made() {
+    let (_scratch, urls) = stores();
+    for url in urls {
+        let (storage, _) = archived(&url);
+        let (lists, branch) = (BranchLists::new(storage.clone(), LOG.cluster), child(0x80));
+        let log = LogId { branch: branch.id, ..LOG };
+        let [shared, dropped, later] = [1, 2, 3].map(|number| layer_id(0, number));
+        let bridge = LayerId { branch: branch.id, shard: ShardId(0), ..shared };
+        put_manifest(&storage, &Manifest { shard: ShardId(0), ..manifest(1, 1, [shared, later]) });
+        let layers = manifest(0, 1, [shared, dropped, bridge]).layers;
+        let first = Manifest {
+            log,
+            generation: ShardGeneration(0),
+            knows_branches: true,
+            layers,
+            ..kept_from(0, 1, segment_start(3))
+        };
+        block_on(storage.put(&format!("{log}/wal/{:016x}", segment_start(2).0), "")).unwrap();
+        let remove = || block_on(WalArchive::new(storage.clone(), log).remove_unneeded()).unwrap();
+
+        block_on(lists.take_step(&BranchStep::Add(Box::new(branch.clone())))).unwrap();
+        block_on(lists.put_first(&first, bridge, b"bridge".to_vec())).unwrap();
+        assert_eq!(None, remove());
+        let list =
+            block_on(lists.take_step(&BranchStep::Made { branch: branch.id, has_subscriptions: false })).unwrap();
+
+        assert_eq!(Some(1), remove().map(|removal| removal.segments), "{url}");
+        assert_eq!(
+            vec![(LOG.branch, 100), (branch.id, 200)],
+            Vec::from_iter(block_on(lists.alone_bytes(&list)).unwrap())
+        );
+        assert_eq!(branch.start_lsn, block_on(lists.description(Some(branch.id))).unwrap().start_lsn);
+        assert_eq!(description(), block_on(lists.description(None)).unwrap());
+    }
 }
 
 #[test]

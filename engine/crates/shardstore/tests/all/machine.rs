@@ -1,154 +1,15 @@
 //! Owners on an object store that answers at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use layers::{
-    Edit, HashRange, LayerDescription, LayerId, LayerKind, Leases, Limits, LsnRange, Manifest, ShardGeneration, ShardId,
+use layers::{LayerDescription, LayerId, LayerKind, Leases, Limits, ShardGeneration, ShardId};
+use pgtypes::{FrameSummary, Instant, Lsn};
+use shardstore::{Answer, AttachError, Attaching, Change, End, Read, Request, ShardMachine, Step, Tending, Wait, Work};
+
+use crate::{
+    map::even,
+    store::{FIRST, IMPORTED, Store, layer, whole},
 };
-use pgtypes::{BranchId, ClusterId, FrameSummary, Instant, LogId, Lsn, SystemId};
-use shardstore::{
-    Answer, Attach, AttachError, Attaching, Change, End, Read, Request, ShardMachine, ShardMap, Span, Step, Tending,
-    Wait, Work,
-};
-
-use crate::map::even;
-
-const START: Lsn = Lsn(100);
-
-/// An object store with one shard from the import, which has one image layer.
-struct Store {
-    map: ShardMap,
-    claims: BTreeMap<ShardId, ShardGeneration>,
-    manifests: BTreeMap<ShardId, Manifest>,
-    layers: BTreeSet<LayerId>,
-}
-
-fn layer(id: LayerId, kind: LayerKind, range: HashRange, after: Lsn, through: Lsn) -> LayerDescription {
-    let (keys, lsns) = (range.keys(), LsnRange { after, through });
-    LayerDescription { id, kind, level: 0, keys, lsns, file_bytes: 1, values: 1, chain_max: 1, is_cut: false }
-}
-
-const IMPORTED: LayerId =
-    LayerId { branch: BranchId([2; 16]), shard: ShardId(0), generation: ShardGeneration(0), number: 1 };
-
-impl Store {
-    fn new() -> Store {
-        let manifest = Manifest {
-            log: LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) },
-            shard: ShardId(0),
-            generation: ShardGeneration(0),
-            sequence: 1,
-            range: HashRange::ALL,
-            stripe_blocks: 16,
-            system_id: SystemId(7),
-            segment_bytes: 16 << 20,
-            checksums: true,
-            horizon: START,
-            through: FrameSummary { record_end: START, ..FrameSummary::default() },
-            next_layer: 2,
-            map_version: 0,
-            knows_branches: false,
-            layers: vec![layer(IMPORTED, LayerKind::Image, HashRange::ALL, START, START)],
-        };
-        let (map, manifests) = (ShardMap::imported(even(0, 1)), BTreeMap::from([(ShardId(0), manifest)]));
-        Store { map, claims: BTreeMap::new(), manifests, layers: BTreeSet::from([IMPORTED]) }
-    }
-
-    fn answer(&mut self, request: Request) -> Answer {
-        match request {
-            Request::Read(Read::NewestClaim(_, shard)) => return Answer::Claim(self.claims.get(&shard).copied()),
-            Request::Read(Read::NewestManifest(_, shard)) => {
-                return Answer::Manifest(self.manifests.get(&shard).cloned().map(Box::new));
-            }
-            Request::Read(Read::NewestMap(_)) => {
-                return Answer::Map(Some(self.map.clone()).filter(|map| map.version > 0));
-            }
-            Request::Read(Read::ListShards(_)) => {
-                return Answer::Shards((0..self.map.next_shard).map(ShardId).collect());
-            }
-            Request::Read(Read::ListLayers(_, shard)) => {
-                return Answer::Layers(self.layers.iter().copied().filter(|layer| layer.shard == shard).collect());
-            }
-            Request::Read(Read::NewestList) => return Answer::List(None),
-            Request::Read(Read::ListBranches) | Request::DeleteBranch(_) => panic!("there is no branch list"),
-            Request::PutLayer(layer) => drop(self.layers.insert(layer.id)),
-            Request::PutManifest(manifest) => {
-                let version = (manifest.generation, manifest.sequence);
-                let before = self.manifests.insert(manifest.shard, *manifest);
-                // The highest version counts, so a manifest with a lower one would never be read.
-                assert!(before.is_none_or(|before| (before.generation, before.sequence) < version), "{version:?}");
-            }
-            Request::DeleteOldManifests => {}
-            Request::DeleteLayers(layers) => self.layers.retain(|layer| !layers.contains(layer)),
-            Request::DeleteRecords(shard) => drop(self.manifests.remove(&shard)),
-        }
-        Answer::Done
-    }
-
-    fn run(&mut self, machine: &mut ShardMachine) {
-        while let Some(command) = machine.poll_command() {
-            machine.handle_answer(command.lane, self.answer(command.request));
-        }
-    }
-
-    /// Claims the next generation of a shard, and looks for its manifest.
-    fn attach(&mut self, span: Span) -> Result<Attaching, AttachError> {
-        self.claims.entry(span.shard).or_default().0 += 1;
-        let mut attach = Attach::new(IMPORTED.branch, span);
-        loop {
-            match attach.handle_answer(self.answer(Request::Read(attach.request())))? {
-                Attaching::Continue => {}
-                other => return Ok(other),
-            }
-        }
-    }
-
-    /// An owner that has not carried out any command yet.
-    fn claim(&mut self, span: Span) -> ShardMachine {
-        let Ok(Attaching::Ready(start)) = self.attach(span) else { panic!("{span:?} has no manifest") };
-        ShardMachine::new(*start, self.claims[&span.shard], 1)
-    }
-
-    fn start(&mut self, span: Span) -> ShardMachine {
-        let mut machine = self.claim(span);
-        self.run(&mut machine);
-        machine
-    }
-
-    fn step(&mut self, step: &Step) {
-        self.map = self.map.after(step).unwrap();
-    }
-
-    /// Begins the split of shard 0 into shards 1 and 2, and lets them start.
-    fn begin_split(&mut self, parent: &mut ShardMachine) {
-        self.step(&Step::Begin(even(1, 2)));
-        parent.handle_map(self.map.clone());
-        assert!(parent.has_waiting_heirs());
-        parent.handle_change(Change::Announced);
-        self.run(parent);
-    }
-
-    /// Replaces all layers of the shard by a new one.
-    fn rewrite(&mut self, machine: &mut ShardMachine) -> LayerId {
-        let old = machine.manifest().layers.clone();
-        let new = layer(machine.take_layer_ids(1), LayerKind::Image, machine.manifest().range, START, START);
-        machine.handle_layer_written(new);
-        machine.handle_change(Change::Compacted { edit: Edit::replace(&old, vec![new], &[]), horizon: START });
-        self.run(machine);
-        machine.handle_unused(old.iter().map(|layer| layer.id));
-        self.run(machine);
-        new.id
-    }
-
-    fn sweep(&mut self, machine: &mut ShardMachine) {
-        machine.handle_sweep_due();
-        self.run(machine);
-    }
-}
-
-fn whole() -> Span {
-    even(0, 1)[0]
-}
 
 fn flush(machine: &mut ShardMachine, through: Lsn) -> LayerDescription {
     let manifest = machine.manifest().clone();
@@ -312,6 +173,6 @@ fn history_stays_during_a_change_and_for_a_lease_period_after_it() {
     assert!(!collects(&parent, 20) && !collects(&parent, 50));
     store.step(&Step::GiveUp);
     store.step(&Step::Finish);
-    parent.handle_map(store.map.clone());
+    parent.handle_map(store.maps[&FIRST].clone());
     assert!(!collects(&parent, 70) && !collects(&parent, 79) && collects(&parent, 80));
 }

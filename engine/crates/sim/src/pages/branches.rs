@@ -31,6 +31,8 @@ impl Server {
         self.share(branch.lsn);
         let parents = self.shared_manifests(Branching::new(list.get(self.branch)?, branch), id).await?;
         for span in &branch.shards {
+            // In the product the log is created later, and keeps its WAL for the first shards from its beginning.
+            world.safekeepers(id).register(span.shard, ShardGeneration(0));
             // Attempts differ in the files outside WAL that they give to the shard with hash 0.
             let number = if span.range.begin == 0 { world.range(1, 1 << 32) } else { 1 };
             let id = LayerId { branch: id, shard: span.shard, generation: ShardGeneration(0), number };

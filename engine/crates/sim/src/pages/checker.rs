@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use layers::{Choice, LayerDescription, LayerId, LayerKind, Manifest, ShardGeneration, ShardId};
+use layers::{Choice, LayerDescription, LayerId, LayerKind, Manifest, ShardId};
 use pgtypes::{BranchId, Lsn};
 use shardstore::Branch;
 
@@ -36,19 +36,7 @@ impl World {
                     self.fail(format!("layer {} was removed, but {} names it", layer_name(layer.id), name(manifest)));
                 }
             }),
-            Write::List(list) => {
-                for listed in &list.branches {
-                    // The log of a new branch keeps its WAL for the first shards from the beginning.
-                    if !self.safekeepers(listed.id).shards.is_empty() {
-                        self.check_serving(&store, listed.id);
-                    } else {
-                        listed
-                            .shards
-                            .iter()
-                            .for_each(|span| _ = self.safekeepers(listed.id).register(span.shard, ShardGeneration(0)));
-                    }
-                }
-            }
+            Write::List(list) => list.branches.iter().for_each(|listed| self.check_serving(&store, listed.id)),
             Write::Map(_) | Write::DeleteRecords(..) | Write::DeleteBranch(..) | Write::Files(..) => {
                 self.check_serving(&store, branch);
                 self.check_kept_files(branch);
