@@ -118,7 +118,7 @@ psql "$(lakebase-operator local dsn)" -c 'DELETE FROM visits' -c 'TABLE visits'
 
 
 def test_a_lakebase_by_hand() -> None:
-    """Runs every command of docs/by-hand.md as an ordinary user: it kills members, attaches a standby, and starts an export."""
+    """Runs every command of docs/by-hand.md as an ordinary user: it kills members, attaches a standby, exports, and branches."""
     home = give_to_postgres(scratch("by-hand"))
     try:
         seen = typed(elsewhere("".join(commands("docs/by-hand.md"))), TOP, {"HOME": str(home)}, as_ordinary_user())
@@ -127,7 +127,7 @@ def test_a_lakebase_by_hand() -> None:
 
     counted = re.findall(r"count *\n-+\n *(\d+)\n", seen)
     assert set(counted) == {"1002"}, seen
-    assert len(counted) >= 5, seen
+    assert len(counted) >= 7, seen
     assert "waited in vain" in seen
     assert re.search(r"Bad checksums: +0\n", seen), seen
     assert not list(home.iterdir()), "the last command removes everything"

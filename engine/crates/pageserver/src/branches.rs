@@ -18,7 +18,10 @@ use remote_storage::{BranchError, BranchListJson, BranchLists, ShardRange};
 use shard::{Advisory, Rebuilt, last_xids};
 use shardstore::{Branch, BranchList, BranchStep, BranchStepError, Branching, BranchingError, Parents, ShardMachine};
 
-use crate::{branch_routes::NewBranch, bridge, fault_point, layer_files::LayerFault, owner::Owner, read::ReadFault};
+use crate::{
+    answer::until_ingested_within, branch_routes::NewBranch, bridge, layer_files::LayerFault, owner::Owner,
+    read::ReadFault,
+};
 
 /// Longest wait for WAL, for a flush, and for the manifests of other shards. After it the caller is told to ask again.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -78,7 +81,6 @@ impl Owner {
         if list.get(id).is_none() {
             let branch = self.new_branch(id, new).await?;
             list = self.take_branch_step(&BranchStep::Add(Box::new(branch))).await?;
-            fault_point::pass("branch listed");
         }
         let own = self.log().branch;
         let Some(branch) = list.get(id).filter(|branch| branch.parent == Some(own)) else {
@@ -93,7 +95,6 @@ impl Owner {
         let (written, has_subscriptions) =
             futures_util::join!(self.write_shards(branch, &parents), self.may_have_subscriptions(&parents, branch.lsn));
         written?;
-        fault_point::pass("branch has manifests");
         let list = self.take_branch_step(&BranchStep::Made { branch: id, has_subscriptions }).await?;
         tracing::info!(branch = %id, lsn = %branch.lsn, "a branch is made");
         Ok(list)
@@ -179,7 +180,7 @@ impl Owner {
             return Err(lost_layers());
         }
         let _waiting = self.begin_base_backup_wait();
-        if driver::timeout(PATIENCE, self.until(|| self.ingested() >= lsn)).await != Some(true) {
+        if until_ingested_within(self, lsn, PATIENCE).await.is_err() {
             return Err(not_yet(format!("shard {} has the log up to {}, not {lsn}", self.shard().0, self.ingested())));
         }
         let leased =
