@@ -24,6 +24,10 @@ use crate::{
     plan::{Indexes, PlanError},
 };
 
+/// While a branch has inherited this many times the bytes of level 0 that it has written, this many times as many layers may wait
+/// for a merge. Otherwise every new branch would at once copy its parent's newest layers, even if it is never written to.
+const INHERITED_FACTOR: u64 = 4;
+
 /// The limits at which compaction starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
@@ -121,10 +125,12 @@ pub fn new_bytes(map: &LayerMap, choice: &Choice) -> u64 {
 fn level0_task(map: &LayerMap, limits: &Limits, lost: &BTreeSet<LayerId>) -> Option<MergeTask> {
     let is_level0 = |layer: &&LayerDescription| layer.kind == LayerKind::Delta && layer.level == 0;
     let mut layers: Vec<&LayerDescription> = map.layers().filter(is_level0).collect();
-    if layers.len() <= limits.level0_max as usize {
+    layers.sort_by_key(|layer| layer.lsns);
+    if layers.len() as u64
+        <= u64::from(limits.level0_max) * if is_mostly_inherited(&layers) { INHERITED_FACTOR } else { 1 }
+    {
         return None;
     }
-    layers.sort_by_key(|layer| layer.lsns);
     // Merge only the layers below a lost layer: merged layers above it would never be compacted further, and would pile up.
     layers.truncate(layers.iter().position(|layer| lost.contains(&layer.id)).unwrap_or(layers.len()));
     // Layers of former shards (before a split or merge) have other keys, or leave a gap: merge them separately.
@@ -143,6 +149,19 @@ fn level0_task(map: &LayerMap, limits: &Limits, lost: &BTreeSet<LayerId>) -> Opt
     let beneath = newest.filter(|band| band.lsns.through == lsns.after);
     let beneath = beneath.map(|band| (band.keys.begin, band)).collect();
     Some(MergeTask { layers, keys, lsns, cuts, beneath, chain_max: limits.chain_max })
+}
+
+/// Whether the layers of level 0, oldest first, are mostly those of other branches. The newest one is always the branch's own.
+fn is_mostly_inherited(layers: &[&LayerDescription]) -> bool {
+    let own = layers.last().map(|layer| layer.id.branch);
+    let bytes = |is_own| {
+        layers
+            .iter()
+            .filter(|layer| (Some(layer.id.branch) == own) == is_own)
+            .map(|layer| layer.file_bytes)
+            .sum::<u64>()
+    };
+    bytes(true).saturating_mul(INHERITED_FACTOR) < bytes(false)
 }
 
 /// A *tile*: the neighbouring key ranges of the layer map that have the same newest image layer.

@@ -9,7 +9,7 @@
 //!
 //! Each shard tries when it drops a layer, and the last one succeeds. A *sweep* (`sweep.rs`) finds what crashes have left.
 
-use alloc::{collections::BTreeSet, vec::Vec};
+use alloc::{boxed::Box, collections::BTreeSet, vec::Vec};
 
 use layers::{LayerId, Manifest};
 use pgtypes::BranchId;
@@ -34,7 +34,7 @@ const BATCH_MAX: usize = 1000;
 enum Step {
     Sweep(Sweep),
     /// The other shards are asked about a batch of layers that a durable manifest does not name.
-    Census(Vec<LayerId>, Census),
+    Census(Vec<LayerId>, Box<Census>),
     DeleteLayers(Vec<LayerId>),
     DeleteBranch,
 }
@@ -129,7 +129,7 @@ impl Removal {
         }
         let batch = self.untried.split_off(self.untried.len().saturating_sub(BATCH_MAX));
         if !batch.is_empty() {
-            let census = Census::new(self.first_layer.branch, &batch);
+            let census = Box::new(Census::new(self.first_layer.branch, &batch));
             return self.go_on(Step::Census(batch, census));
         }
         let branch = self.removed.pop()?;

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 
 use crate::{
     heirs::{Shards, record},
-    model::{KEYS, Model, Step, any_step, compact_all},
+    model::{KEYS, LIMITS, Model, Step, any_step, compact_all},
     support::{ORIGIN, Shard, identity, key},
 };
 
@@ -76,6 +76,27 @@ fn branch_without_history_names_no_hidden_layer() {
 }
 
 #[test]
+fn idle_branch_does_not_copy_its_parents_newest_layers_at_once() {
+    // 20 kB that do not compress.
+    let value = (0..5000u32).flat_map(|at| wal::crc32c(0, &at.to_le_bytes()).to_le_bytes()).collect();
+    let large = Step::Put { key: 1, kind: ValueKind::Image, value, lsn_step: 1 };
+    let mut parent = Shards::new();
+    for _ in 0..LIMITS.level0_max {
+        parent.take(large.clone(), 0);
+        flush(&mut parent);
+    }
+    let [mut idle, mut busy] = [3, 4].map(|number| branch(&parent, number, parent.lsn, 1, false).unwrap());
+    let merges = |branch: &mut Shards, step: Step| {
+        branch.take(step, 0);
+        flush(branch);
+        branch.shards[0].compact(&LIMITS)
+    };
+    assert!(merges(&mut busy, large));
+    assert!(!merges(&mut idle, Step::Idle(10)));
+    assert!((0..4 * LIMITS.level0_max).any(|_| merges(&mut idle, Step::Idle(10))), "the layers of a read stay bounded");
+}
+
+#[test]
 fn branch_point_lies_in_the_history_of_every_parent() {
     let mut parent = worn_shard();
     assert!(parent.reshard(2));
@@ -92,7 +113,9 @@ fn branch_point_lies_in_the_history_of_every_parent() {
 }
 
 /// Steps of any branch and shard, then a further branch: of which, how far back, with how many shards, and whether with history.
-fn any_round() -> impl Strategy<Value = (Vec<(Step, usize, usize)>, usize, u64, u32, bool)> {
+type Round = (Vec<(Step, usize, usize)>, usize, u64, u32, bool);
+
+fn any_round() -> impl Strategy<Value = Round> {
     let behind = prop_oneof![Just(0), 0..2 * BRIDGED, 0..80u64];
     (prop::collection::vec((any_step(), 0..6usize, 0..6usize), 0..200), 0..6usize, behind, 1..4u32, any::<bool>())
 }
