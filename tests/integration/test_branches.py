@@ -82,8 +82,9 @@ def wait_no_branch_is_left(lakebase: LocalLakebase) -> None:
     status = lakebase.wait_status(
         "the removal of the branches", lambda status: not status.branches and not status.removing
     )
-    logs = lakebase.admin(f"{NAME}-sk-0").get("/v1/status")["logs"]
-    assert len(cast("list[object]", logs)) == 1 + len(status.kept)
+    # Logs are deleted only after the branch list has recorded the removal.
+    admin, count = lakebase.admin(f"{NAME}-sk-0"), 1 + len(status.kept)
+    wait_for("their logs to be deleted", lambda: len(cast("list[object]", admin.get("/v1/status")["logs"])) == count)
 
 
 def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: LocalLakebase) -> None:
