@@ -492,7 +492,7 @@ class DeclareDatabase:
     first_start: FirstStart | None = None
     """Set in a branch, whose `post_init_sql` is its `onCreateSQL`, and in the successor of a restore."""
     system_id: str = ""
-    """In a branch: the system identifier that the server must have."""
+    """In a branch: the system identifier that the server must have, for a platform that connects without its certificate."""
 
 
 @dataclass(frozen=True)

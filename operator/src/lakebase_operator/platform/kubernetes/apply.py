@@ -209,7 +209,6 @@ class Applier:
                 superuser_password=superuser.login.password if superuser is not None else None,
                 knows_login=login is not None and login.is_known,
                 first_start=first,
-                system_id=step.system_id,
                 previous=source and superuser_at(self._objects, self._owner, self._authority, source),
             )
             if step.lacks_operator:
