@@ -6,7 +6,7 @@ import shlex
 import threading
 import time
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import cast
 
@@ -39,7 +39,7 @@ class Cluster(ApiInMemory):
     def __init__(self, capsys: pytest.CaptureFixture[str]) -> None:
         super().__init__()
         self._capsys = capsys
-        self.fate = READY
+        self.fate: Mapping[str, object] = READY
         spec = {"objectStorage": {"url": "s3://bucket/demo"}, "bootstrap": {"initdb": {"database": "shop"}}}
         status: Object = {"identity": {"cluster": "c", "branch": "present"}}
         self.add(DEMO, "LakebaseCluster", {**spec, "retention": {"undoFor": "2h"}}, status)

@@ -3,7 +3,7 @@
 import argparse
 import io
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 
 import pytest
@@ -20,7 +20,7 @@ KEPT = (
     KeptState(branch="aaaa1111-0", end_of_log="0/5000000", left_ms=NOW_MS - 60_000, until_ms=NOW_MS + 60_000),
     KeptState(branch="aaaa2222-0", end_of_log="0/4000000", left_ms=NOW_MS - 120_000, until_ms=NOW_MS + 30_000),
 )
-Changes = dict[str, object]
+Changes = Mapping[str, object]
 
 
 def preview(request: Request, commits_after: int = 1234) -> Changes:
@@ -99,7 +99,7 @@ class Scene(Person):
     def pause(self) -> None:
         """Lets the operator write."""
         self.elapsed += 1
-        self.status = self.status.model_copy(update=next(self._pending, Changes()))
+        self.status = self.status.model_copy(update=next(self._pending, dict[str, object]()))
 
     def type(self, line: str) -> None:
         """Runs the command."""
