@@ -291,8 +291,10 @@ impl KillSwitch {
         match processes.isolation {
             Isolation::PidNamespace | Isolation::UserNamespace => {
                 // When process 1 ends, the kernel ends all processes of its namespace; when the helper ends, process 1 does, too.
-                if let Some(init) = processes.init.get() {
-                    send_sigkill(init);
+                match processes.init.get() {
+                    Some(init) => send_sigkill(init),
+                    // A process 1 that was just forked has not asked to end with the helper yet, and would start PostgreSQL.
+                    None => processes.send_request(KILL),
                 }
                 send_sigkill(&processes.helper_fd);
             }

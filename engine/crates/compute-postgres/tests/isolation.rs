@@ -52,6 +52,7 @@ fn run_all() -> ExitCode {
     for way in ways {
         println!("isolation: {}", isolation_name(way));
         killed_at_once(way);
+        killed_while_it_starts(way);
         gone_with_the_agent(way);
         nothing_is_left_behind(way);
         graceful_stop(way);
@@ -73,6 +74,21 @@ fn killed_at_once(way: Isolation) {
         assert_eq!(Some(PostgresEvent::Gone), last(&events));
         assert_eq!(0, server.processes(), "{way:?}");
         println!("  killed in {:?}", started.elapsed());
+        postgres.reap().expect("reaped");
+    }
+}
+
+/// Regression: a grant reached a replica in the moment of its start. PostgreSQL outlived the kill, and the agent waited for ever.
+fn killed_while_it_starts(way: Isolation) {
+    let server = Script::new("starting", DEAF);
+    for step in 0..50 {
+        let (postgres, events) = server.launch(way);
+        sleep(Duration::from_micros(step * 100));
+
+        postgres.kill_switch().kill();
+
+        let last = std::iter::from_fn(|| events.recv_timeout(LIMIT).ok()).last();
+        assert_eq!(Some(PostgresEvent::Gone), last, "{way:?}, step {step}");
         postgres.reap().expect("reaped");
     }
 }
