@@ -63,7 +63,7 @@ def assert_nothing_is_left_or_missing(lakebase: LocalLakebase, branches: list[Lo
     assert status.identity is not None
     objects = lakebase.directory.root / "objects" / status.identity.cluster
     states = [(branch.name, branch.status()) for branch in branches] + [(NAME, status)]
-    # Shards with hash 0 come last, and the lakebase's as the very last: they sweep what the others have given up.
+    # Compact the shards with hash 0 last: their sweeps remove the layers that the other shards' compactions have dropped.
     servers = [page_server(name, shard.shard) for name, state in states for shard in reversed(state.shards)]
     wanted = {state.identity.branch for _, state in states if state.identity} | {it.branch for it in status.kept}
     found: list[str] = []

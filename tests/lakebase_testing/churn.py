@@ -9,7 +9,7 @@ import psycopg
 
 _PAUSE_SECONDS = 0.05
 _TABLES = 4
-# Each entry is one transaction, and is valid whichever of the others have run: the database may go back in time at any moment.
+# Every change works on a table in any state, and follows `_CREATE`: a restore may take earlier changes back at any moment.
 _CREATE = "create table if not exists {t} (id bigserial, n int, text text)"
 _CHANGES = (
     "insert into {t} (n, text) select g, md5(g::text) from generate_series(1, 300) g",

@@ -127,7 +127,7 @@ impl Owner {
 
     /// Counts the bytes that each branch holds alone, if this shard has the metadata. A failure shows in the status.
     pub async fn count_branches(&self) {
-        // A lakebase without branches is counted only once somebody has asked for its list.
+        // A lakebase without branches is counted only after the first `GET /v1/branches`.
         let is_wanted = self.machine.borrow().branch_list().is_some() || self.branches.counted.get().is_some();
         if self.range().begin == 0 && is_wanted && self.until(|| !self.branches.is_counting.get()).await {
             self.branches.is_counting.set(true);

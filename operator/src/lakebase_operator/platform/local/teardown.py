@@ -65,7 +65,7 @@ def _end_members(directory: Directory) -> bool:
         files.unwant(name)
         files.release(name)
         state = files.state(name)
-        # No orderly stop: its checkpoint would wait for page servers that end, too, and nobody needs the data.
+        # Kill the member: a compute's shutdown checkpoint would wait for page servers that end, too, and its data is deleted.
         is_live = state is not None and state.phase is Phase.RUNNING and state.boot == boot_id()
         if state is not None and is_live and state.pid is not None and state.start_ticks is not None:
             procfs.send(procfs.Process(state.pid, state.start_ticks), signal.SIGKILL)
