@@ -315,7 +315,7 @@ def set_version(path: Path, version: int) -> None:
     path.write_bytes(contents)
 
 
-@pytest.mark.parametrize("version", [0, 3], ids=["older", "newer"])
+@pytest.mark.parametrize("version", [0, 99], ids=["older", "newer"])
 def test_formats_of_other_versions_are_refused_by_number(version: int) -> None:
     """After a change to an older or a much newer engine, the error names the required version; no file is changed."""
     settings = PageServiceSettings(shards=1, freeze_bytes="64MiB", freeze_interval="10min")
