@@ -25,8 +25,9 @@ def as_superuser(database: LocalLakebase | LocalBranch) -> Connection:
     return psycopg.connect(superuser_dsn(database.directory, database.status().primary), autocommit=True)
 
 
-def test_scheduled_jobs_never_run_in_a_branch() -> None:
-    """A job at the start is due before the operator can connect, so only the sealed start keeps it from running."""
+@pytest.mark.parametrize("is_declared", [True, False], ids=["loaded by the manifest", "loaded by ALTER SYSTEM"])
+def test_scheduled_jobs_never_run_in_a_branch(*, is_declared: bool) -> None:
+    """A job at the start is due before the operator can connect, so only a setting of that start keeps it from running."""
     if not (environment().postgres_bin.resolve().parent / "lib" / "pg_cron.so").exists():
         pytest.skip("this PostgreSQL has no pg_cron")
     parameters = {
@@ -40,7 +41,13 @@ def test_scheduled_jobs_never_run_in_a_branch() -> None:
             job = "insert into runs select system_identifier from pg_control_system()"
             for name, schedule in (("often", "1 seconds"), ("at the start", "@reboot")):
                 connection.execute("select cron.schedule(%s, %s, %s)", [name, schedule, job])
-            wait_for("the job to run", lambda: number(connection, "select count(*) from runs"))
+            wait_for("the job to run", lambda: number(connection, "select count(*) from runs") > 0)
+            if not is_declared:
+                connection.execute("alter system set shared_preload_libraries = 'pg_cron'")
+        if not is_declared:
+            del parameters["shared_preload_libraries"]
+            lakebase.change(postgres={"parameters": parameters})
+            lakebase.up()
 
         with as_superuser(lakebase.branch("copy")) as connection:
             wait_for("new jobs to be allowed", lambda: value(connection, "show cron.launch_active_jobs") == "on")

@@ -63,7 +63,7 @@ class Member:
     @property
     def is_sealed(self) -> bool:
         """Whether a compute admits only the operator."""
-        return "launch_active_jobs" in self.manifest.files["compute.toml"]
+        return "max_logical_replication_workers" in self.manifest.files["compute.toml"]
 
     def seen(self, now: int) -> ObservedMember:
         """What the platform knows without asking."""

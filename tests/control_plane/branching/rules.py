@@ -146,7 +146,9 @@ class Rules:
         listed = self.storage.list.get(branch)
         if listed is not None and listed.name != loop.name:
             raise Violation(f"{loop.name} starts {manifest.name} on the data of another")
-        is_open = manifest.role is Role.COMPUTE and "launch_active_jobs" not in manifest.files["compute.toml"]
+        is_open = (
+            manifest.role is Role.COMPUTE and "max_logical_replication_workers" not in manifest.files["compute.toml"]
+        )
         if is_open and loop.declared.on_create_sql and branch not in self._prepared:
             raise Violation(f"{manifest.name} admits clients before the statements have run")
 

@@ -178,8 +178,8 @@ pub fn check_parameter(name: &str, value: &str) -> Result<(), String> {
 /// # Errors
 /// The name of the setting and the reason.
 pub fn check_reloadable(name: &str, value: &str) -> Result<(), String> {
-    match name.contains('.') {
-        // Only a loaded extension knows whether its settings can be changed.
+    match name.contains('.') && name != "cron.launch_active_jobs" {
+        // Only a loaded extension knows whether its settings can be changed. The switch of pg_cron is known to be reloadable.
         true => Err(format!("{name}: settings of extensions belong to postgres.parameters")),
         false => check_parameter(name, value),
     }

@@ -37,6 +37,11 @@ def is_sealed(draft: Draft) -> bool:
     return has_subscriptions or bool(host.declared.on_create_sql) or has_scheduled_jobs(draft.spec)
 
 
+def holds_jobs(draft: Draft) -> bool:
+    """Whether this is a branch whose scheduled jobs are not inactive yet."""
+    return draft.observed.host is not None and not draft.stored.bootstrap.declared
+
+
 def note_prepared(draft: Draft, log: Log) -> None:
     """Notes that clients may connect, once the statements have run and the primary is not sealed. Call it after `roll_out`."""
     del log  # The primary's report says that it has a quorum.

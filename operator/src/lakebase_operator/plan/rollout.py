@@ -29,7 +29,7 @@ from lakebase_operator.plan.disks import has_failed
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.membership import is_disk_lost
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
-from lakebase_operator.plan.preparation import is_sealed
+from lakebase_operator.plan.preparation import holds_jobs, is_sealed
 from lakebase_operator.plan.quorum import Log, is_majority
 from lakebase_operator.plan.writer import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.resources.compute import compute
@@ -143,6 +143,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             draft.site,
             lacks_operator=lacks_operator(draft),
             is_sealed=is_sealed(draft),
+            holds_jobs=holds_jobs(draft),
         )
         outdated += _ensure(draft, _confined(draft, manifest))
     return outdated

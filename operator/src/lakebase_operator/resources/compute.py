@@ -14,7 +14,8 @@ from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
 from lakebase_operator.resources.wal_limits import backpressure, settings
 
-_SEALED = {"max_logical_replication_workers": "0", "cron.launch_active_jobs": "off"}
+_NO_JOBS = {"cron.launch_active_jobs": "off"}
+_SEALED = {"max_logical_replication_workers": "0", **_NO_JOBS}
 
 
 def compute(
@@ -27,11 +28,13 @@ def compute(
     *,
     lacks_operator: bool = False,
     is_sealed: bool = False,
+    holds_jobs: bool = False,
 ) -> Manifest:
     """Returns the manifest of a compute. It names no role: every agent is a standby until it is granted a term.
 
     lacks_operator: the database was imported, and may not have the operator's role yet.
     is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
+    holds_jobs: a pg_cron that the database's own configuration files load starts no job. Unlike a seal, this ends by a reload.
 
     The shard map, the safekeepers' addresses and the limits derived from the safekeepers' disks are not part of the revision,
     so changing them restarts nothing. Neither are the access rules and the reloadable settings, which PostgreSQL reads again.
@@ -69,6 +72,8 @@ def compute(
     derived = {name: value for name, value in settings(disk_size).items() if name not in chosen}
     fixed = {name: value for name, value in parameters.items() if needs_restart(name)}
     reloadable = reloadable_settings(spec, site)
+    if holds_jobs and chosen.isdisjoint(_NO_JOBS):
+        reloadable |= _NO_JOBS
     taken_over = [_parameters(reloadable, "[postgres.reloadable]")] if reloadable else []
     before = [table(agent), table(postgres, "[postgres]")]
     behind = [
@@ -129,9 +134,7 @@ def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
 
 
 def has_scheduled_jobs(spec: ClusterSpec) -> bool:
-    """Whether PostgreSQL may load pg_cron: the manifest says so, or an imported `postgresql.conf` may."""
-    if spec.bootstrap.import_ is not None:
-        return True
+    """Whether the manifest loads pg_cron."""
     parameters = spec.postgres.parameters.items()
     return any(name.lower() == "shared_preload_libraries" and "pg_cron" in value for name, value in parameters)
 
