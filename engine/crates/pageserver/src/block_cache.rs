@@ -68,6 +68,13 @@ impl BlockCache {
         }
         self.bytes.set(total);
     }
+
+    /// Removes all blocks.
+    pub fn clear(&self) {
+        self.blocks.take();
+        self.order.take();
+        self.bytes.set(0);
+    }
 }
 
 #[cfg(test)]

@@ -319,6 +319,11 @@ impl LayerFiles {
         }
     }
 
+    /// Removes all unpacked blocks from memory.
+    pub fn forget_blocks(&self) {
+        self.blocks.clear();
+    }
+
     /// Block `number` of a layer, unpacked; `None` if it is not in memory.
     pub fn block_in_memory(&self, layer: LayerId, number: u32) -> Option<Rc<Vec<u8>>> {
         self.blocks.get(layer, number)

@@ -127,6 +127,11 @@ impl PageCache {
         self.places.insert(key, place as u32);
     }
 
+    /// Removes all pages.
+    pub fn clear(&mut self) {
+        *self = PageCache { pages_max: self.pages_max, slots: Vec::new(), places: QuickMap::default(), hand: 0 };
+    }
+
     /// Removes the page of `key`, which gets another value.
     pub fn forget(&mut self, key: Key) {
         if let Some(place) = self.places.get(&key) {

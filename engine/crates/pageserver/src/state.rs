@@ -213,6 +213,11 @@ impl State {
         State { open, frozen: VecDeque::new(), map, indexes, pages, copies }
     }
 
+    /// Removes all finished pages from memory.
+    pub fn forget_pages(&mut self) {
+        self.pages.clear();
+    }
+
     pub fn map(&self) -> &LayerMap {
         &self.map
     }

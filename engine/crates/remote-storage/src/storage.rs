@@ -252,9 +252,10 @@ impl RemoteStorage {
     /// # Errors
     /// The object is missing, the file cannot be written, or see [`StorageError`].
     pub async fn download(&self, key: &str, file: &Path) -> Result<u64, StorageError> {
+        let is_local = self.url().starts_with("file:");
         let (key, file) = (key.to_owned(), file.to_owned());
         let _transfer = self.transfers.acquire().await;
-        self.run(|context| async move { context.download(&key, &file).await }).await
+        self.run(move |context| async move { context.download(&key, &file, is_local).await }).await
     }
 }
 

@@ -24,14 +24,20 @@ use crate::{
 pub const PARTS_ABOVE_BYTES: u64 = 32 << 20;
 /// Length of a part, except the last one.
 const PART_BYTES: u64 = 16 << 20;
+/// Length of a part of a download from a local directory. It gains nothing from larger ones, whose buffers the allocator would
+/// keep in each thread of an idle page server.
+const LOCAL_PART_BYTES: u64 = 1 << 20;
 /// S3 allows 10,000 parts. Larger files get larger parts.
 const PARTS_MAX: u64 = 9_000;
 /// Parts of one transfer that are sent or received at the same time.
 const PARTS_AT_ONCE: usize = 2;
 
-/// Number, offset and length of each part.
+/// Number, offset and length of each part of an upload.
 fn parts(length: u64) -> impl Iterator<Item = (usize, u64, usize)> {
-    let part_bytes = PART_BYTES.max(length.div_ceil(PARTS_MAX));
+    parts_of(length, PART_BYTES.max(length.div_ceil(PARTS_MAX)))
+}
+
+fn parts_of(length: u64, part_bytes: u64) -> impl Iterator<Item = (usize, u64, usize)> {
     (0..length.div_ceil(part_bytes)).map(move |part| {
         let offset = part * part_bytes;
         (part as usize, offset, (length - offset).min(part_bytes) as usize)
@@ -163,7 +169,7 @@ impl Context {
         .await
     }
 
-    pub(crate) async fn download(&self, key: &str, file: &Path) -> Result<u64, StorageError> {
+    pub(crate) async fn download(&self, key: &str, file: &Path, is_local: bool) -> Result<u64, StorageError> {
         self.counted(Operation::Download, async {
             let policy = self.policies.transfer;
             let length = self
@@ -178,7 +184,8 @@ impl Context {
                 })
                 .await?;
             let incoming = Incoming::create(file).map_err(|source| file_error(file, source))?;
-            stream::iter(parts(length))
+            let part_bytes = if is_local { LOCAL_PART_BYTES } else { PART_BYTES };
+            stream::iter(parts_of(length, part_bytes))
                 .map(async |(_, offset, bytes)| {
                     let range = offset..offset + bytes as u64;
                     let part = self

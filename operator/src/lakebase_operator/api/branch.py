@@ -32,9 +32,9 @@ FIXED = ("cluster", "parent", "at", "id")
 """The fields of `spec` that say which data the branch has. They cannot change."""
 
 
-SMALL_SETTINGS = {"wal_buffers": "2MB", "max_wal_size": "256MB"}
-"""Settings of a branch unless it declares them itself. PostgreSQL keeps all of `wal_buffers` in memory even while it is idle, and
-up to `max_wal_size` stays on the safekeepers' disks, which all branches share.
+SMALL_SETTINGS = {"shared_buffers": "32MB", "wal_buffers": "2MB", "max_wal_size": "256MB"}
+"""Settings of a branch unless it declares them itself. Even an idle PostgreSQL keeps 2 % of `shared_buffers` and all of
+`wal_buffers` in memory, and up to `max_wal_size` stays on the safekeepers' disks, which all branches share.
 """
 
 
@@ -65,8 +65,8 @@ class BranchPostgres(Model):
     superuser_access: bool = False
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
     parameters: Parameters = Field(default_factory=dict)
-    """Settings that take the place of the lakebase's settings of the same name. Unless they are set here, `wal_buffers` is 2MB
-    and `max_wal_size` 256MB.
+    """Settings that take the place of the lakebase's settings of the same name. Unless they are set here, `shared_buffers` is
+    32MB, `wal_buffers` 2MB and `max_wal_size` 256MB.
     """
 
 
