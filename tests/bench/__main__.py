@@ -56,7 +56,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "branch": (("R-branch-500MB",), branches.measure),
     "branch_large": (("R-branch-5GB",), branches.measure_large),
     "restore": (("R-restore",), branches.measure_restore),
-    "idle_branches": (("R-idle-memory", "R-idle-commits"), branches.measure_idle),
+    "idle_branches": (("R-idle-memory", "R-idle-commits", "R-idle-each"), branches.measure_idle),
     "endpoint": (("dsn-reads", "dsn-tpcb"), endpoint.measure),
     "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure_pooled),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),

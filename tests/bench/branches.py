@@ -95,9 +95,13 @@ def measure_idle() -> list[Row]:
     print(f"  commits each second: before {before}, with the branches {during}, after {after}")
     pairs = [(ours, (first + last) / 2) for ours, first, last in zip(during, before, after, strict=True)]
     what = f"the parent's TPC-B with {IDLE_BRANCHES} idle branches together ÷ with none"
+    lost = 1 - statistics.median(during) / statistics.median(without for _, without in pairs)
     return [
         fact("R-idle-memory", f"memory of each of {IDLE_BRANCHES} idle branches", "MiB", each, 40.0),
         compare("R-idle-commits", what, "1/s", pairs, 0.95, "higher"),
+        fact(
+            "R-idle-each", "share of the parent's commits that one of them costs", "%", 100 * lost / IDLE_BRANCHES, 5.0
+        ),
     ]
 
 
