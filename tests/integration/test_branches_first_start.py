@@ -25,6 +25,12 @@ def as_superuser(database: LocalLakebase | LocalBranch) -> Connection:
     return psycopg.connect(superuser_dsn(database.directory, database.status().primary), autocommit=True)
 
 
+def subscribe(connection: Connection) -> None:
+    """Creates the enabled subscription `s`, whose publisher does not exist."""
+    connection.execute("create subscription s connection 'host=/nowhere' publication p with (connect = false)")
+    connection.execute("alter subscription s enable")
+
+
 @pytest.mark.parametrize("is_declared", [True, False], ids=["loaded by the manifest", "loaded by ALTER SYSTEM"])
 def test_scheduled_jobs_never_run_in_a_branch(*, is_declared: bool) -> None:
     """A job at the start is due before the operator can connect, so only a setting of that start keeps it from running."""
@@ -63,8 +69,7 @@ def test_the_owners_functions_do_not_run_as_the_superuser_and_a_restore_keeps_to
     with LocalLakebase(shards=1) as lakebase:
         with as_superuser(lakebase) as connection:
             connection.execute("alter schema lakebase owner to app; create role reader login password 'leaked'")
-            connection.execute("create subscription s connection 'host=/nowhere' publication p with (connect = false)")
-            connection.execute("alter subscription s enable")
+            subscribe(connection)
             system_id = str(value(connection, "select system_identifier from pg_control_system()"))
         with lakebase.connect() as connection:
             connection.execute(_OWNERS_FUNCTIONS)
@@ -93,3 +98,20 @@ def test_the_owners_functions_do_not_run_as_the_superuser_and_a_restore_keeps_to
         where = superuser_dsn(lakebase.directory, lakebase.status().primary)
         with pytest.raises(DeclarationFailed, match="another server answers"):
             declare(where, Declaration(None, ("create table wrong ()",), system_id=system_id))
+
+
+def test_an_undo_disables_subscriptions() -> None:
+    """Regression: they went on, and skipped what the other state had confirmed. The second undo meets a prepared state."""
+    with LocalLakebase(shards=1) as lakebase:
+        with as_superuser(lakebase) as connection:
+            position = str(value(connection, "select pg_current_wal_flush_lsn()::text"))
+            subscribe(connection)
+        lakebase.restore(position)
+        with as_superuser(lakebase) as connection:
+            subscribe(connection)
+
+        for _ in range(2):
+            lakebase.undo()
+            with as_superuser(lakebase) as connection:
+                assert value(connection, "select subenabled from pg_subscription where subslotname = 's'") is False
+                assert value(connection, "show max_logical_replication_workers") == "4"

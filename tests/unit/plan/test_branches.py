@@ -236,3 +236,15 @@ def test_a_branch_cannot_take_the_data_of_the_lakebase() -> None:
     world.delete_branch("a")
     world.settle()
     assert not world.storage.list.removed
+
+
+@pytest.mark.parametrize(
+    ("parameters", "is_sealed"),
+    [({}, False), ({"shared_preload_libraries": "pg_cron"}, True), ({"cron.launch_active_jobs": "on"}, True)],
+)
+def test_a_branch_whose_manifest_allows_jobs_starts_sealed(parameters: dict[str, str], *, is_sealed: bool) -> None:
+    """Regression: with pg_cron loaded by ALTER SYSTEM, the manifest's setting let the parent's jobs run in the branch."""
+    world = ready()
+    world.declare_branch("a", postgres={"parameters": parameters})
+    until(world, lambda: any(member.loop == "a" for member, _ in world.rules.computes()))
+    assert {member.is_sealed for member, _ in world.rules.computes() if member.loop == "a"} == {is_sealed}

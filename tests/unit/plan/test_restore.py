@@ -252,3 +252,15 @@ def test_a_kept_state_survives_the_replacement_of_all_safekeepers() -> None:
     undo(world)
     assert world.storage.list.main == first
     assert list(world.members.safekeepers()) == ["demo-sk-3", "demo-sk-4", "demo-sk-5"]
+
+
+def test_an_undo_starts_the_kept_state_sealed() -> None:
+    """Regression: its subscriptions ran at once, and took changes from slots that the present state was using."""
+    world = ready()
+    kept = world.storage.list.main
+    restore(world)
+    world.ask(RequestKind.UNDO)
+    until(world, lambda: any(member.branch == kept for member, _ in world.rules.computes()))
+    assert {member.is_sealed for member, _ in world.rules.computes() if member.branch == kept} == {True}
+    world.settle()
+    assert world.storage.list.main == kept

@@ -32,7 +32,8 @@ def is_sealed(draft: Draft) -> bool:
     if not draft.borrows or draft.stored.bootstrap.declared:
         return False
     if host is None:
-        return restore is not None and restore.has_subscriptions
+        # The branch list knows a kept state's subscriptions only as of its beginning.
+        return restore is not None and (restore.has_subscriptions or restore.kind is RestoreKind.UNDO)
     has_subscriptions = host.entry is None or host.entry.has_subscriptions
     return has_subscriptions or bool(host.declared.on_create_sql) or has_scheduled_jobs(draft.spec)
 

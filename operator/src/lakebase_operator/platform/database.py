@@ -147,11 +147,10 @@ def declare(where: str, declaration: Declaration) -> None:
         database = login.dbname if login is not None else "postgres"
         with connect(database) as connection:
             _declare_schema(connection)
-            if (
-                start is not None
-                and start.kind is not StartKind.UNDO
-                and not first_start.is_prepared(connection, start)
-            ):
+            if start is not None and start.kind is StartKind.UNDO:
+                # A kept state may be marked as prepared by the restore that made it, and have newer subscriptions.
+                first_start.stop_subscriptions(connection, start)
+            elif start is not None and not first_start.is_prepared(connection, start):
                 _prepare(connect, connection, start)
         if declaration.post_init_sql:
             with connect(database, _USER_SQL_SETTINGS) as connection:

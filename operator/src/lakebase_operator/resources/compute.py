@@ -134,9 +134,9 @@ def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
 
 
 def has_scheduled_jobs(spec: ClusterSpec) -> bool:
-    """Whether the manifest loads pg_cron."""
-    parameters = spec.postgres.parameters.items()
-    return any(name.lower() == "shared_preload_libraries" and "pg_cron" in value for name, value in parameters)
+    """Whether the manifest loads pg_cron, or has the setting for its jobs, which only a seal overrides."""
+    parameters = {name.lower(): value for name, value in spec.postgres.parameters.items()}
+    return "pg_cron" in parameters.get("shared_preload_libraries", "") or not parameters.keys().isdisjoint(_NO_JOBS)
 
 
 def _restarting(name: str, entries: Mapping[str, Value]) -> list[str]:
