@@ -158,14 +158,86 @@ spec:
                     x-kubernetes-validations:
                     - message: write database and owner, or neither
                       rule: has(self.database) == has(self.owner)
+                  restore:
+                    description: Start from a backup. The lakebase serves within seconds, and copies the backup's layers while it runs.
+                    properties:
+                      from:
+                        description: The `backup.to.url` of the lakebase that was backed up.
+                        maxLength: 1024
+                        pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                        type: string
+                      endpoint:
+                        description: '`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3.'
+                        maxLength: 1024
+                        pattern: ^(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?$
+                        type: string
+                      credentials:
+                        description: A Secret with the keys to the backup, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers
+                          are copied.
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                      certificateAuthority:
+                        description: A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust
+                          it already.
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                      of:
+                        description: UUID of the lakebase that was backed up. Needed only if `from` has the backups of several.
+                        maxLength: 36
+                        pattern: ^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$
+                        type: string
+                      at:
+                        description: 'A time with its zone, as in `2026-12-22T08:00:00Z`, or a position in WAL. Empty: the end of the
+                          backup.'
+                        maxLength: 40
+                        pattern: ^([0-9A-Fa-f]{1,8}/[0-9A-Fa-f]{1,8}|[0-9]{4}-[0-9]{2}-[0-9]{2}[T ][0-9]{2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,9})?)?(Z|[+-][0-9]{2}(:?[0-9]{2})?))?$
+                        type: string
+                      number:
+                        minimum: 1
+                        type: integer
+                        description: 'The number of the backup. Unset: the newest one, or one that has the moment `at`.'
+                        format: int64
+                      copyFirst:
+                        description: Copy all layers before the lakebase starts. Its page servers then never get the keys to the backup.
+                        type: boolean
+                      database:
+                        maxLength: 63
+                        pattern: ^[a-z_][a-z0-9_]{0,62}$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'PostgreSQL uses it itself: write another'
+                          rule: '!(self in [''postgres'', ''template0'', ''template1'']) && !self.startsWith(''pg_'')'
+                        default: app
+                      owner:
+                        description: The user that applications connect as. It gets a new password; other users keep theirs.
+                        maxLength: 63
+                        pattern: ^[a-z_][a-z0-9_]{0,62}$
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'PostgreSQL uses it itself: write another'
+                          rule: '!(self in [''postgres'', ''template0'', ''template1'']) && !self.startsWith(''pg_'')'
+                        default: app
+                    required:
+                    - from
+                    type: object
                 type: object
                 x-kubernetes-validations:
                 - message: 'it is read once, when the lakebase is made: leave it as it was'
                   rule: self == oldSelf || (has(self.initdb) == has(oldSelf.initdb) && (!has(self.initdb) || (self.initdb.database ==
                     oldSelf.initdb.database && self.initdb.owner == oldSelf.initdb.owner)) && has(self.__import__) == has(oldSelf.__import__)
-                    && (!has(self.__import__) || self.__import__ == oldSelf.__import__))
+                    && has(self.restore) == has(oldSelf.restore) && (!has(self.__import__) || self.__import__ == oldSelf.__import__))
                 - message: write either initdb or import, not both
                   rule: '!(has(self.initdb) && has(self.__import__))'
+                - message: write restore without initdb and import
+                  rule: '!has(self.restore) || !(has(self.initdb) || has(self.__import__))'
                 default:
                   initdb: {}
               compute:
@@ -483,6 +555,138 @@ spec:
                 required:
                 - url
                 type: object
+              backup:
+                description: Backups to a second object store. Each copies only the layers that the store lacks. Branches are not backed
+                  up.
+                properties:
+                  to:
+                    description: The object storage for backups. Give it another account than `objectStorage`, so that no one key can
+                      destroy both.
+                    properties:
+                      url:
+                        description: Like `objectStorage.url`, and outside it. After a change, the backups at the former URL stay as
+                          they are.
+                        maxLength: 1024
+                        pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                        type: string
+                      endpoint:
+                        description: '`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3.'
+                        maxLength: 1024
+                        pattern: ^(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?$
+                        type: string
+                      credentials:
+                        description: A Secret whose keys become environment variables of the engine, such as `AWS_ACCESS_KEY_ID`.
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                      serviceAccountName:
+                        description: 'A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity),
+                          instead of `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the
+                          namespace''s default.'
+                        type: string
+                      certificateAuthority:
+                        description: A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust
+                          it already. On the local platform, name such a file in `SSL_CERT_FILE` instead.
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                    required:
+                    - url
+                    type: object
+                  schedule:
+                    description: The five fields of cron, in UTC, or `continuous` for every minute. The first backup is made at once.
+                    maxLength: 256
+                    pattern: ^(continuous|[0-9A-Za-z*,/#-]+( +[0-9A-Za-z*,/#-]+){4})$
+                    type: string
+                    default: 0 * * * *
+                  keep:
+                    description: 'Which backups are kept: the newest, and each that one of these fields asks for. Without any field,
+                      all are kept.'
+                    properties:
+                      last:
+                        maximum: 1000
+                        minimum: 0
+                        type: integer
+                        description: This many of the newest backups.
+                        format: int64
+                      hourly:
+                        maximum: 1000
+                        minimum: 0
+                        type: integer
+                        description: One backup for each of this many hours.
+                        format: int64
+                      daily:
+                        maximum: 1000
+                        minimum: 0
+                        type: integer
+                        format: int64
+                      weekly:
+                        maximum: 1000
+                        minimum: 0
+                        type: integer
+                        format: int64
+                      monthly:
+                        maximum: 1000
+                        minimum: 0
+                        type: integer
+                        format: int64
+                    type: object
+                    default:
+                      daily: 7
+                      weekly: 4
+                      monthly: 12
+                  prove:
+                    description: How often a throw-away PostgreSQL is started from the newest backup, and checked.
+                    enum:
+                    - daily
+                    - weekly
+                    - monthly
+                    - never
+                    type: string
+                    default: weekly
+                  verify:
+                    description: A check of your own, as part of each proof.
+                    properties:
+                      sql:
+                        description: SQL statements. The proof fails if one of them raises an error or returns `false`.
+                        maxLength: 16384
+                        minLength: 1
+                        pattern: ^[^\x00]*$
+                        type: string
+                      database:
+                        description: 'The database that they run in. Empty: that of `bootstrap`, or else `postgres`.'
+                        maxLength: 63
+                        pattern: ^[^\x00]*$
+                        type: string
+                    required:
+                    - sql
+                    type: object
+                  renewAfter:
+                    maxLength: 15
+                    pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                    type: string
+                    description: 'For a bucket with Object Lock: a layer is copied again when its copy has this age, such as `20d`,
+                      which renews its lock.'
+                    x-kubernetes-validations:
+                    - message: write whole days, 1d to 3650d
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
+                        >= 86400000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] <= 315360000000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000,
+                        ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')] % 86400000 == 0'
+                  prune:
+                    description: 'False for keys that cannot delete: backups that are not kept then stay until `lakebase backup prune`
+                      removes them.'
+                    type: boolean
+                    default: true
+                required:
+                - to
+                type: object
               retention:
                 description: How far back branches, restores and exports reach, and how long a restore can be undone.
                 properties:
@@ -689,6 +893,9 @@ spec:
                     type: boolean
                   declared:
                     description: The declared user and database exist, and so do the operator's objects in the schema `lakebase`.
+                    type: boolean
+                  isFromBackup:
+                    description: The pages are those of a backup, so the database is prepared like a branch before clients may connect.
                     type: boolean
                   isPrepared:
                     description: 'In a branch or a restored state: the primary runs with the declared settings, and clients may connect.'
@@ -1221,6 +1428,230 @@ spec:
                     format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              backup:
+                description: Only with `spec.backup`.
+                properties:
+                  url:
+                    type: string
+                  endpoint:
+                    type: string
+                  sinceMs:
+                    description: When backups to this URL began.
+                    type: integer
+                    format: int64
+                  completeMs:
+                    description: Every commit that was acknowledged before this time is in the last backup; 0 if no such time is known.
+                    type: integer
+                    format: int64
+                  last:
+                    description: The last backup that succeeded.
+                    properties:
+                      number:
+                        type: integer
+                        format: int64
+                      atMs:
+                        description: When the backup ended, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      tookMs:
+                        type: integer
+                        format: int64
+                      lsn:
+                        type: string
+                      newestCommit:
+                        description: The time of the newest commit in the backup. Empty if it is unknown.
+                        type: string
+                      bytes:
+                        description: The size of the layers that this backup needs.
+                        type: integer
+                        format: int64
+                      copiedBytes:
+                        type: integer
+                        format: int64
+                      kept:
+                        description: The number of backups that are kept.
+                        type: integer
+                        format: int64
+                      warning:
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  lastProven:
+                    description: The last proof that succeeded.
+                    properties:
+                      number:
+                        description: The number of the backup that was proven.
+                        type: integer
+                        format: int64
+                      atMs:
+                        description: When the proof ended, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      tookMs:
+                        type: integer
+                        format: int64
+                      newestCommit:
+                        type: string
+                      part:
+                        type: integer
+                        format: int64
+                      parts:
+                        description: The tables are divided into this many parts, of which the proof checked `part`.
+                        type: integer
+                        format: int64
+                      relations:
+                        type: integer
+                        format: int64
+                      layers:
+                        type: integer
+                        format: int64
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  backups:
+                    description: The runs of the backup job, or of the proof job.
+                    properties:
+                      running:
+                        description: A backup or a proof in progress.
+                        properties:
+                          key:
+                            description: Identifies the job of this run.
+                            type: string
+                          lsn:
+                            description: 'For a backup: the committed position when it began.'
+                            type: string
+                          unflushed:
+                            description: 'For a backup: the page servers that are yet to bring that position to object storage.'
+                            items:
+                              type: string
+                            type: array
+                          part:
+                            type: integer
+                            format: int64
+                          parts:
+                            type: integer
+                            format: int64
+                          progress:
+                            type: string
+                          progressMs:
+                            description: When `progress` was last changed.
+                            type: integer
+                            format: int64
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      ended:
+                        description: How many runs have succeeded or failed.
+                        type: integer
+                        format: int64
+                      isRequested:
+                        description: Another run begins as soon as possible.
+                        type: boolean
+                      generation:
+                        description: The generation of the spec when the last run began.
+                        type: integer
+                        format: int64
+                      startedMs:
+                        type: integer
+                        format: int64
+                      endedMs:
+                        type: integer
+                        format: int64
+                      nextMs:
+                        description: When the next run is due, as Unix time in milliseconds; 0 if none is planned.
+                        type: integer
+                        format: int64
+                      overdueMs:
+                        description: From when on the last success counts as old; 0 for never.
+                        type: integer
+                        format: int64
+                      failures:
+                        description: Failed runs since the last success.
+                        type: integer
+                        format: int64
+                      problem:
+                        description: Why the last run failed; empty if it succeeded.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  proofs:
+                    description: The runs of the backup job, or of the proof job.
+                    properties:
+                      running:
+                        description: A backup or a proof in progress.
+                        properties:
+                          key:
+                            description: Identifies the job of this run.
+                            type: string
+                          lsn:
+                            description: 'For a backup: the committed position when it began.'
+                            type: string
+                          unflushed:
+                            description: 'For a backup: the page servers that are yet to bring that position to object storage.'
+                            items:
+                              type: string
+                            type: array
+                          part:
+                            type: integer
+                            format: int64
+                          parts:
+                            type: integer
+                            format: int64
+                          progress:
+                            type: string
+                          progressMs:
+                            description: When `progress` was last changed.
+                            type: integer
+                            format: int64
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      ended:
+                        description: How many runs have succeeded or failed.
+                        type: integer
+                        format: int64
+                      isRequested:
+                        description: Another run begins as soon as possible.
+                        type: boolean
+                      generation:
+                        description: The generation of the spec when the last run began.
+                        type: integer
+                        format: int64
+                      startedMs:
+                        type: integer
+                        format: int64
+                      endedMs:
+                        type: integer
+                        format: int64
+                      nextMs:
+                        description: When the next run is due, as Unix time in milliseconds; 0 if none is planned.
+                        type: integer
+                        format: int64
+                      overdueMs:
+                        description: From when on the last success counts as old; 0 for never.
+                        type: integer
+                        format: int64
+                      failures:
+                        description: Failed runs since the last success.
+                        type: integer
+                        format: int64
+                      problem:
+                        description: Why the last run failed; empty if it succeeded.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              borrowing:
+                description: Only with `spec.bootstrap.restore`, once a page server has reported.
+                properties:
+                  bytes:
+                    description: What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more.
+                    type: integer
+                    format: int64
+                  atMs:
+                    description: When `bytes` was noted.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               origin:
                 description: Only in a Branch.
                 properties:
@@ -1354,6 +1785,10 @@ spec:
                             type: boolean
                           declared:
                             description: The declared user and database exist, and so do the operator's objects in the schema `lakebase`.
+                            type: boolean
+                          isFromBackup:
+                            description: The pages are those of a backup, so the database is prepared like a branch before clients may
+                              connect.
                             type: boolean
                           isPrepared:
                             description: 'In a branch or a restored state: the primary runs with the declared settings, and clients
@@ -1879,8 +2314,36 @@ spec:
             : quantity(self.spec.pageServers.cache.size).asApproximateFloat()) >= quantity(self.status.volumes.pageServers).asApproximateFloat()'
           message: 'spec.pageServers.cache.size: a disk cannot shrink: write at least the former size'
         - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.declared) && self.status.bootstrap.declared)
-            || self.spec.bootstrap == oldSelf.spec.bootstrap'
+            || has(self.spec.bootstrap.restore) || self.spec.bootstrap == oldSelf.spec.bootstrap'
           message: 'spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+            || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.from) ? self.spec.bootstrap.restore.from : '''')
+            == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.from) ? oldSelf.spec.bootstrap.restore.from
+            : '''')'
+          message: 'spec.bootstrap.restore.from: it is read once, when the lakebase is made: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+            || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.of) ? self.spec.bootstrap.restore.of : '''') ==
+            (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.of) ? oldSelf.spec.bootstrap.restore.of : '''')'
+          message: 'spec.bootstrap.restore.of: it is read once, when the lakebase is made: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+            || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.at) ? self.spec.bootstrap.restore.at : '''') ==
+            (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.at) ? oldSelf.spec.bootstrap.restore.at : '''')'
+          message: 'spec.bootstrap.restore.at: it is read once, when the lakebase is made: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+            || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.number) ? self.spec.bootstrap.restore.number : 0)
+            == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.number) ? oldSelf.spec.bootstrap.restore.number
+            : 0)'
+          message: 'spec.bootstrap.restore.number: it is read once, when the lakebase is made: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+            || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.database) ? self.spec.bootstrap.restore.database
+            : '''') == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.database) ? oldSelf.spec.bootstrap.restore.database
+            : '''')'
+          message: 'spec.bootstrap.restore.database: it is read once, when the lakebase is made: leave it as it was'
+        - rule: '!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && self.status.bootstrap.logCreated)
+            || (has(self.spec.bootstrap.restore) && has(self.spec.bootstrap.restore.owner) ? self.spec.bootstrap.restore.owner : '''')
+            == (has(oldSelf.spec.bootstrap.restore) && has(oldSelf.spec.bootstrap.restore.owner) ? oldSelf.spec.bootstrap.restore.owner
+            : '''')'
+          message: 'spec.bootstrap.restore.owner: it is read once, when the lakebase is made: leave it as it was'
     additionalPrinterColumns:
     - name: Phase
       type: string

@@ -77,7 +77,7 @@ spec:
                     additionalProperties:
                       type: string
                     description: Settings that take the place of the lakebase's settings of the same name. Unless they are set here,
-                      `wal_buffers` is 2MB and `max_wal_size` 256MB.
+                      `shared_buffers` is 32MB, `wal_buffers` 2MB and `max_wal_size` 256MB.
                     maxProperties: 200
                     type: object
                     x-kubernetes-validations:
@@ -279,6 +279,9 @@ spec:
                     type: boolean
                   declared:
                     description: The declared user and database exist, and so do the operator's objects in the schema `lakebase`.
+                    type: boolean
+                  isFromBackup:
+                    description: The pages are those of a backup, so the database is prepared like a branch before clients may connect.
                     type: boolean
                   isPrepared:
                     description: 'In a branch or a restored state: the primary runs with the declared settings, and clients may connect.'
@@ -811,6 +814,230 @@ spec:
                     format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              backup:
+                description: Only with `spec.backup`.
+                properties:
+                  url:
+                    type: string
+                  endpoint:
+                    type: string
+                  sinceMs:
+                    description: When backups to this URL began.
+                    type: integer
+                    format: int64
+                  completeMs:
+                    description: Every commit that was acknowledged before this time is in the last backup; 0 if no such time is known.
+                    type: integer
+                    format: int64
+                  last:
+                    description: The last backup that succeeded.
+                    properties:
+                      number:
+                        type: integer
+                        format: int64
+                      atMs:
+                        description: When the backup ended, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      tookMs:
+                        type: integer
+                        format: int64
+                      lsn:
+                        type: string
+                      newestCommit:
+                        description: The time of the newest commit in the backup. Empty if it is unknown.
+                        type: string
+                      bytes:
+                        description: The size of the layers that this backup needs.
+                        type: integer
+                        format: int64
+                      copiedBytes:
+                        type: integer
+                        format: int64
+                      kept:
+                        description: The number of backups that are kept.
+                        type: integer
+                        format: int64
+                      warning:
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  lastProven:
+                    description: The last proof that succeeded.
+                    properties:
+                      number:
+                        description: The number of the backup that was proven.
+                        type: integer
+                        format: int64
+                      atMs:
+                        description: When the proof ended, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      tookMs:
+                        type: integer
+                        format: int64
+                      newestCommit:
+                        type: string
+                      part:
+                        type: integer
+                        format: int64
+                      parts:
+                        description: The tables are divided into this many parts, of which the proof checked `part`.
+                        type: integer
+                        format: int64
+                      relations:
+                        type: integer
+                        format: int64
+                      layers:
+                        type: integer
+                        format: int64
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  backups:
+                    description: The runs of the backup job, or of the proof job.
+                    properties:
+                      running:
+                        description: A backup or a proof in progress.
+                        properties:
+                          key:
+                            description: Identifies the job of this run.
+                            type: string
+                          lsn:
+                            description: 'For a backup: the committed position when it began.'
+                            type: string
+                          unflushed:
+                            description: 'For a backup: the page servers that are yet to bring that position to object storage.'
+                            items:
+                              type: string
+                            type: array
+                          part:
+                            type: integer
+                            format: int64
+                          parts:
+                            type: integer
+                            format: int64
+                          progress:
+                            type: string
+                          progressMs:
+                            description: When `progress` was last changed.
+                            type: integer
+                            format: int64
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      ended:
+                        description: How many runs have succeeded or failed.
+                        type: integer
+                        format: int64
+                      isRequested:
+                        description: Another run begins as soon as possible.
+                        type: boolean
+                      generation:
+                        description: The generation of the spec when the last run began.
+                        type: integer
+                        format: int64
+                      startedMs:
+                        type: integer
+                        format: int64
+                      endedMs:
+                        type: integer
+                        format: int64
+                      nextMs:
+                        description: When the next run is due, as Unix time in milliseconds; 0 if none is planned.
+                        type: integer
+                        format: int64
+                      overdueMs:
+                        description: From when on the last success counts as old; 0 for never.
+                        type: integer
+                        format: int64
+                      failures:
+                        description: Failed runs since the last success.
+                        type: integer
+                        format: int64
+                      problem:
+                        description: Why the last run failed; empty if it succeeded.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                  proofs:
+                    description: The runs of the backup job, or of the proof job.
+                    properties:
+                      running:
+                        description: A backup or a proof in progress.
+                        properties:
+                          key:
+                            description: Identifies the job of this run.
+                            type: string
+                          lsn:
+                            description: 'For a backup: the committed position when it began.'
+                            type: string
+                          unflushed:
+                            description: 'For a backup: the page servers that are yet to bring that position to object storage.'
+                            items:
+                              type: string
+                            type: array
+                          part:
+                            type: integer
+                            format: int64
+                          parts:
+                            type: integer
+                            format: int64
+                          progress:
+                            type: string
+                          progressMs:
+                            description: When `progress` was last changed.
+                            type: integer
+                            format: int64
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                      ended:
+                        description: How many runs have succeeded or failed.
+                        type: integer
+                        format: int64
+                      isRequested:
+                        description: Another run begins as soon as possible.
+                        type: boolean
+                      generation:
+                        description: The generation of the spec when the last run began.
+                        type: integer
+                        format: int64
+                      startedMs:
+                        type: integer
+                        format: int64
+                      endedMs:
+                        type: integer
+                        format: int64
+                      nextMs:
+                        description: When the next run is due, as Unix time in milliseconds; 0 if none is planned.
+                        type: integer
+                        format: int64
+                      overdueMs:
+                        description: From when on the last success counts as old; 0 for never.
+                        type: integer
+                        format: int64
+                      failures:
+                        description: Failed runs since the last success.
+                        type: integer
+                        format: int64
+                      problem:
+                        description: Why the last run failed; empty if it succeeded.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              borrowing:
+                description: Only with `spec.bootstrap.restore`, once a page server has reported.
+                properties:
+                  bytes:
+                    description: What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more.
+                    type: integer
+                    format: int64
+                  atMs:
+                    description: When `bytes` was noted.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
               origin:
                 description: Only in a Branch.
                 properties:
@@ -944,6 +1171,10 @@ spec:
                             type: boolean
                           declared:
                             description: The declared user and database exist, and so do the operator's objects in the schema `lakebase`.
+                            type: boolean
+                          isFromBackup:
+                            description: The pages are those of a backup, so the database is prepared like a branch before clients may
+                              connect.
                             type: boolean
                           isPrepared:
                             description: 'In a branch or a restored state: the primary runs with the declared settings, and clients

@@ -8,6 +8,7 @@ from lakebase_operator.api.cluster import (
     REPLICAS_MAX,
     SHARDS_MAX,
     TEXTS_MAX,
+    UUID_PATTERN,
     Compute,
     LakebaseCluster,
     PageServers,
@@ -25,7 +26,6 @@ from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name
 
 BRANCHES_MAX = 200
 """Most branches of one lakebase. A safekeeper's status lists all logs, and the operator reads at most 1 MiB of it."""
-_UUID = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 _EXPIRES_MS_MAX = 3650 * 86_400_000
 
 FIXED = ("cluster", "parent", "at", "id")
@@ -96,7 +96,7 @@ class BranchSpec(Model):
         default=(), max_length=TEXTS_MAX, validation_alias="onCreateSQL", serialization_alias="onCreateSQL"
     )
     """SQL statements that the superuser runs once in the lakebase's declared database, before any client can connect."""
-    id: str = Field(default="", pattern=f"^({_UUID})?$", max_length=36)
+    id: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
     """UUID of an unclaimed branch in object storage, to take it up again. Empty: a new branch."""
     postgres: BranchPostgres = BranchPostgres()
     compute: BranchCompute = BranchCompute()
@@ -141,6 +141,7 @@ def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
             resources=own.page_servers.resources or base.page_servers.resources,
             cache=base.page_servers.cache,
         ),
+        "backup": None,
         "retention": Retention(),
         "services": own.services,
         "fenced": False,

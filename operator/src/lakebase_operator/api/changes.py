@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import cast
 
 from lakebase_operator.api.branch import FIXED, BranchSpec
-from lakebase_operator.api.cluster import Bootstrap, ClusterSpec
+from lakebase_operator.api.cluster import RESTORE_FIXED, Bootstrap, ClusterSpec
 
 _STATEMENTS = "initdb.postInitSQL"
 
@@ -47,13 +47,15 @@ def check_branch_change(before: BranchSpec, after: BranchSpec, *, is_prepared: b
 
 
 def _check_bootstrap(before: Bootstrap, after: Bootstrap, *, is_declared: bool) -> Iterator[str]:
-    if (before.initdb is None) != (after.initdb is None):
-        kind = "import" if before.import_ else "initdb"
+    if (before.initdb is None) != (after.initdb is None) or (before.restore is None) != (after.restore is None):
+        kind = "import" if before.import_ else "restore" if before.restore else "initdb"
         yield f"spec.bootstrap: it is read once, when the lakebase is made: write {kind} as it was"
         return
     known, wanted = dict(_fields(before)), dict(_fields(after))
     for path in sorted(known.keys() | wanted.keys()):
         if known.get(path) == wanted.get(path) or (path == _STATEMENTS and not is_declared):
+            continue
+        if path.startswith("restore.") and path.removeprefix("restore.") not in RESTORE_FIXED:
             continue
         where = f"spec.bootstrap.{path}"
         if path == _STATEMENTS:

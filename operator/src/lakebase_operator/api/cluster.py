@@ -16,10 +16,13 @@ from pydantic import (
 )
 from pydantic.config import JsonDict
 
+from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN, POSTGRES_MAJOR
 from lakebase_operator.api.hba import check_hba
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import ACCEPTED, Model, rules
+from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
+from lakebase_operator.api.object_storage import Endpoint, ObjectStorage, SecretReference, Url
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, Processors, SizeBytes, size_in
 from lakebase_operator.api.status import ClusterStatus
@@ -34,10 +37,12 @@ PARAMETERS_MAX = 200
 TEXTS_MAX = 100
 """Most lines in `hba`, and most statements in `postInitSQL`."""
 
+UUID_PATTERN = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
+RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database": "''", "owner": "''"}
+"""The fields of `bootstrap.restore` that cannot change after the restore, each with its empty value in CEL."""
+
 _IDENTIFIER = re.compile(r"[a-z_][a-z0-9_]{0,62}")
 _RESERVED = ("postgres", "template0", "template1")
-_OBJECT_STORAGE = re.compile(r"(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)")
-_ENDPOINT = re.compile(r"(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?")
 
 
 def _identifier(value: str) -> str:
@@ -46,19 +51,6 @@ def _identifier(value: str) -> str:
             f"{value!r}: write 1 to 63 characters a-z, 0-9 and '_', beginning with a letter, that PostgreSQL does not use itself"
         )
     return value
-
-
-def check_object_storage(url: str) -> str:
-    """Returns `url` unchanged if it is a valid URL of object storage.
-
-    Raises: ValueError, the user's fault: the text says what to write.
-    """
-    if _OBJECT_STORAGE.fullmatch(url) is None:
-        raise ValueError(
-            f"{url!r}: write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY, "
-            "without '@', '?' and '#'"
-        )
-    return url
 
 
 def _text(value: object) -> object:
@@ -224,22 +216,61 @@ class Import(Model):
         return self
 
 
+class Restore(Model):
+    """Start from a backup. The lakebase serves within seconds, and copies the backup's layers while it runs."""
+
+    source: Url = Field(validation_alias="from", serialization_alias="from")
+    """The `backup.to.url` of the lakebase that was backed up."""
+    endpoint: Endpoint = ""
+    """`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3."""
+    credentials: SecretReference | None = None
+    """A Secret with the keys to the backup, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers are copied."""
+    certificate_authority: SecretReference | None = None
+    """A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust it already."""
+    of: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
+    """UUID of the lakebase that was backed up. Needed only if `from` has the backups of several."""
+    at: Annotated[str, BeforeValidator(check_moment)] = Field(
+        default="", json_schema_extra={"pattern": f"^({MOMENT_PATTERN})?$", "maxLength": 40}
+    )
+    """A time with its zone, as in `2026-12-22T08:00:00Z`, or a position in WAL. Empty: the end of the backup."""
+    number: Annotated[int, Field(ge=1, strict=True)] | None = None
+    """The number of the backup. Unset: the newest one, or one that has the moment `at`."""
+    copy_first: bool = False
+    """Copy all layers before the lakebase starts. Its page servers then never get the keys to the backup."""
+    database: Identifier = "app"
+    owner: Identifier = "app"
+    """The user that applications connect as. It gets a new password; other users keep theirs."""
+
+    @property
+    def storage(self) -> ObjectStorage:
+        """The store that has the backup."""
+        return ObjectStorage(
+            url=self.source,
+            endpoint=self.endpoint,
+            credentials=self.credentials,
+            certificate_authority=self.certificate_authority,
+        )
+
+
 class Bootstrap(Model):
     """The initial contents of the lakebase. Read once, when the lakebase is created."""
 
     initdb: Initdb | None = None
     import_: Import | None = Field(default=None, validation_alias="import", serialization_alias="import")
+    restore: Restore | None = None
 
     @property
     def login(self) -> tuple[str, str] | None:
         """The database and the user that the operator creates and keeps a password for."""
-        declared = self.initdb or self.import_
+        declared = self.initdb or self.import_ or self.restore
         return (declared.database, declared.owner) if declared and declared.database and declared.owner else None
 
     @model_validator(mode="after")
     def _one_source(self) -> Self:
         if self.initdb is not None and self.import_ is not None:
             raise ValueError("write either initdb or import, not both")
+        if self.restore is not None and (self.initdb or self.import_):
+            raise ValueError("write restore without initdb and import")
         return self
 
 
@@ -280,14 +311,26 @@ def _only_grows(where: str, role: str) -> tuple[str, str]:
     )
 
 
+def _stays_after_restore(name: str, empty: str) -> tuple[str, str]:
+    """Returns the rule that a field of `bootstrap.restore` may be corrected only until the restore has succeeded."""
+    paths = [f"{of}.spec.bootstrap.restore" for of in ("self", "oldSelf")]
+    is_same = " == ".join(f"(has({path}) && has({path}.{name}) ? {path}.{name} : {empty})" for path in paths)
+    return (
+        "!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.logCreated) && "
+        f"self.status.bootstrap.logCreated) || {is_same}",
+        f"spec.bootstrap.restore.{name}: it is read once, when the lakebase is made: leave it as it was",
+    )
+
+
 CHANGES = rules(
     _only_grows("safekeepers.storage.size", "safekeepers"),
     _only_grows("pageServers.cache.size", "pageServers"),
     (
         "!(has(self.status) && has(self.status.bootstrap) && has(self.status.bootstrap.declared) && "
-        "self.status.bootstrap.declared) || self.spec.bootstrap == oldSelf.spec.bootstrap",
+        "self.status.bootstrap.declared) || has(self.spec.bootstrap.restore) || self.spec.bootstrap == oldSelf.spec.bootstrap",
         "spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made: leave it as it was",
     ),
+    *(_stays_after_restore(name, empty) for name, empty in RESTORE_FIXED.items()),
 )
 """Rules by which the API server compares a changed spec with the status, which says what is in force."""
 
@@ -397,49 +440,6 @@ class PageServers(Model):
     def first_shards(self) -> int:
         """The number of shards that a new lakebase gets."""
         return self.shards if self.autoscale is None else self.autoscale.limited(self.shards)
-
-
-class SecretReference(Model):
-    """A Secret of the same namespace."""
-
-    secret_name: str
-
-
-class ObjectStorage(Model):
-    """The object storage that holds the only durable copy of the pages."""
-
-    url: str = Field(
-        json_schema_extra={
-            "pattern": f"^{_OBJECT_STORAGE.pattern}$",
-            "maxLength": 1024,
-            **rules(("self == oldSelf", "the data is there: export the lakebase, and import it elsewhere")),
-        }
-    )
-    """`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`."""
-    endpoint: str = Field(default="", json_schema_extra={"pattern": f"^{_ENDPOINT.pattern}$", "maxLength": 1024})
-    """`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3."""
-    credentials: SecretReference | None = None
-    """A Secret whose keys become environment variables of the engine, such as `AWS_ACCESS_KEY_ID`."""
-    service_account_name: str = ""
-    """A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity), instead of
-    `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the namespace's default.
-    """
-    certificate_authority: SecretReference | None = None
-    """A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust it already. On the
-    local platform, name such a file in `SSL_CERT_FILE` instead.
-    """
-
-    @field_validator("url")
-    @classmethod
-    def _supported(cls, value: str) -> str:
-        return check_object_storage(value)
-
-    @field_validator("endpoint")
-    @classmethod
-    def _valid_endpoint(cls, value: str) -> str:
-        if _ENDPOINT.fullmatch(value) is None:
-            raise ValueError(f"{value!r}: write http://HOST:PORT or https://HOST:PORT")
-        return value
 
 
 _RETENTION_MS_MAX = 3650 * 86_400_000
@@ -574,18 +574,23 @@ class ClusterSpec(Model):
                 # `self == oldSelf` comes first: the API server also checks the default, which has no database and no owner.
                 "self == oldSelf || (has(self.initdb) == has(oldSelf.initdb) && (!has(self.initdb) || "
                 "(self.initdb.database == oldSelf.initdb.database && self.initdb.owner == oldSelf.initdb.owner)) && "
-                "has(self.__import__) == has(oldSelf.__import__) && "
+                "has(self.__import__) == has(oldSelf.__import__) && has(self.restore) == has(oldSelf.restore) && "
                 "(!has(self.__import__) || self.__import__ == oldSelf.__import__))",
                 "it is read once, when the lakebase is made: leave it as it was",
             ),
             # `import` is a reserved word of CEL. Kubernetes before 1.32 accepts it only as `__import__`.
             ("!(has(self.initdb) && has(self.__import__))", "write either initdb or import, not both"),
+            (
+                "!has(self.restore) || !(has(self.initdb) || has(self.__import__))",
+                "write restore without initdb and import",
+            ),
         ),
     )
     compute: Compute = Compute()
     safekeepers: Safekeepers = Safekeepers()
     page_servers: PageServers = PageServers()
     object_storage: ObjectStorage
+    backup: Backup | None = None
     retention: Retention = Retention()
     failover: Failover = Failover()
     paused: bool = False
@@ -599,6 +604,14 @@ class ClusterSpec(Model):
     """
     deletion_policy: DeletionPolicy = DeletionPolicy.RETAIN
     overlay: Overlay = Overlay()
+
+    @field_validator("backup")
+    @classmethod
+    def _apart(cls, value: Backup | None, info: ValidationInfo) -> Backup | None:
+        first: ObjectStorage | None = info.data.get("object_storage")
+        if value is not None and first is not None and first.contains(value.to):
+            raise ValueError(f"{value.to.url!r} would be lost together with spec.objectStorage: write another to.url")
+        return value
 
 
 class LakebaseCluster(Model):

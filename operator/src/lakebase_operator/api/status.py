@@ -10,6 +10,7 @@ from enum import StrEnum
 
 from pydantic import Field
 
+from lakebase_operator.api.backup_status import BackupStatus, Borrowing
 from lakebase_operator.api.branch_status import (
     BranchEntry,
     History,
@@ -308,6 +309,8 @@ class Bootstrap(OperatorModel):
     """The log was seen on a majority of safekeepers. From then on, an empty safekeeper has lost its data."""
     declared: bool = False
     """The declared user and database exist, and so do the operator's objects in the schema `lakebase`."""
+    is_from_backup: bool = False
+    """The pages are those of a backup, so the database is prepared like a branch before clients may connect."""
     is_prepared: bool = False
     """In a branch or a restored state: the primary runs with the declared settings, and clients may connect."""
     prepared_lsn: str = ""
@@ -431,6 +434,10 @@ class ClusterStatus(Grants):
     """On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can be corrected."""
     history: History | None = None
     """Only with `spec.retention.history`."""
+    backup: BackupStatus | None = None
+    """Only with `spec.backup`."""
+    borrowing: Borrowing | None = None
+    """Only with `spec.bootstrap.restore`, once a page server has reported."""
     origin: Origin | None = None
     """Only in a Branch."""
     branches: tuple[BranchEntry, ...] = ()

@@ -10,7 +10,8 @@ The planner relies on these rules, which each platform has to keep (`docs/design
 - Only WriteStatus changes the status, by compare-and-swap.
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
-  time limits and pauses of changes of the shards, the time limits of a restore, and when branches and kept states expire.
+  time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire, and
+  when backups and proofs are due.
 """
 
 from collections.abc import Mapping
@@ -18,6 +19,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
 
+from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
 from lakebase_operator.plan.branch_model import BranchList, BranchStep, DeclaredBranch, FirstStart, FoundMoment, Host
@@ -164,10 +166,12 @@ class ObservedJob:
 
     name: str
     key: str
-    """Identifies the run: the `key` of its ImportJob."""
+    """Identifies the run: the `key` of the step that started it."""
     state: JobState
     message: str = ""
-    """The job's last message; while the state is RUNNING, why the job has not begun."""
+    """The job's last message; while the state is RUNNING, why the job has not begun. For a backup or a proof that has
+    succeeded: its whole report.
+    """
     progress: str = ""
     """The running job's own progress message; empty if there is none."""
     ended_ms: int = 0
@@ -227,9 +231,12 @@ class RequestKind(StrEnum):
     """Says in `status.restoreAnswer` what a restore would lose, and changes nothing."""
     RESTORE = "restore"
     UNDO = "undo"
+    BACKUP = "backup"
+    PROVE = "prove"
 
 
 RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO)
+BACKUP_REQUESTS = (RequestKind.BACKUP, RequestKind.PROVE)
 
 
 @dataclass(frozen=True)
@@ -363,7 +370,7 @@ class RemoveMember:
 
 @dataclass(frozen=True)
 class ImportJob:
-    """Runs `initdb` (or takes the declared PGDATA) and `lakebase import` once.
+    """Runs `initdb` (or takes the declared PGDATA) and `lakebase import` once, or else `lakebase backup restore`.
 
     A job with the same key is left alone if it runs or has succeeded. It is run again if it has failed, or if it has not begun
     and its definition has changed. Objects that a killed import of this branch left may be deleted only while `cluster.json` does
@@ -376,8 +383,38 @@ class ImportJob:
 
 
 @dataclass(frozen=True)
+class BackupJob:
+    """Starts `lakebase backup create` as the job `backup`, unless that job exists. Each run ends with a RemoveJob."""
+
+    backup: Backup
+    cluster: str
+    """UUID of the lakebase."""
+    key: str
+
+
+@dataclass(frozen=True)
+class ProofJob:
+    """Starts `lakebase backup prove` as the job `proof`, unless that job exists. Each run ends with a RemoveJob."""
+
+    backup: Backup
+    cluster: str
+    key: str
+    part: tuple[int, int]
+    """Which part of the tables is checked, counted from 1, and of how many."""
+
+
+@dataclass(frozen=True)
+class FlushLayers:
+    """`POST /v1/freeze` on one page server: brings all that it has ingested to object storage."""
+
+    member: str
+    key: str
+    """The run of the backup that waits for the answer."""
+
+
+@dataclass(frozen=True)
 class RemoveJob:
-    """Deletes a finished job and what it left behind. Succeeds if the job does not exist."""
+    """Ends a job if it runs, and deletes it and what it left behind. Succeeds if the job does not exist."""
 
     name: str
 
@@ -519,6 +556,9 @@ Step = (
     | EnsureMember
     | RemoveMember
     | ImportJob
+    | BackupJob
+    | ProofJob
+    | FlushLayers
     | RemoveJob
     | CreateLog
     | Fence

@@ -50,6 +50,8 @@ class Manifest:
     """The member must start on a node without another member of its role, and waits for one. The local platform ignores this."""
     branch: str = ""
     """For a member of a Branch: the UUID that its certificate is confined to. Empty: the whole lakebase."""
+    reads_backup: bool = False
+    """The page server needs the keys to the backup of `spec.bootstrap.restore`. `revision` changes with this, and with them."""
 
 
 def digest(*texts: str) -> str:

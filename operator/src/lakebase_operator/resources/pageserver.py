@@ -17,8 +17,13 @@ def page_server(
     shard: ShardGrant,
     safekeepers: Sequence[SafekeeperGrant],
     site: Site,
+    *,
+    reads_backup: bool = False,
 ) -> Manifest:
-    """Returns the manifest of a shard's page server, with the generation that the status has granted."""
+    """Returns the manifest of a shard's page server, with the generation that the status has granted.
+
+    reads_backup: some layers may still be only in the backup that the lakebase was restored from.
+    """
     spec = cluster.spec
     name = naming.page_server(cluster.metadata.name, shard.shard)
     place = site.place(name, Role.PAGE_SERVER)
@@ -58,6 +63,8 @@ def page_server(
             table(retention, "[retention]"),
         ]
     )
+    restore = spec.bootstrap.restore
+    keys = [restore.storage.model_dump_json()] if reads_backup and restore is not None else []
     return Manifest(
         name=name,
         role=Role.PAGE_SERVER,
@@ -75,6 +82,7 @@ def page_server(
         ),
         files={"pageserver.toml": text},
         labels={"branch": identity.branch, "shard": str(shard.shard), "generation": str(shard.generation)},
-        revision=digest(text),
-        digest=digest(text),
+        revision=digest(text, *keys),
+        digest=digest(text, *keys),
+        reads_backup=bool(keys),
     )

@@ -20,7 +20,7 @@ from pathlib import Path
 
 from rich.console import Console
 
-from lakebase_operator.api.cluster import check_object_storage
+from lakebase_operator.api.object_storage import check_object_storage
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.writer import REFUSED

@@ -1,0 +1,85 @@
+"""`spec.backup`: where backups go, when they are made and proven, and which of them are kept."""
+
+from enum import StrEnum
+from typing import Annotated
+
+from pydantic import AfterValidator, Field, field_validator
+
+from lakebase_operator.api.model import Model, rules
+from lakebase_operator.api.object_storage import ObjectStorage, Url
+from lakebase_operator.api.quantities import SELF_MS, DurationMs
+from lakebase_operator.api.schedule import SCHEDULE_PATTERN, check_schedule
+
+DAY_MS = 86_400_000
+_RENEW_MS_MAX = 3650 * DAY_MS
+_WHOLE_DAYS = "write whole days, 1d to 3650d"
+_SQL_CHARACTERS_MAX = 16_384
+"""The statements reach a pod as one argument or variable, which Linux limits to 128 KiB."""
+
+_Count = Annotated[int, Field(ge=0, le=1000, strict=True)]
+
+
+class BackupStorage(ObjectStorage):
+    """The object storage for backups. Give it another account than `objectStorage`, so that no one key can destroy both."""
+
+    url: Url = Field()
+    """Like `objectStorage.url`, and outside it. After a change, the backups at the former URL stay as they are."""
+
+
+class Keep(Model):
+    """Which backups are kept: the newest, and each that one of these fields asks for. Without any field, all are kept."""
+
+    last: _Count | None = None
+    """This many of the newest backups."""
+    hourly: _Count | None = None
+    """One backup for each of this many hours."""
+    daily: _Count | None = None
+    weekly: _Count | None = None
+    monthly: _Count | None = None
+
+
+class Prove(StrEnum):
+    """How often a throw-away PostgreSQL is started from the newest backup, and checked."""
+
+    DAILY = "daily"
+    WEEKLY = "weekly"
+    MONTHLY = "monthly"
+    NEVER = "never"
+
+
+class Verify(Model):
+    """A check of your own, as part of each proof."""
+
+    sql: str = Field(min_length=1, max_length=_SQL_CHARACTERS_MAX, pattern=r"^[^\x00]*$")
+    """SQL statements. The proof fails if one of them raises an error or returns `false`."""
+    database: str = Field(default="", max_length=63, pattern=r"^[^\x00]*$")
+    """The database that they run in. Empty: that of `bootstrap`, or else `postgres`."""
+
+
+class Backup(Model):
+    """Backups to a second object store. Each copies only the layers that the store lacks. Branches are not backed up."""
+
+    to: BackupStorage
+    schedule: Annotated[str, AfterValidator(check_schedule)] = Field(
+        default="0 * * * *", max_length=256, json_schema_extra={"pattern": f"^({SCHEDULE_PATTERN})$"}
+    )
+    """The five fields of cron, in UTC, or `continuous` for every minute. The first backup is made at once."""
+    keep: Keep = Keep(daily=7, weekly=4, monthly=12)
+    prove: Prove = Prove.WEEKLY
+    verify: Verify | None = None
+    renew_after: DurationMs | None = Field(
+        default=None,
+        json_schema_extra=rules(
+            (f"{SELF_MS} >= {DAY_MS} && {SELF_MS} <= {_RENEW_MS_MAX} && {SELF_MS} % {DAY_MS} == 0", _WHOLE_DAYS)
+        ),
+    )
+    """For a bucket with Object Lock: a layer is copied again when its copy has this age, such as `20d`, which renews its lock."""
+    prune: bool = True
+    """False for keys that cannot delete: backups that are not kept then stay until `lakebase backup prune` removes them."""
+
+    @field_validator("renew_after")
+    @classmethod
+    def _whole_days(cls, value: int | None) -> int | None:
+        if value is not None and (value % DAY_MS or not DAY_MS <= value <= _RENEW_MS_MAX):
+            raise ValueError(_WHOLE_DAYS)
+        return value

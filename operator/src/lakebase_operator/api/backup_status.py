@@ -1,0 +1,102 @@
+"""The parts of a status that are about backups. Times are Unix times in milliseconds, unless they are texts.
+
+Nothing here is needed to restore: if the status is lost, a backup and a proof are made at once.
+"""
+
+from lakebase_operator.api.model import OperatorModel
+
+
+class LastBackup(OperatorModel):
+    """The last backup that succeeded."""
+
+    number: int
+    at_ms: int
+    """When the backup ended, as Unix time in milliseconds."""
+    took_ms: int = 0
+    lsn: str = "0/0"
+    newest_commit: str = ""
+    """The time of the newest commit in the backup. Empty if it is unknown."""
+    bytes: int = 0
+    """The size of the layers that this backup needs."""
+    copied_bytes: int = 0
+    kept: int = 0
+    """The number of backups that are kept."""
+    warning: str = ""
+
+
+class LastProof(OperatorModel):
+    """The last proof that succeeded."""
+
+    number: int
+    """The number of the backup that was proven."""
+    at_ms: int
+    """When the proof ended, as Unix time in milliseconds."""
+    took_ms: int = 0
+    newest_commit: str = ""
+    part: int = 1
+    parts: int = 1
+    """The tables are divided into this many parts, of which the proof checked `part`."""
+    relations: int = 0
+    layers: int = 0
+
+
+class Run(OperatorModel):
+    """A backup or a proof in progress."""
+
+    key: str
+    """Identifies the job of this run."""
+    lsn: str = "0/0"
+    """For a backup: the committed position when it began."""
+    unflushed: tuple[str, ...] = ()
+    """For a backup: the page servers that are yet to bring that position to object storage."""
+    part: int = 1
+    parts: int = 1
+    progress: str = ""
+    progress_ms: int = 0
+    """When `progress` was last changed."""
+
+
+class Runs(OperatorModel):
+    """The runs of the backup job, or of the proof job."""
+
+    running: Run | None = None
+    ended: int = 0
+    """How many runs have succeeded or failed."""
+    is_requested: bool = False
+    """Another run begins as soon as possible."""
+    generation: int = 0
+    """The generation of the spec when the last run began."""
+    started_ms: int = 0
+    ended_ms: int = 0
+    next_ms: int = 0
+    """When the next run is due, as Unix time in milliseconds; 0 if none is planned."""
+    overdue_ms: int = 0
+    """From when on the last success counts as old; 0 for never."""
+    failures: int = 0
+    """Failed runs since the last success."""
+    problem: str = ""
+    """Why the last run failed; empty if it succeeded."""
+
+
+class BackupStatus(OperatorModel):
+    """The backups at `spec.backup.to`."""
+
+    url: str
+    endpoint: str = ""
+    since_ms: int = 0
+    """When backups to this URL began."""
+    complete_ms: int = 0
+    """Every commit that was acknowledged before this time is in the last backup; 0 if no such time is known."""
+    last: LastBackup | None = None
+    last_proven: LastProof | None = None
+    backups: Runs = Runs()
+    proofs: Runs = Runs()
+
+
+class Borrowing(OperatorModel):
+    """How much a lakebase that began with `bootstrap.restore` still reads from that backup."""
+
+    bytes: int
+    """What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more."""
+    at_ms: int = 0
+    """When `bytes` was noted."""

@@ -1,0 +1,42 @@
+"""The engine's arguments for a backup, a proof and a restore, without the program. Platforms add the paths of their files."""
+
+from lakebase_operator.api.backup import DAY_MS, Backup
+from lakebase_operator.api.cluster import ClusterSpec, Restore
+from lakebase_operator.api.status import Identity
+
+BACKUP_JOB = "backup"
+PROOF_JOB = "proof"
+KEYS_PREFIX = "BACKUP_"
+"""The engine reads the settings of the backup's store from the usual variables with this prefix."""
+
+_PROOF_PARAMETERS = ("shared_preload_libraries", "max_prepared_transactions", "max_locks_per_transaction")
+"""Settings without which a database may not start or not be readable. Others, such as sizes of memory, suit only computes."""
+
+
+def create_arguments(backup: Backup, name: str, cluster: str, object_storage_url: str) -> list[str]:
+    """Returns the arguments for a backup of the lakebase with this name and the UUID `cluster`."""
+    found = ["backup", "create", f"--object-storage={object_storage_url}", f"--cluster={cluster}"]
+    found += [f"--to={backup.to.url}", f"--name={name}"]
+    found += [f"--keep-{period}={count}" for period, count in backup.keep.model_dump(exclude_none=True).items()]
+    if backup.renew_after is not None:
+        found.append(f"--renew-after-days={backup.renew_after // DAY_MS}")
+    return found if backup.prune else [*found, "--no-prune"]
+
+
+def prove_arguments(backup: Backup, spec: ClusterSpec, cluster: str, part: tuple[int, int], sql_file: str) -> list[str]:
+    """Returns the arguments for a proof of the newest backup. sql_file: has `verify.sql`, if that is declared."""
+    found = ["backup", "prove", f"--from={backup.to.url}", f"--of={cluster}", f"--part={part[0]}/{part[1]}"]
+    if backup.verify is not None:
+        database, _ = spec.bootstrap.login or ("postgres", "")
+        found += [f"--database={backup.verify.database or database}", f"--sql={sql_file}"]
+    parameters = sorted((name.lower(), value) for name, value in spec.postgres.parameters.items())
+    return [*found, *(f"--parameter={name}={value}" for name, value in parameters if name in _PROOF_PARAMETERS)]
+
+
+def restore_arguments(restore: Restore, identity: Identity, shards: int, object_storage_url: str) -> list[str]:
+    """Returns the arguments that make the lakebase `identity` from a backup."""
+    chosen = {"from": restore.source, "of": restore.of, "at": restore.at, "number": restore.number}
+    found = ["backup", "restore", *(f"--{name}={value}" for name, value in chosen.items() if value)]
+    found += [f"--object-storage={object_storage_url}", f"--cluster={identity.cluster}", f"--branch={identity.branch}"]
+    found.append(f"--shards={shards}")
+    return [*found, "--copy-first"] if restore.copy_first else found
