@@ -248,3 +248,16 @@ def test_a_branch_whose_manifest_allows_jobs_starts_sealed(parameters: dict[str,
     world.declare_branch("a", postgres={"parameters": parameters})
     until(world, lambda: any(member.loop == "a" for member, _ in world.rules.computes()))
     assert {member.is_sealed for member, _ in world.rules.computes() if member.loop == "a"} == {is_sealed}
+
+
+@pytest.mark.parametrize("parent", ["", "a"])
+def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch, parent: str) -> None:
+    """Regression: those that got their positions in one round did not count each other."""
+    monkeypatch.setattr("lakebase_operator.plan.branches.BRANCHES_MAX", 3)
+    world = ready()
+    world.declare_branch("a")
+    world.settle()
+    declared = [world.declare_branch(name, parent=parent) for name in "bcde"]
+    world.settle()
+    assert [branch.status.phase for branch in declared] == ["Ready", "Ready", "Refused", "Refused"]
+    assert "at most 3 branches" in declared[-1].status.summary

@@ -264,3 +264,28 @@ def test_an_undo_starts_the_kept_state_sealed() -> None:
     assert {member.is_sealed for member, _ in world.rules.computes() if member.branch == kept} == {True}
     world.settle()
     assert world.storage.list.main == kept
+
+
+@pytest.mark.parametrize("at", ["", "0/3E9"], ids=["now", "a position"])
+@pytest.mark.parametrize("phase", list(RestorePhase))
+def test_a_branch_that_waited_for_a_restore_is_refused(phase: RestorePhase, at: str) -> None:
+    """Regression: it was made of the restored state, and lacked commits that were acknowledged before its declaration."""
+    world = ready()
+    ask_for_restore(world)
+    reach(world, phase)
+    branch = world.declare_branch("a", at=at)
+    world.settle()
+    assert branch.status.summary.startswith("Refused: demo was restored before the branch was made")
+
+
+def test_a_branch_at_a_time_is_made_after_a_restore() -> None:
+    """A time before the restore's target means the same in both states."""
+    world = ready()
+    world.tick(40)
+    at = format_time(world.now)
+    world.tick(40)
+    ask_for_restore(world)
+    reach(world, RestorePhase.START)
+    branch = world.declare_branch("a", at=at)
+    world.settle()
+    assert branch.status.phase == "Ready"

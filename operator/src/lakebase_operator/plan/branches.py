@@ -159,6 +159,8 @@ def _declared_entry(
         return _ended(entry, BranchState.REFUSED, branch.refusal)
     if listed is not None and listed.is_made:
         return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE, "problem": ""})
+    if not branch.parent and not entry.parent_branch:
+        entry = entry.model_copy(update={"parent_branch": _state_of_clients(draft)})
     # A branch that has begun is made, whatever an older list says.
     if entry.state is not BranchState.WAITING or not branch.parent or branch.exists:
         return entry
@@ -169,6 +171,14 @@ def _declared_entry(
         return _ended(entry, BranchState.REFUSED, f"its parent {branch.parent} went while it was made: choose another")
     problem = "" if has_parent else f"its parent {branch.parent}: {draft.name} has no such branch, or it has expired"
     return entry.model_copy(update={"problem": problem})
+
+
+def _state_of_clients(draft: Draft) -> str:
+    """The UUID of the state that clients have last used; empty during the bootstrap, in which the UUID may still change."""
+    stored = draft.stored
+    if stored.restore is not None:
+        return stored.restore.from_branch
+    return stored.identity.branch if stored.identity is not None and stored.bootstrap.declared else ""
 
 
 def _as_listed(entry: BranchEntry, listed: ListedBranch) -> BranchEntry:
@@ -203,12 +213,18 @@ def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...])
     """The entries after one step of each child. Page servers get one branch at a time to look up, and one to make."""
     own = "" if draft.observed.host is None else draft.name
     children = {it.branch: it for it in declared if it.parent == own and not it.mistake and not it.exists}
+    # The host lists the children of a branch as waiting until they are made.
+    known = (*draft.lender.branches, *draft.status.branches)
+    begun = {entry.branch for entry in known if entry.state not in (*ENDED, BranchState.WAITING)}
     is_finding = is_making = False
     for entry in draft.status.branches:
         branch = children.get(entry.branch)
         if branch is not None and entry.state is BranchState.WAITING and not (branch.at and is_finding):
             is_finding = is_finding or bool(branch.at)
-            yield _choose_position(draft, log, branch, entry)
+            chosen = _choose_position(draft, log, branch, entry, len(begun))
+            if chosen.state is BranchState.MAKING:
+                begun.add(chosen.branch)
+            yield chosen
         elif branch is not None and entry.state is BranchState.MAKING and not is_making:
             is_making = True
             yield _make(draft, branch, entry)
@@ -216,8 +232,13 @@ def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...])
             yield entry
 
 
-def _choose_position(draft: Draft, log: Log, branch: DeclaredBranch, entry: BranchEntry) -> BranchEntry:
-    result = _host_obstacle(draft, branch) or obstacle(draft, log) or _position(draft, log, branch)
+def _choose_position(
+    draft: Draft, log: Log, branch: DeclaredBranch, entry: BranchEntry, begun_count: int
+) -> BranchEntry:
+    # Now and a position mean other commits in another state. A time does not: `find_moment` refuses one that a restore cut out.
+    if _is_of_left_state(draft, entry) and not (branch.at and isinstance(parse_moment(branch.at), Time)):
+        return _refused_after_restore(draft, entry)
+    result = _host_obstacle(draft, branch, begun_count) or obstacle(draft, log) or _position(draft, log, branch)
     match result:
         case Impossible(why):
             return _ended(entry, BranchState.REFUSED, why)
@@ -229,7 +250,7 @@ def _choose_position(draft: Draft, log: Log, branch: DeclaredBranch, entry: Bran
             return entry.model_copy(update=changes)
 
 
-def _host_obstacle(draft: Draft, branch: DeclaredBranch) -> Impossible | NotYet | None:
+def _host_obstacle(draft: Draft, branch: DeclaredBranch, begun_count: int) -> Impossible | NotYet | None:
     host = draft.lender
     others = [entry for entry in host.branches if entry.branch != branch.branch]
     for other in others:
@@ -238,7 +259,7 @@ def _host_obstacle(draft: Draft, branch: DeclaredBranch) -> Impossible | NotYet 
                 f"object storage has an unclaimed branch {branch.name}: choose another name, or take it up with "
                 f"spec.id: {other.branch}"
             )
-    if sum(entry.state not in (*ENDED, BranchState.WAITING) for entry in others) >= BRANCHES_MAX:
+    if begun_count >= BRANCHES_MAX:
         return Impossible(f"a lakebase has at most {BRANCHES_MAX} branches: delete one, and try again")
     if host.removing:
         # A branch that is being removed may still hold the name.
@@ -266,8 +287,8 @@ def _position(draft: Draft, log: Log, branch: DeclaredBranch) -> tuple[str, int]
 
 
 def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEntry:
-    if draft.stored.identity is None or entry.parent_branch != draft.stored.identity.branch:
-        return _ended(entry, BranchState.REFUSED, f"{draft.name} was restored while the branch was made: try again")
+    if _is_of_left_state(draft, entry):
+        return _refused_after_restore(draft, entry)
     step = MakeBranch(
         member=metadata_server(draft),
         branch=entry.branch,
@@ -285,3 +306,13 @@ def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEnt
             return entry.model_copy(update={"problem": why})
         case listed:
             return _as_listed(entry, listed).model_copy(update={"state": BranchState.MADE, "problem": ""})
+
+
+def _is_of_left_state(draft: Draft, entry: BranchEntry) -> bool:
+    identity = draft.stored.identity
+    return identity is None or entry.parent_branch not in ("", identity.branch)
+
+
+def _refused_after_restore(draft: Draft, entry: BranchEntry) -> BranchEntry:
+    why = f"{draft.name} was restored before the branch was made: try again, or undo first for the earlier data"
+    return _ended(entry, BranchState.REFUSED, why)
