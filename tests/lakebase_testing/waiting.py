@@ -22,7 +22,9 @@ def wait_for(
     *,
     interval_seconds_max: float = _INTERVAL_SECONDS_MAX,
 ) -> T:
-    """Returns the first value of `condition` that is neither None nor False.
+    """Returns the first true value of `condition`.
+
+    0, "" and empty collections mean "not yet". If one of them is a valid result, compare with it, or return it in a tuple.
 
     interval_seconds_max: a shorter interval for states that last only some hundredths of a second.
 
@@ -31,11 +33,11 @@ def wait_for(
     begin = time.monotonic()
     while True:
         value = condition()
-        if value is not None and value is not False:
+        if value:
             return value
         waited = time.monotonic() - begin
         if waited > timeout_seconds:
-            raise AssertionError(f"waited {timeout_seconds:g} s for {what}")
+            raise AssertionError(f"waited {timeout_seconds:g} s for {what}; the last value was {value!r}")
         time.sleep(min(max(_INTERVAL_SECONDS, waited / 20), interval_seconds_max))
 
 
