@@ -5,9 +5,11 @@ import os
 import pty
 import subprocess
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
+from time import monotonic
 from typing import cast
 
 import psycopg
@@ -21,7 +23,7 @@ from lakebase_operator.platform.local.directory import FORWARDER, OPERATOR, READ
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn, time_of_first_write
-from lakebase_testing.postgres import Connection, value
+from lakebase_testing.postgres import Connection, parse_lsn, value
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 SECRET = "not-for-branches"
@@ -189,6 +191,15 @@ def answer(lakebase: LocalLakebase, typed: str, *arguments: str) -> subprocess.C
     return subprocess.CompletedProcess(arguments, command.returncode, said, errors)
 
 
+def commit_until_cut_off(connection: Connection) -> int:
+    """Commits without a pause until the server ends the connection; returns a position in the last acknowledged transaction."""
+    position, deadline = 0, monotonic() + PATIENCE_SECONDS
+    with suppress(psycopg.OperationalError):
+        while monotonic() < deadline:
+            position = parse_lsn(str(value(connection, "update t set id = id returning pg_current_wal_insert_lsn()")))
+    return position
+
+
 def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None:
     """The address and the password stay, old connections end, and a branch of the state that is left goes on."""
     _, time = insert(lakebase, 2)
@@ -198,11 +209,18 @@ def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None
     declined = answer(lakebase, "n", "restore", "--to", time)
     assert (declined.returncode, rows(lakebase)) == (1, [1, 2, 3])
     assert "Lost: " in declined.stdout
-    with lakebase.connect() as old:
+    with (
+        lakebase.connect() as old,
+        # The forwarder ends its clients' connections. Only the fence stops a client on the primary's own socket in time.
+        psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as direct,
+        ThreadPoolExecutor() as pool,
+    ):
+        last_commit = pool.submit(commit_until_cut_off, direct)
         accepted = answer(lakebase, "y", "restore", "--to", time)
         assert accepted.returncode == 0, accepted.stdout + accepted.stderr
         with pytest.raises(psycopg.OperationalError):
             old.execute("insert into t values (9)")
+    assert 0 < last_commit.result() < parse_lsn(lakebase.status().restores[0].end_of_log)
     insert(lakebase, 4)
     assert (rows(lakebase), rows(branch)) == ([1, 2, 4], [1, 2, 3])
 

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import time
 from dataclasses import dataclass, field
+from itertools import pairwise
 from random import Random
 
 import psycopg
@@ -94,6 +95,7 @@ def assert_nothing_is_left_or_missing(lakebase: LocalLakebase, branches: list[Lo
 class Mark:
     """A flushed position: behind every commit acknowledged before `asked_at`, and before all that were sent after `known_at`."""
 
+    branch: str
     lsn: int
     asked_at: float
     known_at: float
@@ -116,7 +118,9 @@ class Journey:
         self.random = random
         self.is_open = True
         """Whether clients may connect. Those that are connected go on until a restore resets their connections."""
-        self.inserters = Inserters(self.target, threads=2)
+        self._primary_dsn = superuser_dsn(lakebase.directory, lakebase.status().primary)
+        # The inserters use the primary's own socket: the forwarder would cut them off even if the old log were not fenced.
+        self.inserters = Inserters(lambda: self._primary_dsn if self.is_open else None, threads=2)
         self.state = State()
         self.kept: dict[str, State] = {}
         self.branches: dict[str, tuple[LocalBranch, list[str]]] = {}
@@ -124,18 +128,20 @@ class Journey:
         self._counted = 0
 
     def target(self) -> str | None:
-        """Where clients connect to."""
+        """Where the clients that use the forwarder connect to."""
         return self.lakebase.dsn() if self.is_open else None
 
     def work(self) -> None:
         """Lets the clients write, with marks in between; then a random page server flushes, or compacts."""
+        identity = self.lakebase.status().identity
+        assert identity is not None
         with self.lakebase.connect() as connection:
             for _ in range(4):
                 wanted = self.inserters.count() + 10
                 wait_for("10 more rows", lambda wanted=wanted: self.inserters.count() >= wanted)
                 asked_at = time.monotonic()
                 lsn = parse_lsn(str(value(connection, "select pg_current_wal_flush_lsn()::text")))
-                self.state.marks.append(Mark(lsn, asked_at, time.monotonic()))
+                self.state.marks.append(Mark(identity.branch, lsn, asked_at, time.monotonic()))
         server = page_server(NAME, self.random.choice(self.lakebase.status().shards).shard)
         for route in ("/v1/freeze", "/v1/compact")[: self.random.randint(0, 2)]:
             assert self.lakebase.admin(server).call("POST", route).status == 200
@@ -184,8 +190,9 @@ class Journey:
 
     def _position(self) -> tuple[int, Mark, Mark]:
         """Any byte between two marks of the present state, and these marks. Most are not the end of a record."""
-        at = self.random.randrange(len(self.state.marks) - 1)
-        before, after = self.state.marks[at : at + 2]
+        # Positions between a restore's target and the beginning of its log are refused, so both marks are of one log.
+        pairs = [(before, after) for before, after in pairwise(self.state.marks) if before.branch == after.branch]
+        before, after = self.random.choice(pairs)
         return self.random.randrange(before.lsn, after.lsn), before, after
 
     def _leave(self, record: RestoreRecord) -> State:
@@ -198,7 +205,8 @@ class Journey:
         return left
 
     def _serve(self, state: State, lines: list[str]) -> None:
-        assert dump(superuser_dsn(self.lakebase.directory, self.lakebase.status().primary)) == lines
+        self._primary_dsn = superuser_dsn(self.lakebase.directory, self.lakebase.status().primary)
+        assert dump(self._primary_dsn) == lines
         assert self.inserters.count() == self._counted, "the old state acknowledged a commit after the restore"
         self.state, self.is_open = state, True
 
@@ -317,7 +325,7 @@ def test_a_restore_that_fails_leaves_the_database_and_one_that_loses_its_operato
 
 
 def test_a_restored_lakebase_outlives_its_status_its_safekeepers_and_its_first_state() -> None:
-    """Object storage says which state is main. The logs of branches and kept states follow a replaced safekeeper."""
+    """Object storage says which state is main. A branch follows a replaced safekeeper at once, a kept state at its undo."""
     with LocalLakebase(shards=1) as lakebase:
         position = mark(lakebase, 1)
         mark(lakebase, 2)
