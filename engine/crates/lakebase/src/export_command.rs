@@ -2,22 +2,28 @@
 
 use std::path::PathBuf;
 
-use identity::{Tls, TlsFiles};
+use backup_store::Backups;
+use identity::Tls;
 use layers::{HashRange, ShardGeneration, ShardId, Striping};
 use pageclient::{ClientConfig, ShardAddress};
+use pgtypes::{BranchId, ClusterId};
 use remote_storage::ClusterDescription;
-use transfer::export::{self, Export, Exported, Moment};
+use transfer::{
+    Progress,
+    export::{self, Export, Exported, Moment},
+};
 use wire::page::ReaderRole;
 
 use crate::{
     CommandResult, LogArguments,
     http::TlsArguments,
+    mounted_backup::ChosenBackup,
     start_log, store,
     stored_shards::{Failure, StoredShards},
     transfer_progress::{ProgressArguments, with_progress},
 };
 
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub(crate) struct Arguments {
     /// Where to: an empty directory, or one that does not exist yet
     #[arg(long, value_name = "DIR")]
@@ -27,10 +33,23 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "LSN|TIME")]
     at: Option<Moment>,
     /// Object storage of the lakebase, as in `lakebase import`: its cluster.json is read
-    #[arg(long, value_name = "URL")]
-    object_storage: String,
-    #[command(flatten)]
-    log: LogArguments,
+    #[arg(long, value_name = "URL", required_unless_present = "backup")]
+    object_storage: Option<String>,
+    /// UUID of the lakebase
+    #[arg(long, value_name = "UUID", required_unless_present = "backup")]
+    cluster: Option<ClusterId>,
+    /// UUID of its branch
+    #[arg(long, value_name = "UUID", required_unless_present = "backup")]
+    branch: Option<BranchId>,
+    /// Read a backup in this store instead of a lakebase, as in `lakebase backup restore`
+    #[arg(long, value_name = "URL", conflicts_with_all = ["object_storage", "cluster", "branch", "shards"])]
+    backup: Option<String>,
+    /// With --backup: UUID of the lakebase that was backed up, if the store has several
+    #[arg(long, value_name = "UUID", conflicts_with = "object_storage")]
+    of: Option<ClusterId>,
+    /// With --backup: which backup; without it, the one that has --at, or the newest
+    #[arg(long, value_name = "N", conflicts_with = "object_storage")]
+    number: Option<u64>,
     /// Page port of each shard's page server, as in 0=ps-0:7003; without it object storage alone is read: for a lakebase
     /// whose safekeepers are lost, as of the newest position that is there
     #[arg(long = "shard", value_name = "N=HOST:PORT", num_args = 1.., value_parser = parse_shard)]
@@ -58,30 +77,7 @@ fn parse_shard(text: &str) -> Result<(u32, String), String> {
 }
 
 pub(crate) fn run(arguments: &Arguments) -> CommandResult {
-    let cluster = store::read_cluster(&arguments.object_storage, arguments.log, store::OF_USER)?;
-    let from_storage = arguments.shards.is_empty();
-    // Without `--at`, export everything that is committed now. Ask the page servers for the end of time instead of their current
-    // position: one that was offline still has to catch up.
-    let now = (!from_storage).then_some(Moment::Time(i64::MAX));
-    let (to, at, requests_max) = (arguments.to.clone(), arguments.at.or(now), usize::from(arguments.requests));
-    let export = move |cluster: &ClusterDescription, shards: Vec<ShardAddress>, tls: Option<Tls>| Export {
-        to,
-        at,
-        from_storage,
-        client: ClientConfig {
-            log: cluster.log(),
-            system_id: cluster.system_id,
-            role: ReaderRole::Tool,
-            striping: Striping { stripe_blocks: cluster.stripe_blocks },
-            shards,
-            tls,
-        },
-        segment_bytes: u64::from(cluster.segment_bytes),
-        timeline: cluster.timeline,
-        has_checksums: cluster.checksums,
-        requests_max,
-    };
-    let exported = if from_storage {
+    if arguments.shards.is_empty() {
         if arguments.tls.files().is_some() {
             return Err(
                 "--tls-dir is for page servers: give each as --shard N=HOST:PORT, or leave --tls-dir out".into()
@@ -89,21 +85,85 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         }
         // Show warnings of the page servers in this process, such as a full disk or object storage that does not answer.
         start_log(false, "warn")?;
-        let (url, scratch) = (arguments.object_storage.clone(), arguments.scratch.clone());
-        with_progress(&arguments.progress, move |progress| -> Result<Exported, Failure> {
-            let stored = StoredShards::serve(&url, &cluster, &scratch, progress)?;
-            let export = export(&cluster, addresses(&cluster, &stored.addresses)?, Some(stored.tls.clone()));
-            Ok(driver::run_core(export::run(&export, progress))??)
-        })?
-        .map_err(|failure| -> Box<dyn std::error::Error> { failure })?
-    } else {
-        let export = export(&cluster, addresses(&cluster, &arguments.shards)?, tls(&arguments.tls)?);
-        // This thread runs a core for the export. The core that waits for signals has another thread.
-        with_progress(&arguments.progress, move |progress| driver::run_core(export::run(&export, progress)))???
+    }
+    let own = arguments.clone();
+    // Each export runs a core on its own thread. The core that waits for signals has another thread.
+    let exported = match (own.backup.clone(), own.object_storage.clone(), own.cluster.zip(own.branch)) {
+        (Some(url), ..) => with_progress(&arguments.progress, move |progress| from_backup(own, &url, progress))?,
+        (None, Some(url), Some((cluster, branch))) => {
+            let cluster = store::read_cluster(&url, LogArguments { cluster, branch }, store::OF_USER)?;
+            with_progress(&arguments.progress, move |progress| {
+                if !own.shards.is_empty() {
+                    return from_page_servers(own, &cluster, progress);
+                }
+                progress.wait("reading the pages and the archived WAL from object storage alone");
+                from_storage(&own, &url, &cluster, progress)
+            })?
+        }
+        _ => unreachable!("clap requires these options without --backup"),
     };
+    let exported = exported.map_err(|failure| -> Box<dyn std::error::Error> { failure })?;
     println!("as of {}", exported.at);
     eprintln!("lakebase: {} pages are in {} files of relations", exported.pages, exported.files);
     Ok(())
+}
+
+fn from_backup(arguments: Arguments, url: &str, progress: &dyn Progress) -> Result<Exported, Failure> {
+    let chosen = ChosenBackup::choose(Backups::open(url, arguments.of)?, arguments.number, arguments.at)?;
+    let _hold = chosen.hold()?;
+    let mounted = chosen.mount(chosen.backups.cluster(), &arguments.scratch)?;
+    let arguments = Arguments { at: chosen.at, scratch: mounted.scratch.path().to_owned(), ..arguments };
+    progress.wait(&format!("reading backup {}", chosen.record.summary().number));
+    from_storage(&arguments, &mounted.url, &mounted.description, progress)
+}
+
+fn from_storage(
+    arguments: &Arguments,
+    url: &str,
+    cluster: &ClusterDescription,
+    progress: &dyn Progress,
+) -> Result<Exported, Failure> {
+    let stored = StoredShards::serve(url, cluster, &arguments.scratch, progress)?;
+    write(arguments, cluster, &stored.addresses, Some(stored.tls.clone()), progress)
+}
+
+fn from_page_servers(
+    arguments: Arguments,
+    cluster: &ClusterDescription,
+    progress: &dyn Progress,
+) -> Result<Exported, Failure> {
+    // Without `--at`, export everything that is committed now. Ask the page servers for the end of time instead of their current
+    // position: one that was offline still has to catch up.
+    let arguments = Arguments { at: arguments.at.or(Some(Moment::Time(i64::MAX))), ..arguments };
+    let tls = arguments.tls.files().map(Tls::load).transpose()?;
+    write(&arguments, cluster, &arguments.shards, tls, progress)
+}
+
+fn write(
+    arguments: &Arguments,
+    cluster: &ClusterDescription,
+    shards: &[(u32, String)],
+    tls: Option<Tls>,
+    progress: &dyn Progress,
+) -> Result<Exported, Failure> {
+    let export = Export {
+        to: arguments.to.clone(),
+        at: arguments.at,
+        from_storage: arguments.shards.is_empty(),
+        client: ClientConfig {
+            log: cluster.log(),
+            system_id: cluster.system_id,
+            role: ReaderRole::Tool,
+            striping: Striping { stripe_blocks: cluster.stripe_blocks },
+            shards: addresses(cluster, shards)?,
+            tls,
+        },
+        segment_bytes: u64::from(cluster.segment_bytes),
+        timeline: cluster.timeline,
+        has_checksums: cluster.checksums,
+        requests_max: arguments.requests.into(),
+    };
+    Ok(driver::run_core(export::run(&export, progress))??)
 }
 
 /// The shards of the lakebase with the addresses from the command line.
@@ -130,11 +190,6 @@ fn addresses(cluster: &ClusterDescription, given: &[(u32, String)]) -> Result<Ve
         })
     });
     shards.collect()
-}
-
-fn tls(arguments: &TlsArguments) -> Result<Option<Tls>, Box<dyn std::error::Error>> {
-    let files: Option<TlsFiles> = arguments.files();
-    Ok(files.map(Tls::load).transpose()?)
 }
 
 #[cfg(test)]

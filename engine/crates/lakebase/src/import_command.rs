@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use layers::Striping;
 use pgtypes::{BranchId, ClusterId, LogId};
-use remote_storage::RemoteStorage;
+use remote_storage::{ClusterDescription, RemoteStorage};
 use transfer::{
     PgData,
     import::{self, Import},
@@ -67,13 +67,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     };
     let storage = RemoteStorage::open(&arguments.object_storage)?;
     let imported = with_progress(&arguments.progress, move |progress| import::run(&import, &storage, progress))??;
-    let cluster = &imported.cluster;
-    println!("cluster {}", cluster.cluster);
-    println!("branch {}", cluster.branch);
-    println!("log begins at {}", cluster.start_lsn);
-    for shard in &cluster.shards {
-        println!("shard {}: {} to {}", shard.shard, shard.begin, shard.end);
-    }
+    print_lakebase(&imported.cluster);
     eprintln!(
         "lakebase: {} pages of {} forks are in {} layers of {:.1} MiB",
         imported.pages,
@@ -82,4 +76,14 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         imported.layer_bytes as f64 / f64::from(1 << 20)
     );
     Ok(())
+}
+
+/// Prints what the configuration files of a new lakebase's members need.
+pub(crate) fn print_lakebase(cluster: &ClusterDescription) {
+    println!("cluster {}", cluster.cluster);
+    println!("branch {}", cluster.branch);
+    println!("log begins at {}", cluster.start_lsn);
+    for shard in &cluster.shards {
+        println!("shard {}: {} to {}", shard.shard, shard.begin, shard.end);
+    }
 }

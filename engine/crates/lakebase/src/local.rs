@@ -16,6 +16,7 @@ const COMMANDS: &[(&str, &str)] = &[
     ("status", "Show the members, their lag, and the last failovers"),
     ("branch", "Make a database of its own from this one; list, extend or delete branches"),
     ("restore", "Go back to an earlier moment in place, or undo that"),
+    ("backup", "Make a backup now, or prove the newest one"),
     ("ui", "Print the address of the page that `up --ui` serves"),
     ("kill", "Kill a member, to watch the lakebase recover"),
     ("freeze", "Suspend a member for some time"),
@@ -33,11 +34,15 @@ const MEMBER_OPTIONS: &[&str] = &["--safekeeper", "--pageserver", "--compute"];
 /// The engine's `branch` always has one of these subcommands; the local one has only options.
 const BRANCH: &str = "branch";
 const BRANCH_SUBCOMMANDS: &[&str] = &["create", "remove", "help"];
+/// So has the engine's `backup`, whose help describes both.
+const BACKUP: &str = "backup";
 
 const OPERATOR: &str = "lakebase-operator";
 
 pub(crate) const STATUS_HELP: &str = "Without the URL of a member, it shows the lakebase on this machine: \
     `lakebase status [--dir D] [--json] [--watch]`.";
+pub(crate) const BACKUP_HELP: &str = "Without a command, it backs up the lakebase on this machine, as its manifest says: \
+    `lakebase backup [--dir D] [--prove]`.";
 pub(crate) const FENCE_HELP: &str = "Without the URL of a safekeeper, it stops all writes of the lakebase on this machine: \
     `lakebase fence [--dir D] [--release]`.";
 
@@ -50,7 +55,7 @@ pub(crate) fn help_template() -> String {
     text + "\n{all-args}\n\n\
         Begin with `lakebase up`, then `lakebase psql`. `lakebase COMMAND --help` lists the options of a command.\n\
         `status` and `fence` are engine commands if they name a member: --safekeeper, --pageserver or --compute.\n\
-        `branch` is an engine command with `create` or `remove`.\n"
+        `branch` is an engine command with `create` or `remove`, and `backup` with any subcommand.\n"
 }
 
 /// Returns the arguments for `lakebase-operator local`, or `None` if `words` (without the program) are for the engine.
@@ -67,7 +72,8 @@ pub(crate) fn arguments(words: &[String]) -> Option<Vec<&str>> {
     };
     let is_known = COMMANDS.iter().any(|(name, _)| name == command);
     let is_engine_command = (SHARED.contains(command) && options.iter().any(is_for_engine))
-        || (*command == BRANCH && options.first().is_some_and(|word| BRANCH_SUBCOMMANDS.contains(word)));
+        || (*command == BRANCH && options.first().is_some_and(|word| BRANCH_SUBCOMMANDS.contains(word)))
+        || (*command == BACKUP && options.first().is_some_and(|word| !word.starts_with('-') || is_for_engine(word)));
     (is_known && !is_engine_command).then_some(words)
 }
 
@@ -101,7 +107,7 @@ mod tests {
         for line in ["up", "up --help", "psql -- --compute", "status", "status --json --dir d", "fence --release"] {
             assert_eq!(Some(line), routed(line).as_deref());
         }
-        for line in ["branch", "branch --help", "branch --name create", "restore --undo"] {
+        for line in ["branch", "branch --help", "branch --name create", "restore --undo", "backup", "backup --prove"] {
             assert_eq!(Some(line), routed(line).as_deref());
         }
         assert_eq!(Some("up --help"), routed("help up").as_deref());
@@ -123,6 +129,8 @@ mod tests {
             "branch create --name pr-1 --pageserver u",
             "branch remove --help",
             "help branch create",
+            "backup --help",
+            "backup list --from u",
         ] {
             assert_eq!(None, routed(line), "{line}");
         }
@@ -134,7 +142,7 @@ mod tests {
         let engine = crate::Arguments::command();
         let names = COMMANDS.iter().map(|(name, _)| *name);
         let twice: Vec<_> = names.filter(|name| engine.find_subcommand(name).is_some()).collect();
-        assert_eq!(SHARED, twice.into_iter().filter(|name| *name != BRANCH).collect::<Vec<_>>());
+        assert_eq!(SHARED, twice.into_iter().filter(|name| ![BRANCH, BACKUP].contains(name)).collect::<Vec<_>>());
         let by_hand = engine.find_subcommand(BRANCH).expect("the engine has it");
         assert!(by_hand.get_subcommands().all(|command| BRANCH_SUBCOMMANDS.contains(&command.get_name())));
     }

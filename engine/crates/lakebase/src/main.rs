@@ -4,6 +4,7 @@
 //! (`local.rs`). It may not hold the logic of a member: each process is implemented in the crate of the same name, and most
 //! commands make a few calls to admin ports.
 
+mod backup_command;
 mod branch_command;
 mod ca;
 mod config_keys;
@@ -16,9 +17,11 @@ mod inspect;
 mod local;
 mod log_command;
 mod membership;
+mod mounted_backup;
 mod process;
 mod quorum;
 mod remove_command;
+mod restore_command;
 mod status;
 mod store;
 mod stored_shards;
@@ -26,6 +29,7 @@ mod transfer_progress;
 
 use std::process::ExitCode;
 
+use backup_store::BackupError;
 use clap::{Parser, Subcommand};
 use pgtypes::{BranchId, ClusterId};
 use remote_storage::StorageError;
@@ -61,6 +65,9 @@ enum Command {
     Import(import_command::Arguments),
     /// Write a lakebase, as of now or earlier, to an ordinary PGDATA that stock PostgreSQL 17 starts
     Export(export_command::Arguments),
+    /// Backups in a second object store
+    #[command(subcommand, after_help = local::BACKUP_HELP)]
+    Backup(backup_command::Command),
     /// Remove a lakebase from object storage, with all that it has there: nothing brings it back
     ///
     /// End its page servers and safekeepers first: what they write later stays. The same command goes on where one was interrupted
@@ -101,7 +108,7 @@ struct LogArguments {
 
 /// Exit status if object storage denies access: `EX_NOPERM` in `sysexits.h`.
 const DENIED: u8 = 77;
-/// Exit status if object storage has no such lakebase: `EX_NOINPUT`.
+/// Exit status if object storage has no such lakebase or backup: `EX_NOINPUT`.
 const NO_LAKEBASE: u8 = 66;
 
 type CommandResult = Result<(), Box<dyn std::error::Error>>;
@@ -122,6 +129,7 @@ fn main() -> ExitCode {
         Command::Pageserver(arguments) => arguments.run_pageserver(),
         Command::Import(arguments) => import_command::run(&arguments),
         Command::Export(arguments) => export_command::run(&arguments),
+        Command::Backup(command) => backup_command::run(&command),
         Command::Remove(arguments) => remove_command::run(&arguments),
         Command::Compute(arguments) => arguments.run_compute(),
         Command::ConfigKeys => config_keys::run(),
@@ -150,6 +158,7 @@ fn exit_code(error: &(dyn std::error::Error + 'static)) -> ExitCode {
         .find_map(|cause| match cause.downcast_ref::<StorageError>() {
             Some(error) if error.is_denied() => Some(ExitCode::from(DENIED)),
             _ if cause.is::<store::NoLakebase>() => Some(ExitCode::from(NO_LAKEBASE)),
+            _ if matches!(cause.downcast_ref(), Some(BackupError::NoBackup(_))) => Some(ExitCode::from(NO_LAKEBASE)),
             _ => None,
         })
         .unwrap_or(ExitCode::FAILURE)

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pgtypes::{BranchId, ClusterId};
 use remote_storage::{
     BranchError, BranchListJson, BranchLists, ClusterDescription, ClusterError, RemoteStorage, RetryPolicies,
-    RetryPolicy, ShardMaps, ShardRange, block_on,
+    RetryPolicy, ShardMaps, ShardRange, StorageError, block_on,
 };
 use shardstore::{BranchStepError, ShardMap};
 
@@ -48,6 +48,15 @@ pub(crate) fn read_branches(url: &str, cluster: ClusterId) -> Result<BranchListJ
     let lists = BranchLists::new(open(url, OF_OPERATOR)?, cluster);
     let list = block_on(lists.current()).map_err(|error| explained(url, cluster, error))?;
     Ok(BranchListJson::answer(&list, &block_on(lists.alone_bytes(&list))?))
+}
+
+/// Whether a store has the `cluster.json` of a lakebase, readable or not.
+pub(crate) fn has_lakebase(storage: &RemoteStorage, cluster: ClusterId) -> Result<bool, StorageError> {
+    match block_on(ClusterDescription::get(storage, cluster)) {
+        Err(ClusterError::Storage(error)) if error.is_not_found() => Ok(false),
+        Err(ClusterError::Storage(error)) => Err(error),
+        _ => Ok(true),
+    }
 }
 
 fn explained(url: &str, cluster: ClusterId, error: BranchError) -> Box<dyn std::error::Error> {

@@ -1,4 +1,4 @@
-//! Runs page servers inside this process, to read a lakebase of which only object storage is left.
+//! Runs page servers inside this process, to read a backup, or a lakebase of which only object storage is left.
 
 use std::{
     path::{Path, PathBuf},
@@ -7,15 +7,25 @@ use std::{
     time::Duration,
 };
 
+use backup_store::FirstShard;
 use identity::{Role, Tls, TlsFiles};
 use member_files::{LogFormat, TlsConfig, TlsMode};
-use pageserver::config::{Config, IngestConfig, ListenConfig, RetentionConfig, WAIT_LIMIT};
+use pageserver::{
+    Wanted,
+    config::{Config, IngestConfig, ListenConfig, RetentionConfig, WAIT_LIMIT},
+};
+use pgtypes::BranchId;
 use remote_storage::{ClusterDescription, ShardRange};
-use transfer::{Progress, Scratch};
+use shardstore::Branch;
+use transfer::{Progress, Scratch, export::Moment};
+
+use crate::mounted_backup::MountedBackup;
 
 const LOOPBACK: &str = "127.0.0.1";
 /// Layers on the local disk, for each shard. An export reads most of them only once.
 const CACHE_BYTES: u64 = 1 << 30;
+/// A branch reads only a few blocks, so large layers are not worth fetching.
+const BRANCH_CACHE_BYTES: u64 = 16 << 20;
 const MEMORY_BYTES: u64 = 256 << 20;
 /// How often to check for a signal.
 const LOOK: Duration = Duration::from_millis(200);
@@ -50,11 +60,10 @@ impl StoredShards {
         identity::ca::init(&certificates, cluster.cluster)?;
         let server = identity::ca::issue(&certificates, Role::PageServer, "stored", &[LOOPBACK.to_owned()])?;
         let reader = identity::ca::issue(&certificates, Role::Operator, "export", &[])?;
-        progress.wait("reading the pages and the archived WAL from object storage alone");
         let (said, hear) = mpsc::channel();
         for shard in &cluster.shards {
             let directory = scratch.path().join(format!("shard-{}", shard.shard));
-            let config = config(url, cluster, shard, directory.join("layers"), &server);
+            let config = config(url, cluster, shard, directory.join("layers"), Some(&server));
             let (number, said) = (shard.shard, said.clone());
             thread::Builder::new().name(format!("shard-{number}")).spawn(move || {
                 let ready = |port| drop(said.send((number, Ok(port))));
@@ -81,12 +90,45 @@ impl StoredShards {
     }
 }
 
+/// Derives the first `shards` of a branch `id` that begins with a backup as of `at`.
+///
+/// # Errors
+/// The backup lacks the moment or is damaged, or the user interrupts.
+pub(crate) fn branch(
+    backup: &MountedBackup,
+    id: BranchId,
+    at: Option<Moment>,
+    shards: Vec<ShardRange>,
+    progress: &dyn Progress,
+) -> Result<(Branch, Vec<FirstShard>), Failure> {
+    let MountedBackup { url, description, scratch } = backup;
+    let config = config(url, description, &description.shards[0], scratch.path().join("layers"), None);
+    let config = Config { cache_bytes: BRANCH_CACHE_BYTES, ..config };
+    let writes = scratch.path().join("written");
+    let at = match at {
+        None => Wanted::Newest,
+        Some(Moment::Position(lsn)) => Wanted::Position(lsn),
+        Some(Moment::Time(time)) => Wanted::Time(time),
+    };
+    let (said, hear) = mpsc::channel();
+    // The receiver is gone only after an interrupt.
+    thread::Builder::new()
+        .spawn(move || drop(said.send(pageserver::branch_stored(config, &writes, id, at, shards))))?;
+    loop {
+        match hear.recv_timeout(LOOK) {
+            Err(mpsc::RecvTimeoutError::Timeout) if progress.is_interrupted() => return Err("interrupted".into()),
+            Err(mpsc::RecvTimeoutError::Timeout) => {}
+            answer => return answer?,
+        }
+    }
+}
+
 fn config(
     url: &str,
     cluster: &ClusterDescription,
     shard: &ShardRange,
     data_dir: PathBuf,
-    certificate: &TlsFiles,
+    certificate: Option<&TlsFiles>,
 ) -> Config {
     let any = || format!("{LOOPBACK}:0");
     Config {
@@ -108,9 +150,9 @@ fn config(
         tls: TlsConfig {
             mode: TlsMode::Required,
             i_know_this_is_insecure: false,
-            ca: Some(certificate.ca.clone()),
-            certificate: Some(certificate.certificate.clone()),
-            key: Some(certificate.key.clone()),
+            ca: certificate.map(|files| files.ca.clone()),
+            certificate: certificate.map(|files| files.certificate.clone()),
+            key: certificate.map(|files| files.key.clone()),
         },
         ingest: IngestConfig::default(),
         retention: RetentionConfig::default(),

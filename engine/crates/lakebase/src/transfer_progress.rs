@@ -1,4 +1,4 @@
-//! Shows the progress of an import or export on a terminal or in a file, and handles Ctrl-C.
+//! Shows the progress of an import, export or backup on a terminal or in a file, and handles Ctrl-C.
 
 use std::{
     fs::File,
@@ -20,7 +20,7 @@ const SIGINT: i32 = 2;
 const SIGTERM: i32 = 15;
 
 /// Options for reporting progress to other places than the terminal.
-#[derive(clap::Args)]
+#[derive(clap::Args, Clone)]
 pub(crate) struct ProgressArguments {
     /// File that gets a line for each percent that is done, with the time that is left
     #[arg(long, value_name = "FILE")]

@@ -15,6 +15,7 @@
 extern crate alloc;
 
 mod block;
+mod check;
 mod compaction;
 mod derive;
 mod error;
@@ -33,6 +34,7 @@ mod split;
 mod varint;
 mod writer;
 
+pub use check::{CheckError, check_file};
 pub use compaction::{Choice, Limits, MergeTask, choose, image_keys, new_bytes};
 pub use derive::{BranchPoint, DeriveError, derive, derive_branch};
 pub use error::{LayerError, PutError};

@@ -99,6 +99,9 @@ pub struct Status {
     pub is_ready: bool,
     /// Bytes of layers that an heir has yet to fetch.
     pub cold_bytes: u64,
+    /// Bytes of layers that only the backup has from which the lakebase was restored; once 0, it stays so. `None` if it is unknown,
+    /// as on every shard without hash 0.
+    pub borrowed_bytes: Option<u64>,
     /// Open connections of the page port.
     pub readers: u64,
     /// Processor time of the process over the last ten seconds; 1000 is one core.

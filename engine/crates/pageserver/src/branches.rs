@@ -11,6 +11,7 @@ use std::{
 
 use admin::ApiError;
 use axum::http::StatusCode;
+use backup_store::FirstShard;
 use layers::{DeriveError, Key, LeaseRefused, Manifest, Metadata, derive_branch};
 use metadata::Counters;
 use pgtypes::{BranchId, Instant, Lsn};
@@ -192,7 +193,7 @@ impl Owner {
     }
 
     /// The entry of the list for a new branch.
-    async fn new_branch(&self, id: BranchId, new: NewBranch) -> Result<Branch, ApiError> {
+    pub async fn new_branch(&self, id: BranchId, new: NewBranch) -> Result<Branch, ApiError> {
         let NewBranch { name, lsn, commit_ms, shards, keeps_history, expires_ms } = new;
         self.hold_branch_point(lsn).await?;
         let (mut last_full_xid, pages) = last_xids(&self.counters_at(lsn).await?);
@@ -244,21 +245,30 @@ impl Owner {
 
     /// Writes the bridge and the first manifest of each shard of `branch`.
     async fn write_shards(&self, branch: &Branch, parents: &[Manifest]) -> Result<(), ApiError> {
+        for FirstShard { manifest, bridge, file } in self.first_shards(branch, parents).await? {
+            self.store
+                .branch_lists()
+                .put_first(&manifest, bridge, file)
+                .await
+                .map_err(|error| refusal(error.into()))?;
+        }
+        Ok(())
+    }
+
+    /// The bridge and the first manifest of each shard of `branch`.
+    pub async fn first_shards(&self, branch: &Branch, parents: &[Manifest]) -> Result<Vec<FirstShard>, ApiError> {
         // Files that wait for a position are newer than those in layers, and belong to a branch of the present.
         let is_present = branch.lsn >= self.ingested();
         let mut values = if is_present { self.advisories.borrow().clone() } else { bridge::Values::new() };
         let control = self.required(Advisory::key_of(bridge::CONTROL_FILE), branch.lsn).await?;
         values.extend(bridge::first_values(branch, &self.counters_at(branch.lsn).await?, &control).map_err(damaged)?);
+        let mut shards = Vec::new();
         for span in &branch.shards {
             let (layer, file) = bridge::write(branch, *span, &self.manifest(), &values).map_err(damaged)?;
             let manifest = derive_branch(parents, &branch.point(), span.range, layer).map_err(damaged)?;
-            self.store
-                .branch_lists()
-                .put_first(&manifest, layer.id, file)
-                .await
-                .map_err(|error| refusal(error.into()))?;
+            shards.push(FirstShard { manifest, bridge: layer.id, file });
         }
-        Ok(())
+        Ok(shards)
     }
 
     async fn counters_at(&self, lsn: Lsn) -> Result<Counters, ApiError> {

@@ -15,6 +15,7 @@ pub mod api;
 mod archive;
 mod attach;
 mod block_cache;
+mod borrowing;
 pub mod branch_routes;
 mod branches;
 mod bridge;
@@ -58,6 +59,7 @@ mod verify;
 mod warm;
 
 pub use config::Config;
+pub use moment::Wanted;
 pub use start::run;
 pub use start_error::StartError;
-pub use stored::serve_stored;
+pub use stored::{branch_stored, serve_stored};

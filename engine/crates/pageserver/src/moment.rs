@@ -76,7 +76,8 @@ impl Owner {
         }
     }
 
-    async fn position_of(&self, time: i64) -> Result<Lsn, ApiError> {
+    /// The last position at which no transaction had ended after `time`.
+    pub async fn position_of(&self, time: i64) -> Result<Lsn, ApiError> {
         let now = clock();
         if time > now + CLOCK_AHEAD_MAX {
             let text = format!("{} is in the future: the page server's clock says {}", utc(time), utc(now));

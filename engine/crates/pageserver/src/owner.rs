@@ -86,6 +86,8 @@ pub struct Owner {
     pub has_kept_files: Cell<bool>,
     /// Bytes of layers that an heir has yet to fetch before it is ready; `None` until it has counted them.
     pub cold_bytes: Cell<Option<u64>>,
+    /// See [`crate::api::Status::borrowed_bytes`].
+    pub borrowed_bytes: Cell<Option<u64>>,
     /// Recent use of the processor.
     pub load: RefCell<Load>,
     /// Whether a layer was frozen since ingest last compared itself with compaction.
@@ -176,6 +178,7 @@ impl Owner {
             branches: Branches::default(),
             has_kept_files: Cell::new(false),
             cold_bytes: Cell::new(None),
+            borrowed_bytes: Cell::new(None),
             load: RefCell::default(),
             has_frozen: Cell::default(),
             compacting: Cell::new(false),

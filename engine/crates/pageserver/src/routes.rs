@@ -200,6 +200,7 @@ impl Owner {
             main_branch: machine.branch_list().map(|list| BranchUuid(list.main)),
             is_ready: machine.durable().is_some() && self.cold_bytes.get() == Some(0) && !self.files.has_lost(),
             cold_bytes: self.cold_bytes.get().unwrap_or(0),
+            borrowed_bytes: self.borrowed_bytes.get(),
             readers: self.process.metrics.connections.get().unsigned_abs(),
             busy_permille: self.load.borrow().busy_permille(),
         }

@@ -17,7 +17,7 @@ use remote_storage::RemoteStorage;
 use wire::page::PageErrorCode;
 
 use crate::{
-    answer, attach, compaction,
+    answer, attach, borrowing, compaction,
     config::Config,
     data_dir::DataDir,
     feed, flush, free_memory, history, kept_files,
@@ -107,6 +107,7 @@ async fn serve(
     driver::spawn(resharding::watch_map(owner.clone()));
     driver::spawn(resharding::start_heirs(owner.clone()));
     driver::spawn(warm::warm_up(owner.clone()));
+    driver::spawn(borrowing::copy_borrowed(owner.clone()));
     driver::spawn(run_jobs(owner.clone(), waiting));
     tracing::info!(
         shard = process.config.shard,

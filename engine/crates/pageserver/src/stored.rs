@@ -1,18 +1,25 @@
-//! Serves a shard from object storage alone, for a lakebase whose safekeepers are lost. It reads WAL only from the archive, has
-//! no writer to fence, and writes nothing to object storage.
+//! Reads a shard from object storage alone, for a backup or a lakebase whose safekeepers are lost. It reads WAL only from the
+//! archive, has no writer to fence, and writes nothing to object storage.
 
 use std::path::Path;
 
+use admin::ApiError;
+use backup_store::FirstShard;
 use driver::Listener;
 use identity::Tls;
-use remote_storage::{RemoteStorage, ShardStore, block_on};
+use pgtypes::BranchId;
+use remote_storage::{RemoteStorage, ShardRange, ShardStore, block_on};
+use shardstore::Branch;
 
 use crate::{
     archive::all_of_archive,
     attach,
+    branch_routes::NewBranch,
     config::Config,
     data_dir::DataDir,
-    flush, server, start,
+    flush,
+    moment::Wanted,
+    server, start,
     start_error::{StartError, doing},
     storage,
 };
@@ -30,16 +37,8 @@ const GENERATIONS_AHEAD: u64 = 1 << 20;
 /// # Errors
 /// [`StartError`].
 pub fn serve_stored(mut config: Config, writes: &Path, ready: impl FnOnce(u16)) -> Result<(), StartError> {
-    config.safekeepers.clear();
-    driver::raise_descriptor_limit().map_err(doing("raise the limit of open files"))?;
-    let driver = driver::probe().map_err(doing("start the I/O driver"))?;
+    let (driver, storage, data_dir) = open(&mut config, writes)?;
     let tls = config.tls_files().map_err(StartError::Config)?.map(Tls::load_once).transpose()?;
-    let storage = RemoteStorage::open_read_only(&config.object_storage, writes)
-        .map_err(|error| StartError::Storage(error.to_string()))?;
-    let store = ShardStore::new(storage.clone(), config.log(), config.shard());
-    let newest = block_on(store.newest_claim()).map_err(|error| StartError::Storage(error.to_string()))?;
-    config.generation = newest.map_or(0, |newest| newest.0) + GENERATIONS_AHEAD;
-    let data_dir = DataDir::open(&config.data_dir, config.log(), config.shard()).map_err(StartError::DataDir)?;
     let pages = driver::bind(&config.listen.pages).map_err(doing("page port"))?;
     let port = pages.local_addr().map_err(doing("page port"))?.port();
     let served = driver::run_core(async move {
@@ -57,4 +56,51 @@ pub fn serve_stored(mut config: Config, writes: &Path, ready: impl FnOnce(u16)) 
         owner.take_failure().map_or(Ok(()), Err)
     });
     served.map_err(doing("start the I/O driver"))?
+}
+
+/// Derives the first `shards` of a branch `id` from a shard that has all hashes. Opens no port, and leaves it to the caller to store
+/// the result. Otherwise like [`serve_stored`].
+///
+/// # Errors
+/// The shard lacks the moment, or its layers are damaged.
+pub fn branch_stored(
+    mut config: Config,
+    writes: &Path,
+    id: BranchId,
+    at: Wanted,
+    shards: Vec<ShardRange>,
+) -> Result<(Branch, Vec<FirstShard>), Box<dyn std::error::Error + Send + Sync>> {
+    let (driver, storage, data_dir) = open(&mut config, writes)?;
+    driver::run_core(async move {
+        let (process, _, _jobs) = start::process(config, driver, None, 0);
+        let owner = attach::attach(&process, storage, &data_dir).await?;
+        let refusal = |error: ApiError| match owner.files.lost().pop_first() {
+            Some((layer, cause)) => format!("layer {layer} is lost: {cause}"),
+            None => error.message,
+        };
+        let lsn = match at {
+            Wanted::Position(lsn) => lsn,
+            Wanted::Time(time) => owner.position_of(time).await.map_err(refusal)?,
+            Wanted::Newest => owner.ingested(),
+        };
+        let new = NewBranch { name: String::new(), lsn, commit_ms: 0, shards, keeps_history: false, expires_ms: 0 };
+        let branch = owner.new_branch(id, new).await.map_err(refusal)?;
+        let parents = [layers::Manifest::clone(&owner.manifest())];
+        let shards = owner.first_shards(&branch, &parents).await.map_err(refusal)?;
+        Ok((branch, shards))
+    })?
+}
+
+/// Opens the store for reading, and sets the generation in `config`.
+fn open(config: &mut Config, writes: &Path) -> Result<(driver::DriverKind, RemoteStorage, DataDir), StartError> {
+    config.safekeepers.clear();
+    driver::raise_descriptor_limit().map_err(doing("raise the limit of open files"))?;
+    let driver = driver::probe().map_err(doing("start the I/O driver"))?;
+    let storage = RemoteStorage::open_read_only(&config.object_storage, writes)
+        .map_err(|error| StartError::Storage(error.to_string()))?;
+    let store = ShardStore::new(storage.clone(), config.log(), config.shard());
+    let newest = block_on(store.newest_claim()).map_err(|error| StartError::Storage(error.to_string()))?;
+    config.generation = newest.map_or(0, |newest| newest.0) + GENERATIONS_AHEAD;
+    let data_dir = DataDir::open(&config.data_dir, config.log(), config.shard()).map_err(StartError::DataDir)?;
+    Ok((driver, storage, data_dir))
 }

@@ -213,6 +213,13 @@ impl Backend {
         self.faulty(unblock(move || local.remove(&path))).await
     }
 
+    /// See [`LocalDirectory::remove_staged`]. Does nothing for a service.
+    pub(crate) async fn remove_staged(&self, end: &str) -> Result<(), AttemptError> {
+        let Writes::Local(local) = &self.writes else { return Ok(()) };
+        let (local, end) = (local.clone(), self.path(end)?.to_string());
+        unblock(move || local.remove_staged(&end)).await
+    }
+
     /// Whether large objects may be uploaded in parts.
     pub(crate) fn takes_parts(&self) -> bool {
         self.service().is_ok()

@@ -20,6 +20,14 @@ pub(crate) fn branch_list(cluster: ClusterId, version: u64) -> String {
     format!("{}/{version:016x}", branch_lists(cluster))
 }
 
+pub(crate) fn borrowed_directory(cluster: ClusterId) -> String {
+    format!("{cluster}/borrowed")
+}
+
+pub(crate) fn borrowed(log: LogId) -> String {
+    format!("{}/{}", borrowed_directory(log.cluster), log.branch)
+}
+
 pub(crate) fn wal(log: LogId) -> String {
     format!("{log}/wal")
 }

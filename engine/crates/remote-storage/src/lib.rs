@@ -12,10 +12,12 @@
 mod archive;
 mod backend;
 mod block_on;
+mod borrowed;
 mod branch_json;
 mod branch_lists;
 mod claim;
 mod cluster;
+mod environment;
 mod error;
 #[cfg(debug_assertions)]
 mod faults;
@@ -39,10 +41,11 @@ pub use faults::{Faults, FaultsError};
 pub use crate::{
     archive::{ARCHIVE_SEGMENT_BYTES, ArchiveError, Removal, RemovalError, WalArchive},
     block_on::block_on,
+    borrowed::{BORROWED_FORMAT, Borrowed, CopyName, StoredCopy},
     branch_json::{BranchJson, BranchListJson, BranchUuid},
     branch_lists::{BranchError, BranchLists},
     claim::ClaimNonce,
-    cluster::{CLUSTER_VERSION, ClusterDescription, ClusterError, ShardRange},
+    cluster::{CLUSTER_VERSION, ClusterDescription, ClusterError, ShardRange, text},
     error::StorageError,
     keys::ManifestVersion,
     metrics::{LATENCY_BUCKETS, Metrics, Operation, OperationMetrics},

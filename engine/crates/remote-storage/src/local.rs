@@ -107,6 +107,24 @@ impl LocalDirectory {
         }
     }
 
+    /// Removes the staged files in the directory of the key `end` whose names are below it. Blocks.
+    pub(crate) fn remove_staged(&self, end: &str) -> Result<(), AttemptError> {
+        let (directory, end) = end.rsplit_once('/').unwrap_or(("", end));
+        let directory = self.root.join(directory);
+        let unless_gone = |error: io::Error| if error.kind() == ErrorKind::NotFound { Ok(()) } else { Err(error) };
+        let remove = || {
+            for entry in fs::read_dir(&directory)? {
+                let name = entry?.file_name();
+                let parts = name.to_str().and_then(|name| name.rsplit_once('#'));
+                if parts.is_some_and(|(object, random)| object < end && random.parse::<u64>().is_ok()) {
+                    fs::remove_file(directory.join(name)).or_else(unless_gone)?;
+                }
+            }
+            Ok(())
+        };
+        remove().or_else(unless_gone).map_err(|error| failed(&directory, &error))
+    }
+
     /// Makes and syncs a directory and all directories between it and the root.
     fn make_durable(&self, directory: &Path) -> io::Result<()> {
         if self.directories().contains(directory) {

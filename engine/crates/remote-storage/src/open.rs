@@ -18,6 +18,7 @@ use thiserror::Error;
 use crate::faults::Faults;
 use crate::{
     backend::{Backend, Writes},
+    environment::Environment,
     local::LocalDirectory,
     read_only::ReadOnly,
     s3_requests::S3Requests,
@@ -70,12 +71,11 @@ fn build<T>(make: impl Fn(bool) -> object_store::Result<T>) -> object_store::Res
     make(false).or_else(|error| make(true).map_err(|_| error))
 }
 
-/// Opens the store that a URL names. Credentials, region and endpoint come from the environment variables that the services' own
-/// tools read: `AWS_*`, `GOOGLE_*`, `AZURE_*`.
+/// Opens the store that a URL names. Credentials, region and endpoint come from `environment`.
 ///
 /// # Errors
 /// See [`OpenError`].
-pub(crate) fn open(full_url: &str) -> Result<Backend, OpenError> {
+pub(crate) fn open(full_url: &str, environment: &Environment) -> Result<Backend, OpenError> {
     let malformed = || OpenError::Url { url: full_url.to_owned() };
     #[cfg(debug_assertions)]
     let (url, faults) = Faults::of_url(full_url)
@@ -101,7 +101,7 @@ pub(crate) fn open(full_url: &str) -> Result<Backend, OpenError> {
         if bucket.is_empty() {
             return Err(malformed());
         }
-        let (store, writes) = service(scheme, bucket, full_url)?;
+        let (store, writes) = service(scheme, bucket, full_url, environment)?;
         (store, Writes::Service(writes), prefix)
     };
     let prefix = Path::parse(prefix).map_err(|_| malformed())?;
@@ -119,7 +119,7 @@ pub(crate) fn open(full_url: &str) -> Result<Backend, OpenError> {
 /// # Errors
 /// See [`OpenError`].
 pub(crate) fn open_read_only(url: &str, writes: &std::path::Path) -> Result<Backend, OpenError> {
-    let read = open(url)?;
+    let read = open(url, &Environment::Usual)?;
     let (written, writes) = local(writes)?;
     let store = ReadOnly { read: Arc::new(PrefixStore::new(read.store, read.prefix)), written };
     Ok(Backend {
@@ -141,7 +141,7 @@ fn local(path: &std::path::Path) -> Result<(Arc<dyn ObjectStore>, Writes), OpenE
 
 type Service = (Arc<dyn ObjectStore>, Option<Arc<dyn MultipartStore>>);
 
-fn service(scheme: &str, bucket: &str, url: &str) -> Result<Service, OpenError> {
+fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> Result<Service, OpenError> {
     fn in_parts<T: ObjectStore + MultipartStore>(store: T) -> Service {
         let store = Arc::new(store);
         (store.clone(), Some(store))
@@ -152,15 +152,13 @@ fn service(scheme: &str, bucket: &str, url: &str) -> Result<Service, OpenError> 
         (Arc::new(store), None)
     }
     let failed = |error: &dyn Display| OpenError::Settings { url: url.to_owned(), cause: error.to_string() };
-    if let Some(cause) = wrong_environment(scheme) {
+    if let Some(cause) = wrong_environment(scheme, environment) {
         return Err(failed(&cause));
     }
     match scheme {
         "s3" => build(|http_only| {
-            let mut builder = AmazonS3Builder::from_env()
-                .with_bucket_name(bucket)
-                .with_retry(one_attempt())
-                .with_http_connector(S3Requests);
+            let mut builder =
+                s3(environment).with_bucket_name(bucket).with_retry(one_attempt()).with_http_connector(S3Requests);
             for (key, value) in client_settings(http_only) {
                 builder = builder.with_config(AmazonS3ConfigKey::Client(key), value);
             }
@@ -168,7 +166,7 @@ fn service(scheme: &str, bucket: &str, url: &str) -> Result<Service, OpenError> 
         })
         .map(in_parts),
         "gs" => build(|http_only| {
-            let mut builder = GoogleCloudStorageBuilder::from_env().with_bucket_name(bucket).with_retry(one_attempt());
+            let mut builder = google(environment).with_bucket_name(bucket).with_retry(one_attempt());
             for (key, value) in client_settings(http_only) {
                 builder = builder.with_config(GoogleConfigKey::Client(key), value);
             }
@@ -176,7 +174,7 @@ fn service(scheme: &str, bucket: &str, url: &str) -> Result<Service, OpenError> 
         })
         .map(whole),
         "az" => build(|http_only| {
-            let mut builder = MicrosoftAzureBuilder::from_env().with_container_name(bucket).with_retry(one_attempt());
+            let mut builder = azure(environment).with_container_name(bucket).with_retry(one_attempt());
             for (key, value) in client_settings(http_only) {
                 builder = builder.with_config(AzureConfigKey::Client(key), value);
             }
@@ -188,16 +186,29 @@ fn service(scheme: &str, bucket: &str, url: &str) -> Result<Service, OpenError> 
     .map_err(|error| failed(&error))
 }
 
+fn s3(environment: &Environment) -> AmazonS3Builder {
+    environment.builder("AWS_", AmazonS3Builder::from_env, AmazonS3Builder::with_config)
+}
+
+fn google(environment: &Environment) -> GoogleCloudStorageBuilder {
+    environment.builder("GOOGLE_", GoogleCloudStorageBuilder::from_env, GoogleCloudStorageBuilder::with_config)
+}
+
+fn azure(environment: &Environment) -> MicrosoftAzureBuilder {
+    environment.builder("AZURE_", MicrosoftAzureBuilder::from_env, MicrosoftAzureBuilder::with_config)
+}
+
 /// Returns advice for settings in the environment with which the client refuses every unencrypted request without saying why.
-fn wrong_environment(scheme: &str) -> Option<String> {
+fn wrong_environment(scheme: &str, environment: &Environment) -> Option<String> {
+    let prefix = environment.prefix();
     let refused = |name: &str, endpoint: Option<String>, allow: &str, allowed: Option<String>| {
         let is_refused = endpoint.is_some_and(|url| url.starts_with("http://")) && allowed.as_deref() != Some("true");
-        is_refused.then(|| format!("{name} is http://, unencrypted: set {allow}=true if that is meant"))
+        is_refused.then(|| format!("{prefix}{name} is http://, unencrypted: set {prefix}{allow}=true if that is meant"))
     };
     let allow_http = ClientConfigKey::AllowHttp;
     match scheme {
         "s3" => {
-            let settings = AmazonS3Builder::from_env();
+            let settings = s3(environment);
             // If both variables are set, the one for S3 counts.
             let of_s3 = settings.get_config_value(&AmazonS3ConfigKey::S3Endpoint);
             let (name, endpoint) = match of_s3 {
@@ -208,13 +219,15 @@ fn wrong_environment(scheme: &str) -> Option<String> {
             refused(name, endpoint, "AWS_ALLOW_HTTP", allowed)
         }
         "az" => {
-            let settings = MicrosoftAzureBuilder::from_env();
+            let settings = azure(environment);
             // The emulator at its default address needs neither an account nor permission for http://.
             if settings.get_config_value(&AzureConfigKey::UseEmulator).as_deref() != Some("false") {
                 return None;
             }
             if settings.get_config_value(&AzureConfigKey::AccountName).is_none_or(|name| name.is_empty()) {
-                return Some("set AZURE_STORAGE_ACCOUNT_NAME to the storage account that has the container".to_owned());
+                return Some(format!(
+                    "set {prefix}AZURE_STORAGE_ACCOUNT_NAME to the storage account that has the container"
+                ));
             }
             let endpoint = settings.get_config_value(&AzureConfigKey::Endpoint);
             let allowed = settings.get_config_value(&AzureConfigKey::Client(allow_http));

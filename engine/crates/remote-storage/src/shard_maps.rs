@@ -108,13 +108,20 @@ impl ShardMaps {
         }
         let next = map.after(step)?;
         self.check_ready(&map, step).await?;
-        let key = keys::shard_map(self.log, next.version);
         // If the object exists with other bytes, another step was first, and the caller sees its result.
-        self.storage.put_new(&key, encode(&next)).await.map_err(ShardError::from)?;
+        self.put(&next).await.map_err(ShardError::from)?;
         if let Err(error) = self.remove_old().await {
             tracing::warn!(%error, "old shard maps stay for now");
         }
         Ok(self.current(&cluster).await?)
+    }
+
+    /// Creates a version unless it exists. Apart from steps, only for a branch that no page server has opened yet.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn put(&self, map: &ShardMap) -> Result<(), StorageError> {
+        self.storage.put_new(&keys::shard_map(self.log, map.version), encode(map)).await.map(drop)
     }
 
     /// Refuses a step that would leave something only with shards that are about to go. What is checked here stays true.

@@ -4,13 +4,15 @@
 //! own the shard. The older owner cannot harm the newer one: every object that it writes has its generation in the name, the
 //! highest manifest counts, and no manifest that it writes after a newer claim lets it remove anything (crate `shardstore`).
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use layers::{LayerId, Manifest, ManifestError, ShardGeneration, ShardId};
 use pgtypes::LogId;
 use thiserror::Error;
+use tokio::sync::OnceCell;
 
 use crate::{
+    borrowed::Lender,
     claim::{self, ClaimNonce},
     error::StorageError,
     keys::{self, Kind, ManifestVersion},
@@ -77,12 +79,14 @@ pub struct ShardStore {
     storage: RemoteStorage,
     log: LogId,
     shard: ShardId,
+    /// The backup that the lakebase borrows layers from, if any. Looked up when a layer is first missing.
+    lender: Arc<OnceCell<Option<Lender>>>,
 }
 
 impl ShardStore {
     /// Opens the shard `shard` of `log`. Reads nothing from the store yet.
     pub fn new(storage: RemoteStorage, log: LogId, shard: ShardId) -> ShardStore {
-        ShardStore { storage, log, shard }
+        ShardStore { storage, log, shard, lender: Arc::default() }
     }
 
     pub fn storage(&self) -> &RemoteStorage {
@@ -252,7 +256,7 @@ impl ShardStore {
     /// # Errors
     /// See [`StorageError`].
     pub async fn get_layer(&self, id: LayerId, file: &Path) -> Result<u64, StorageError> {
-        self.storage.download(&keys::layer(self.log.cluster, id), file).await
+        self.read_layer(id, async |storage, key| storage.download(key, file).await).await
     }
 
     /// Reads a range of a layer, half-open.
@@ -264,7 +268,27 @@ impl ShardStore {
         id: LayerId,
         range: std::ops::Range<u64>,
     ) -> Result<bytes::Bytes, StorageError> {
-        self.storage.get_range(&keys::layer(self.log.cluster, id), range).await
+        self.read_layer(id, async |storage, key| storage.get_range(key, range.clone()).await).await
+    }
+
+    /// Reads a layer from the lakebase's store, or else from the backup that it is borrowed from.
+    async fn read_layer<T>(
+        &self,
+        id: LayerId,
+        read: impl AsyncFn(&RemoteStorage, &str) -> Result<T, StorageError>,
+    ) -> Result<T, StorageError> {
+        let key = keys::layer(self.log.cluster, id);
+        let mut result = read(&self.storage, &key).await;
+        if !result.as_ref().is_err_and(StorageError::is_not_found) {
+            return result;
+        }
+        let lender = self.lender.get_or_try_init(|| Lender::open(&self.storage, self.log.cluster)).await?;
+        if let Some((lender, key)) = lender.as_ref().and_then(|lender| Some((lender, lender.keys.get(&id)?))) {
+            result = read(&lender.storage, key).await;
+        }
+        let Err(failure) = result else { return result };
+        // Since the first read, the layer may have been copied and the backup given up.
+        read(&self.storage, &key).await.map_err(|error| if error.is_not_found() { failure } else { error })
     }
 
     /// All layers in the directory of this shard with their lengths, ascending. Includes layers that no manifest names: an owner

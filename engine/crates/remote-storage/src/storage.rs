@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::{
     backend::Backend,
+    environment::Environment,
     error::{AttemptError, StorageError},
     local::Mode,
     metrics::{Metrics, Operation},
@@ -83,6 +84,25 @@ impl RemoteStorage {
         RemoteStorage::open_with(url, RetryPolicies::default())
     }
 
+    /// Opens a store for backups. If there are variables such as `BACKUP_AWS_ACCESS_KEY_ID`, they replace the usual ones.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_backups(url: &str) -> Result<RemoteStorage, OpenError> {
+        RemoteStorage::start(url, open::open(url, &Environment::of_backups())?, RetryPolicies::default())
+    }
+
+    /// Like [`RemoteStorage::open_backups`], but makes no directory: a misspelt or unmounted one must not look like an empty store.
+    ///
+    /// # Errors
+    /// See [`OpenError`].
+    pub fn open_existing_backups(url: &str) -> Result<RemoteStorage, OpenError> {
+        if let Some(path) = url.strip_prefix("file://").map(Path::new).filter(|path| path.is_absolute()) {
+            path.metadata().map_err(|source| OpenError::Directory { path: path.to_owned(), source })?;
+        }
+        RemoteStorage::open_backups(url)
+    }
+
     /// Opens a store for reading only: writes go to a local directory, and reads look there first.
     ///
     /// # Errors
@@ -96,7 +116,7 @@ impl RemoteStorage {
     /// # Errors
     /// See [`OpenError`].
     pub fn open_with(url: &str, policies: RetryPolicies) -> Result<RemoteStorage, OpenError> {
-        RemoteStorage::start(url, open::open(url)?, policies)
+        RemoteStorage::start(url, open::open(url, &Environment::Usual)?, policies)
     }
 
     /// Opens a store with these faults; those in the URL are ignored.
@@ -109,7 +129,7 @@ impl RemoteStorage {
         policies: RetryPolicies,
         faults: crate::faults::Faults,
     ) -> Result<RemoteStorage, OpenError> {
-        let backend = Backend { faults, ..open::open(url)? };
+        let backend = Backend { faults, ..open::open(url, &Environment::Usual)? };
         RemoteStorage::start(url, backend, policies)
     }
 
@@ -128,6 +148,11 @@ impl RemoteStorage {
     /// The URL that the store was opened with. Contains no secret.
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// The URL of an object, for messages.
+    pub fn url_of(&self, key: &str) -> String {
+        format!("{}/{key}", self.url.trim_end_matches('/'))
     }
 
     /// Counters since the store was opened.
@@ -162,7 +187,10 @@ impl RemoteStorage {
     }
 
     /// Reads a whole object that may have many megabytes, with the time limits of a transfer.
-    pub(crate) async fn get_large(&self, key: &str) -> Result<Bytes, StorageError> {
+    ///
+    /// # Errors
+    /// As [`RemoteStorage::get`].
+    pub async fn get_large(&self, key: &str) -> Result<Bytes, StorageError> {
         let key = key.to_owned();
         self.run(|context| async move { context.get(&key, context.policies.transfer).await }).await
     }
@@ -233,6 +261,20 @@ impl RemoteStorage {
     pub(crate) async fn remove_directory(&self, directory: &str) -> Result<(), StorageError> {
         let directory = directory.to_owned();
         self.run(|context| async move { context.remove_directory(&directory).await }).await
+    }
+
+    /// Removes the staged files that killed writers have left in a local store: those in the directory of `end` whose keys are
+    /// below it. A writer that still runs repeats its write. Services have nothing to remove.
+    ///
+    /// # Errors
+    /// See [`StorageError`].
+    pub async fn remove_unfinished_before(&self, end: &str) -> Result<(), StorageError> {
+        let end = end.to_owned();
+        self.run(|context| async move {
+            let attempt = |_| context.backend.remove_staged(&end);
+            context.try_for(Operation::Delete, &end, context.policies.write, attempt).await
+        })
+        .await
     }
 
     /// Uploads a local file if there is no object with this key; see [`RemoteStorage::put_new`]. The file must not change
@@ -356,9 +398,9 @@ impl Context {
 
     async fn put(&self, key: &str, bytes: Bytes) -> Result<(), StorageError> {
         let length = bytes.len() as u64;
-        let attempts = self.try_for(Operation::Put, key, self.policies.write, |_| {
-            self.backend.put(key, bytes.clone(), Mode::Overwrite)
-        });
+        let policy = if bytes.len() > LARGE_BYTES { self.policy_of(length) } else { self.policies.write };
+        let attempts =
+            self.try_for(Operation::Put, key, policy, |_| self.backend.put(key, bytes.clone(), Mode::Overwrite));
         self.counted(Operation::Put, attempts).await?;
         self.metrics.transferred(Operation::Put, length);
         Ok(())

@@ -62,7 +62,7 @@ impl Context {
     }
 
     /// Retry policy for a file of this length that is transferred in a single request.
-    fn policy_of(&self, length: u64) -> RetryPolicy {
+    pub(crate) fn policy_of(&self, length: u64) -> RetryPolicy {
         self.policies.transfer.times(u32::try_from(length.div_ceil(PART_BYTES).max(1)).unwrap_or(u32::MAX))
     }
 

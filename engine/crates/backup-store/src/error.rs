@@ -1,0 +1,74 @@
+//! Why work on backups fails.
+
+use layers::Key;
+use pgtypes::ClusterId;
+use remote_storage::{BranchError, ClusterError, OpenError, ShardError, StorageError};
+use thiserror::Error;
+
+/// The object of a layer is missing, or fails its checksums.
+#[derive(Debug, Error)]
+#[error("{object} is damaged: {cause}")]
+pub struct Damage {
+    /// URL of the object.
+    pub object: String,
+    pub cause: String,
+    /// The keys with values in damaged blocks; none if the layer's index cannot be read.
+    pub keys: Vec<Key>,
+}
+
+/// No variant is `transparent`: code that walks the causes of an error has to find the [`StorageError`].
+#[derive(Debug, Error)]
+pub enum BackupError {
+    #[error("{0}")]
+    Open(#[from] OpenError),
+    /// A request to the store at `url` failed.
+    #[error("{url}: {source}")]
+    Storage { url: String, source: StorageError },
+    #[error("{0}")]
+    Shard(#[from] ShardError),
+    #[error("{0}")]
+    Branch(#[from] BranchError),
+    #[error("{0}")]
+    Cluster(#[from] ClusterError),
+    #[error("{0}")]
+    Damaged(#[from] Damage),
+    /// There is no such backup. The text says which there are.
+    #[error("{0}")]
+    NoBackup(String),
+    /// The request cannot be met. The text says what to do.
+    #[error("{0}")]
+    Refused(String),
+    /// A record is damaged, or has another format.
+    #[error("{object}: {cause}")]
+    Record { object: String, cause: String },
+    /// The lakebase's objects do not fit together at this moment; they may at the next.
+    #[error("{0}")]
+    Unsettled(String),
+    #[error("lakebase {0} still copies layers from the backup that it was restored from: back it up when that is done")]
+    Borrowing(ClusterId),
+    #[error("scratch directory {directory}: {source}")]
+    Scratch { directory: String, source: std::io::Error },
+    #[error("interrupted")]
+    Interrupted,
+}
+
+impl BackupError {
+    /// Whether a store has answered that an object does not exist.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, BackupError::Storage { source, .. } if source.is_not_found())
+    }
+
+    /// Whether the keys lack a right.
+    pub fn is_denied(&self) -> bool {
+        matches!(self, BackupError::Storage { source, .. } if source.is_denied())
+    }
+}
+
+/// Waits for a request. Its error names the store, since there are two.
+pub(crate) fn ask<'a, T, F: Future<Output = Result<T, StorageError>>>(
+    storage: &'a remote_storage::RemoteStorage,
+    request: impl FnOnce(&'a remote_storage::RemoteStorage) -> F,
+) -> Result<T, BackupError> {
+    remote_storage::block_on(request(storage))
+        .map_err(|source| BackupError::Storage { url: storage.url().to_owned(), source })
+}

@@ -1,0 +1,34 @@
+//! Backups of a lakebase in a second object store: makes them, removes old ones, and makes a new lakebase of one.
+//!
+//! A backup is a numbered [`Record`] and copies of the layers that it names. It promises that a record is written only after all
+//! its copies, and that no copy is removed that a kept or held backup names, however many processes work at once or are killed.
+//! It may not talk to members of a lakebase, nor write to the store that it backs up. All calls block.
+//!
+//! Why that holds: `docs/design/2026-12-27-backups.md`. Bytes: `docs/formats/backups.md`. Read next: `create.rs`, `prune.rs`.
+#![forbid(unsafe_code)]
+
+mod backups;
+mod choice;
+mod create;
+mod error;
+mod holds;
+mod keep;
+mod layer_copy;
+mod prune;
+mod record;
+mod restore;
+mod snapshot;
+
+pub use remote_storage::StoredCopy;
+
+pub use crate::{
+    backups::Backups,
+    choice::{Choice, choose},
+    create::{Create, Created},
+    error::{BackupError, Damage},
+    holds::{Hold, ReadingHold},
+    keep::Keep,
+    record::{Record, Summary, Time},
+    restore::{Copying, FirstShard, Loan, Restore},
+    snapshot::Snapshot,
+};

@@ -1,0 +1,205 @@
+//! Writes the objects of a lakebase that is made of a backup, and copies the layers that it borrows.
+//!
+//! Knows nothing about pages: a page server reads the backup and derives the first manifests (`pageserver::branch_stored`).
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
+
+use layers::{LayerId, Manifest, ShardGeneration};
+use pgtypes::{BranchId, ClusterId, LogId};
+use remote_storage::{
+    BORROWED_FORMAT, Borrowed, BranchLists, ClusterDescription, PutNew, RemoteStorage, ShardError, ShardMaps,
+    ShardStore, StoredCopy, block_on,
+};
+use shard::KeptFiles;
+use shardstore::{Branch, BranchStep, ShardMap};
+use transfer::Progress;
+
+use crate::{
+    backups::Backups,
+    error::{BackupError, ask},
+    holds::Hold,
+    layer_copy::{Download, for_each_copy},
+    record::Record,
+    snapshot::Snapshot,
+};
+
+/// What a shard of a new branch begins with.
+#[derive(Debug)]
+pub struct FirstShard {
+    pub manifest: Manifest,
+    /// Its only own layer, and that layer's file.
+    pub bridge: LayerId,
+    pub file: Vec<u8>,
+}
+
+/// When the layers are copied to the new lakebase's store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Copying {
+    /// Before the lakebase exists.
+    First,
+    /// By its page server, while it runs. The caller must hold the backup.
+    Behind,
+    /// The lakebase is thrown away while the caller still holds the backup.
+    Never,
+}
+
+/// The lakebase to make.
+#[derive(Debug)]
+pub struct Restore {
+    pub storage: RemoteStorage,
+    pub cluster: ClusterId,
+    pub branch: Branch,
+    pub shards: Vec<FirstShard>,
+    pub copying: Copying,
+    pub scratch: PathBuf,
+}
+
+/// The layers that a restored lakebase has borrowed from its backup.
+#[derive(Debug)]
+pub struct Loan {
+    backups: Backups,
+    storage: RemoteStorage,
+    cluster: ClusterId,
+    copies: Vec<StoredCopy>,
+}
+
+impl Backups {
+    /// Makes a backup readable for a page server: writes a lakebase `cluster` of one shard that borrows all layers to an empty store.
+    ///
+    /// # Errors
+    /// That store fails.
+    pub fn mount(
+        &self,
+        record: &Record,
+        storage: &RemoteStorage,
+        cluster: ClusterId,
+    ) -> Result<ClusterDescription, BackupError> {
+        let Snapshot { description, manifest, files } = record.snapshot.clone();
+        let description = ClusterDescription { cluster, ..description };
+        let log = description.log();
+        let files = KeptFiles { log, ..files };
+        let owner = block_on(ShardStore::new(storage.clone(), log, manifest.shard).claim(ShardGeneration(0)))?;
+        block_on(owner.put_manifest(&Manifest { log, ..manifest }))?;
+        block_on(owner.put_files(files.sequence, files.encode().expect("the files were decoded from these bytes")))?;
+        Loan { backups: self.clone(), storage: storage.clone(), cluster, copies: record.copies.clone() }
+            .begin(log, true)?;
+        block_on(description.put(storage))?;
+        Ok(description)
+    }
+
+    /// Writes a new lakebase. As in an import, `cluster.json` comes last, and attempts with different branches do not disturb
+    /// each other.
+    ///
+    /// # Errors
+    /// A store fails, or the lakebase exists.
+    pub fn restore(
+        &self,
+        record: &Record,
+        restore: Restore,
+        progress: &dyn Progress,
+    ) -> Result<ClusterDescription, BackupError> {
+        let Restore { storage, cluster, branch, shards, copying, scratch } = restore;
+        let description = ClusterDescription { cluster, ..record.snapshot.description.of_branch(&branch) };
+        let log = description.log();
+        let named: BTreeSet<LayerId> =
+            shards.iter().flat_map(|shard| &shard.manifest.layers).map(|layer| layer.id).collect();
+        let copies = record.copies().filter(|copy| named.contains(&copy.name.layer)).collect();
+        let loan = Loan { backups: self.clone(), storage: storage.clone(), cluster, copies };
+        match copying {
+            Copying::First => for_each_copy("restore", &loan.missing()?, progress, |copy| loan.copy(copy, &scratch))?,
+            Copying::Behind | Copying::Never => loan.begin(log, copying == Copying::Never)?,
+        }
+        for FirstShard { manifest, bridge, file } in shards {
+            block_on(BranchLists::new(storage.clone(), cluster).put_first(&manifest, bridge, file))?;
+        }
+        // The shards share layers. Without a shard map, each would remove them without asking the others.
+        let (maps, map) = (ShardMaps::new(storage.clone(), log), ShardMap { version: 1, ..branch.first_map() });
+        ask(&storage, |_| maps.put(&map))?;
+        if copying == Copying::Behind {
+            self.put_hold(Hold { backup: record.summary().number, holder: cluster, expires: 0 })?;
+        }
+        block_on(description.put(&storage))?;
+        if copying == Copying::First {
+            loan.end()?;
+        }
+        Ok(description)
+    }
+}
+
+impl Loan {
+    /// Opens the backup that lakebase `cluster` in `storage` borrows from.
+    ///
+    /// # Errors
+    /// The backup's URL or settings are wrong.
+    pub fn open(storage: RemoteStorage, cluster: ClusterId, borrowed: Borrowed) -> Result<Loan, BackupError> {
+        let backups = Backups::new(RemoteStorage::open_existing_backups(&borrowed.url)?, borrowed.of);
+        Ok(Loan { backups, storage, cluster, copies: borrowed.copies })
+    }
+
+    /// The layers that the lakebase's store lacks.
+    ///
+    /// # Errors
+    /// That store fails.
+    pub fn missing(&self) -> Result<Vec<StoredCopy>, BackupError> {
+        let mut stored = BTreeSet::new();
+        for branch in self.writers() {
+            let directory = LogId { cluster: self.cluster, branch }.to_string();
+            stored.extend(ask(&self.storage, |storage| storage.list(&directory))?.into_iter().map(|object| object.key));
+        }
+        Ok(self.copies.iter().filter(|copy| !stored.contains(&copy.name.layer_key(self.cluster))).copied().collect())
+    }
+
+    /// Copies one layer to the lakebase's store.
+    ///
+    /// # Errors
+    /// A store fails, or the backup lacks the layer.
+    pub fn copy(&self, copy: &StoredCopy, scratch: &Path) -> Result<(), BackupError> {
+        let fetch = || Download::fetch(&self.backups.storage, &copy.name.key(self.backups.cluster), copy, scratch);
+        let mut download = fetch()?;
+        if download.check().is_err() {
+            // If a second read is damaged too, the backup has nothing better, and the layer's other blocks are still of use.
+            download = fetch()?;
+            match download.check() {
+                Err(BackupError::Damaged(damage)) => tracing::error!(%damage, "a layer of the backup is damaged"),
+                checked => checked?,
+            }
+        }
+        let key = copy.name.layer_key(self.cluster);
+        if download.upload(&self.storage, &key)? { Ok(()) } else { Err(ShardError::LayerDiffers { key }.into()) }
+    }
+
+    /// Makes the lakebase independent of the backup. Call it only when all of [`Loan::missing`] is copied.
+    ///
+    /// # Errors
+    /// The lakebase's store fails.
+    pub fn end(&self) -> Result<(), BackupError> {
+        // Page servers sweep the directories of removed branches, and so find layers that were copied after their compaction.
+        let lists = BranchLists::new(self.storage.clone(), self.cluster);
+        for branch in self.writers() {
+            let stored = ask(&self.storage, |_| lists.stored())?;
+            block_on(lists.take_step(&BranchStep::Remove { branch, stored }))?;
+        }
+        ask(&self.storage, |storage| Borrowed::delete(storage, self.cluster))?;
+        if let Err(error) = self.backups.release(self.cluster) {
+            tracing::warn!(%error, "the backup that was restored stays held");
+        }
+        Ok(())
+    }
+
+    fn begin(&self, log: LogId, is_temporary: bool) -> Result<(), BackupError> {
+        let (url, of) = (self.backups.storage.url().to_owned(), self.backups.cluster);
+        let borrowed = Borrowed { format: BORROWED_FORMAT, url, of, is_temporary, copies: self.copies.clone() };
+        if ask(&self.storage, |storage| borrowed.put(storage, log))? == (PutNew::AlreadyThere { same: false }) {
+            return Err(BackupError::Refused(format!("another restore has begun with {log}: leave out --branch")));
+        }
+        Ok(())
+    }
+
+    /// The branches of the backed-up lakebase that wrote the layers.
+    fn writers(&self) -> BTreeSet<BranchId> {
+        self.copies.iter().map(|copy| copy.name.layer.branch).collect()
+    }
+}

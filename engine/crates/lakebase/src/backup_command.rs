@@ -1,0 +1,218 @@
+//! The commands `lakebase backup create`, `list` and `prune`, and the options that all commands on backups share.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use backup_store::{BackupError, Backups, Create, Created, Keep, Record};
+use clap::value_parser;
+use pgtypes::ClusterId;
+use remote_storage::RemoteStorage;
+use serde_json::json;
+
+use crate::{
+    CommandResult, restore_command, store,
+    transfer_progress::{ProgressArguments, with_progress},
+};
+
+#[derive(clap::Subcommand)]
+pub(crate) enum Command {
+    /// Copy what is new in a lakebase's object storage to a second store, and remove the backups that are no longer kept
+    Create(CreateArguments),
+    /// Show the backups in a store
+    List {
+        #[command(flatten)]
+        source: Source,
+        /// Print JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Remove what no kept backup needs; for backups that are made with --no-prune
+    Prune(PruneArguments),
+    /// Make a new lakebase of a backup, as `lakebase import` does of a PGDATA
+    Restore(restore_command::Arguments),
+}
+
+/// Whose backups to read.
+#[derive(clap::Args, Clone)]
+pub(crate) struct Source {
+    /// Where the backups are. Variables such as BACKUP_AWS_ACCESS_KEY_ID, if there are any, replace the usual ones for this store
+    #[arg(long, value_name = "URL")]
+    pub(crate) from: String,
+    /// UUID of the lakebase that was backed up, if the store has several
+    #[arg(long, value_name = "UUID")]
+    pub(crate) of: Option<ClusterId>,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct CreateArguments {
+    /// Object storage of the lakebase; it is only read
+    #[arg(long, value_name = "URL")]
+    object_storage: String,
+    /// UUID of the lakebase
+    #[arg(long, value_name = "UUID")]
+    cluster: ClusterId,
+    /// Where the backups are. Variables such as BACKUP_AWS_ACCESS_KEY_ID, if there are any, replace the usual ones for this store
+    #[arg(long, value_name = "URL")]
+    to: String,
+    /// Name of the lakebase, which `list` shows
+    #[arg(long, default_value = "", hide_default_value = true)]
+    name: String,
+    /// Keep the last N backups. Without any --keep option all stay; the newest always does
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(..=1000))]
+    keep_last: Option<u16>,
+    /// Keep the newest backup of each of the last N hours that have one
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(..=1000))]
+    keep_hourly: Option<u16>,
+    /// The same for days, in UTC
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(..=1000))]
+    keep_daily: Option<u16>,
+    /// The same for weeks, from Monday
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(..=1000))]
+    keep_weekly: Option<u16>,
+    /// The same for months
+    #[arg(long, value_name = "N", value_parser = value_parser!(u16).range(..=1000))]
+    keep_monthly: Option<u16>,
+    /// Copy layers again whose copy is this old, so that Object Lock protects them again; 0 copies all
+    #[arg(long, value_name = "N")]
+    renew_after_days: Option<u16>,
+    /// Remove nothing: for keys that may not delete
+    #[arg(long)]
+    no_prune: bool,
+    /// Directory for layers on their way, up to 1 GiB
+    #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
+    scratch: PathBuf,
+    /// File that gets the result as JSON
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    #[command(flatten)]
+    progress: ProgressArguments,
+}
+
+#[derive(clap::Args)]
+pub(crate) struct PruneArguments {
+    #[command(flatten)]
+    source: Source,
+    /// Give up this backup first. The newest backup gets the next number
+    #[arg(long, value_name = "N")]
+    forget: Option<u64>,
+    /// End the hold of this restored lakebase first. Only if it is deleted or has copied all layers: otherwise it loses data
+    #[arg(long, value_name = "UUID")]
+    release: Option<ClusterId>,
+}
+
+pub(crate) fn run(command: &Command) -> CommandResult {
+    match command {
+        Command::Create(arguments) => create(arguments),
+        Command::List { source, json } => list(source, *json),
+        Command::Prune(arguments) => prune(arguments),
+        Command::Restore(arguments) => restore_command::run(arguments),
+    }
+}
+
+impl Source {
+    pub(crate) fn open(&self) -> Result<Backups, BackupError> {
+        Backups::open(&self.from, self.of)
+    }
+}
+
+/// Writes one line of JSON for the program that runs the command, if it has named a file.
+pub(crate) fn write_report(file: Option<&Path>, report: &serde_json::Value) -> CommandResult {
+    let Some(file) = file else { return Ok(()) };
+    std::fs::write(file, format!("{report}\n")).map_err(|error| format!("{}: {error}", file.display()).into())
+}
+
+fn create(arguments: &CreateArguments) -> CommandResult {
+    let CreateArguments { object_storage, cluster, to, scratch, .. } = arguments;
+    store::read_description(object_storage, *cluster, None, store::OF_USER)?;
+    let target = RemoteStorage::open_backups(to)?;
+    // Equal URLs may be two stores, and different URLs one: only the objects tell.
+    if store::has_lakebase(&target, *cluster).map_err(|source| BackupError::Storage { url: to.clone(), source })? {
+        return Err(format!("{to} has the lakebase itself, and would be lost with it: back up to another store").into());
+    }
+    let backups = Backups::new(target, *cluster);
+    let create = Create {
+        source: RemoteStorage::open(object_storage)?,
+        name: arguments.name.clone(),
+        keep: keep(arguments),
+        renew_after: arguments.renew_after_days.map(|days| Duration::from_hours(24 * u64::from(days))),
+        scratch: scratch.clone(),
+    };
+    let Created { record, copied_bytes } = with_progress(&arguments.progress, {
+        let backups = backups.clone();
+        move |progress| backups.create(&create, progress)
+    })??;
+    let summary = record.summary();
+    let commit = summary.newest_commit.map_or_else(String::new, |time| format!(", newest commit {time}"));
+    println!("backup {}: up to {}{commit}", summary.number, summary.lsn);
+    eprintln!("lakebase: {} were copied; the backup has {}", mebibytes(copied_bytes), mebibytes(summary.bytes));
+    // The backup is whole, whatever becomes of the old ones.
+    let failure = if arguments.no_prune { None } else { backups.prune(scratch).err() };
+    let warning = failure.map(|error| format!("old backups are not removed: {error}"));
+    if let Some(warning) = &warning {
+        eprintln!("lakebase: {warning}");
+    }
+    let report = json!({
+        "number": summary.number,
+        "lsn": summary.lsn.to_string(),
+        "newest_commit": summary.newest_commit,
+        "bytes": summary.bytes,
+        "copied_bytes": copied_bytes,
+        "kept": record.kept.len(),
+        "warning": warning.unwrap_or_default(),
+    });
+    write_report(arguments.report.as_deref(), &report)
+}
+
+fn keep(arguments: &CreateArguments) -> Keep {
+    let CreateArguments { keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly, .. } = *arguments;
+    let counts = [keep_last, keep_hourly, keep_daily, keep_weekly, keep_monthly];
+    let [last, hourly, daily, weekly, monthly] = counts.map(|count| count.map_or(0, usize::from));
+    if counts == [None; 5] { Keep::ALL } else { Keep { last, hourly, daily, weekly, monthly } }
+}
+
+fn list(source: &Source, as_json: bool) -> CommandResult {
+    let mut lakebases = Vec::new();
+    for backups in Backups::open_all(&source.from, source.of)? {
+        let (cluster, Record { name, kept, .. }) = (backups.cluster().to_string(), backups.record(None)?);
+        let holds = backups.holds()?.into_iter().filter(|hold| hold.expires == 0);
+        if as_json {
+            let holds: Vec<_> =
+                holds.map(|hold| json!({"number": hold.backup, "by": hold.holder.to_string()})).collect();
+            lakebases.push(json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds}));
+            continue;
+        }
+        println!("lakebase {cluster} {}", name.escape_debug());
+        println!("{:>6}  {:19}  {:27}  {:>12}  POSITIONS", "NUMBER", "MADE (UTC)", "NEWEST COMMIT", "SIZE");
+        for backup_store::Summary { number, created, oldest_lsn, lsn, newest_commit, bytes } in kept {
+            let commit = newest_commit.map_or_else(|| "-".to_owned(), String::from);
+            println!("{number:>6}  {created:.19}  {commit:27}  {:>12}  {oldest_lsn} to {lsn}", mebibytes(bytes));
+        }
+        for hold in holds {
+            println!("backup {} is held for the restored lakebase {}", hold.backup, hold.holder);
+        }
+    }
+    if as_json {
+        println!("{}", json!(lakebases));
+    }
+    Ok(())
+}
+
+fn prune(arguments: &PruneArguments) -> CommandResult {
+    let backups = arguments.source.open()?;
+    if let Some(holder) = arguments.release
+        && backups.release(holder)? == 0
+    {
+        return Err(format!("lakebase {holder} holds no backup: `lakebase backup list` shows the holds").into());
+    }
+    if let Some(number) = arguments.forget {
+        backups.forget(number)?;
+    }
+    println!("{} are removed", mebibytes(backups.prune(&std::env::temp_dir())?));
+    Ok(())
+}
+
+fn mebibytes(bytes: u64) -> String {
+    format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))
+}
