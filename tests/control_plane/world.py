@@ -19,6 +19,7 @@ from lakebase_operator.api.status import FailoverCause, Identity, Signal
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import (
     Applied,
+    BackupJob,
     ChangeShardMap,
     ClusterDescription,
     CreateLog,
@@ -29,6 +30,7 @@ from lakebase_operator.plan.model import (
     EnsureMember,
     Fence,
     FenceReply,
+    FlushLayers,
     ForgetShard,
     Grant,
     ImportJob,
@@ -39,6 +41,7 @@ from lakebase_operator.plan.model import (
     Outcome,
     Plan,
     PointEndpoints,
+    ProofJob,
     PushShardMap,
     RemoveJob,
     RemoveMember,
@@ -329,6 +332,11 @@ class World:
                 if self.imported is None:
                     self.imported = step.identity
                 self.jobs["import"] = ObservedJob("import", step.key, JobState.SUCCEEDED)
+            case BackupJob() | ProofJob():
+                name = "backup" if isinstance(step, BackupJob) else "proof"
+                self.jobs.setdefault(name, ObservedJob(name, step.key, JobState.RUNNING))
+            case FlushLayers():
+                pass  # The simulation has no layers.
             case RemoveJob():
                 self.jobs.pop(step.name, None)
             case CreateLog():

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
+from lakebase_operator.api.backup_status import BackupStatus
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, RestoreKind, RestoreRecord
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import (
@@ -226,6 +227,34 @@ class Kept:
 
 
 @dataclass(frozen=True)
+class Backup:
+    """The last backup. Times are Unix milliseconds."""
+
+    number: int
+    at_ms: int
+    took_ms: int
+    lsn: str
+    newest_commit: str
+    """The time as the engine wrote it, which a restore accepts; empty if unknown."""
+    bytes: int
+    copied_bytes: int
+    kept: int
+    next_ms: int
+    """0 while the next backup is under way."""
+
+
+@dataclass(frozen=True)
+class Proof:
+    """The last proof that succeeded."""
+
+    number: int
+    at_ms: int
+    took_ms: int
+    layers: int
+    relations: int
+
+
+@dataclass(frozen=True)
 class Moment:
     """A lakebase at one moment."""
 
@@ -263,11 +292,18 @@ class Moment:
     """The restore or undo under way, or else the last one."""
     kept: tuple[Kept, ...] = ()
     """The most recently left state first."""
+    backup: Backup | None = None
+    proof: Proof | None = None
+    backup_notes: tuple[str, ...] = ()
+    """The backup and the proof under way, and the last backup's warning."""
+    borrowed_bytes: int = 0
+    """What is left to copy from the backup that the lakebase was restored from."""
 
 
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
     """Builds a moment from the stored status alone. now_ms: Unix time, to time a failover's current phase (0: not timed)."""
     origin, history = status.origin, status.history
+    proof = status.backup and status.backup.last_proven
     return Moment(
         name=name,
         phase=status.phase,
@@ -287,6 +323,10 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         history=history and History(history.begins_ms, history.size_bytes),
         restore=_restoring(status.restore) if status.restore else next(map(_restored, status.restores), None),
         kept=tuple(map(_kept, status.kept)),
+        backup=status.backup and _backup(status.backup),
+        proof=proof and Proof(proof.number, proof.at_ms, proof.took_ms, proof.layers, proof.relations),
+        backup_notes=_backup_notes(status.backup) if status.backup else (),
+        borrowed_bytes=status.borrowing.bytes if status.borrowing else 0,
     )
 
 
@@ -372,6 +412,29 @@ def _restored(record: RestoreRecord) -> Restore:
         total_ms=record.milliseconds,
         finished_ms=record.finished_ms,
     )
+
+
+def _backup(state: BackupStatus) -> Backup | None:
+    last = state.last
+    return last and Backup(
+        number=last.number,
+        at_ms=last.at_ms,
+        took_ms=last.took_ms,
+        lsn=last.lsn,
+        newest_commit=last.newest_commit,
+        bytes=last.bytes,
+        copied_bytes=last.copied_bytes,
+        kept=last.kept,
+        next_ms=0 if state.backups.running else state.backups.next_ms,
+    )
+
+
+def _backup_notes(state: BackupStatus) -> tuple[str, ...]:
+    runs = {"backup": state.backups.running, "proof": state.proofs.running}
+    notes = [f"a {what} is under way: {run.progress}".removesuffix(": ") for what, run in runs.items() if run]
+    if state.last is not None and state.last.warning:
+        notes.append(f"backup {state.last.number}: {state.last.warning}")
+    return tuple(notes)
 
 
 def _kept(state: KeptState) -> Kept:

@@ -221,6 +221,10 @@ class PageServer(AdminClient):
         query = {"time_us": str(moment.unix_us)} if isinstance(moment, Time) else {"lsn": format_lsn(moment)}
         return (await self._call("GET", f"/v1/moment?{urlencode(query)}", _Moment, seconds=LONG_CALL_SECONDS)).parsed()
 
+    async def flush_layers(self) -> None:
+        """`POST /v1/freeze`. Raises: CallFailed."""
+        await self._call("POST", "/v1/freeze", _Ignored, None, LONG_CALL_SECONDS)
+
     async def share(self, lsn: Lsn) -> None:
         """`POST /v1/share`. Raises: CallFailed."""
         await self._call("POST", "/v1/share", _Ignored, {"lsn": format_lsn(lsn)}, LONG_CALL_SECONDS)
@@ -487,6 +491,7 @@ class _PageServerStatus(_Wire):
     history_bytes: int = 0
     branch_list_version: int | None = None
     main_branch: str | None = None
+    borrowed_bytes: int | None = None
 
     def parsed(self) -> PageServerReport:
         return PageServerReport(
@@ -509,6 +514,7 @@ class _PageServerStatus(_Wire):
             history_bytes=self.history_bytes,
             branch_list_version=self.branch_list_version,
             main_branch=self.main_branch or "",
+            borrowed_bytes=self.borrowed_bytes,
         )
 
     def _storage_trouble(self) -> StorageTrouble | None:

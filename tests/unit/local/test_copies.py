@@ -12,7 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from control_plane.clusters import demo
 from lakebase_operator.platform.local import marks
+from lakebase_operator.platform.local.backup_store import check_copy
 from lakebase_operator.platform.local.copies import check_settled, settle
 from lakebase_operator.platform.local.directory import (
     OPERATOR,
@@ -69,6 +71,19 @@ def test_a_moved_directory_keeps_its_identity_and_a_copy_gets_a_new_one(
     for each in (moved, copy):
         assert each.settings().object_storage_url == f"file://{each.root}/objects"
         assert each.supervisor.wanted_members() == {}, "they say how to start members of the place before"
+
+
+def test_a_copy_does_not_write_among_the_backups_of_its_original(tmp_path: Path) -> None:
+    """Both have one UUID, so a restore of the original would get the copy's data."""
+    first = stopped(tmp_path / "a")
+    same, other = (demo(backup={"to": {"url": f"s3://second/{name}"}}) for name in "ab")
+    first.manifest_file.write_text(same.model_dump_json(by_alias=True))
+    copy = Directory(shutil.copytree(first.root, tmp_path / "copy"))
+
+    check_copy(first, same.spec)
+    check_copy(copy, other.spec)
+    with pytest.raises(NotReady, match="would replace those of the original"):
+        check_copy(copy, same.spec)
 
 
 def test_a_copy_that_used_the_originals_objects_gets_its_own(

@@ -86,7 +86,7 @@ class BackupStatus(OperatorModel):
     since_ms: int = 0
     """When backups to this URL began."""
     complete_ms: int = 0
-    """Every commit that was acknowledged before this time is in the last backup; 0 if no such time is known."""
+    """When the last backup began that got every commit that members had reported by then; 0 if none has."""
     last: LastBackup | None = None
     last_proven: LastProof | None = None
     backups: Runs = Runs()

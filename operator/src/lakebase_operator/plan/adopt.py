@@ -89,11 +89,17 @@ def _begin(draft: Draft, identity: Identity, *, adopted: bool, log_created: bool
     """Grants the identity and the first members. For an adopted lakebase, later plans correct the members from the log."""
     ids = iter(draft.observed.fresh_ids[2:])
     known = _observed_computes(draft, identity.branch) if adopted else ()
+    # A restored lakebase that has run already must not be sealed again, and closed to its clients, when its status is lost.
+    description = draft.observed.description
+    has_run = adopted and (description is None or description.may_be_written)
+    is_from_backup = draft.spec.bootstrap.restore is not None and not has_run
+    new = _new_computes(draft, list(ids))
     draft.grant(
         identity=identity,
         safekeepers=_observed_safekeepers(draft) if adopted else _new_safekeepers(draft),
-        computes=known or _new_computes(draft, list(ids)),
-        bootstrap=Bootstrap(log_created=log_created),
+        # Replicas would have to restart with the sealed primary, so they are added afterwards.
+        computes=known or (new[:1] if is_from_backup else new),
+        bootstrap=Bootstrap(log_created=log_created, is_from_backup=is_from_backup),
         last_request=request_to_skip(draft) if adopted else "",
     )
     if adopted:

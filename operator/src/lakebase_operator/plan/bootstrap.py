@@ -75,8 +75,9 @@ def denied_import(draft: Draft) -> ObservedJob | None:
 
 
 def lacks_operator(draft: Draft) -> bool:
-    """Whether the database is imported and not declared yet, so that it may not have the operator's role."""
-    return draft.spec.bootstrap.import_ is not None and not draft.stored.bootstrap.declared
+    """Whether the database is imported or from a backup, and not declared yet, so that it may not have the operator's role."""
+    state = draft.stored.bootstrap
+    return (draft.spec.bootstrap.import_ is not None or state.is_from_backup) and not state.declared
 
 
 def declarations(draft: Draft) -> list[Applied]:

@@ -206,6 +206,7 @@ class StartKind(StrEnum):
     """Why a database starts from the pages of another branch, or of a kept state."""
 
     BRANCH = "branch"
+    """Also a lakebase that was restored from a backup: its original may still run."""
     RESTORE = "restore"
     UNDO = "undo"
 

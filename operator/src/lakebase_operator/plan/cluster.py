@@ -11,7 +11,8 @@ A *recipe* is a function that adds its decisions to the `Draft`. The order:
 6. Start and restart members (`rollout.py`).
 7. Shard maps, endpoints, the certificate authority; then branches (`branches.py`).
 8. During a restore: the same for its successor, as far as that applies.
-9. Conditions and the other parts of the status that people read (`conditions.py`).
+9. Backups and their proofs (`backups.py`).
+10. Conditions and the other parts of the status that people read (`conditions.py`).
 """
 
 from collections.abc import Callable
@@ -21,7 +22,9 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Grants, RestorePhase
 from lakebase_operator.plan.addresses import keep_addresses
 from lakebase_operator.plan.adopt import adopt, find_identity
+from lakebase_operator.plan.backups import keep_backups
 from lakebase_operator.plan.bootstrap import bootstrap
+from lakebase_operator.plan.borrowing import note_borrowing
 from lakebase_operator.plan.branch_list import adopt_main, drop_outdated_restore
 from lakebase_operator.plan.branches import ENDED, keep_branches
 from lakebase_operator.plan.certificates import renew_authority
@@ -78,8 +81,9 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
         find_identity(draft)
     else:
         _follow(draft, adopt_main, drop_outdated_restore, adopt, adopt_stored_map, _keep_log, drive_restore)
-        _follow(draft, bootstrap, roll_out, note_prepared, _route, keep_branches)
+        _follow(draft, bootstrap, note_borrowing, roll_out, note_prepared, _route, keep_branches)
         steps_of_successor = _plan_successor(draft)
+        _follow(draft, keep_backups)
     note_history(draft)
     describe(draft)
     own = check(draft.observed, draft.finish())

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts
 from lakebase_operator.naming import page_server
+from lakebase_operator.plan.backup_conditions import backup_conditions
 from lakebase_operator.plan.bootstrap import (
     IMPORT_JOB,
     STATEMENT_FAILED,
@@ -79,6 +80,7 @@ def describe(draft: Draft) -> None:
         _degraded(draft, log, storage, ahead),
         _fenced(draft, log),
         _paused(draft),
+        *backup_conditions(draft),
     ]
     by_type = {condition.type: condition for condition in conditions}
     by_type["Ready"] = _ready(draft, by_type)
@@ -602,8 +604,7 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
 
 
 def _is_bootstrapping(draft: Draft) -> bool:
-    bootstrap = draft.stored.bootstrap
-    return not bootstrap.declared or (draft.observed.host is not None and not bootstrap.is_prepared)
+    return not draft.stored.bootstrap.declared or draft.is_unprepared
 
 
 def _counts(draft: Draft, log: Log) -> MemberCounts:

@@ -64,10 +64,20 @@ class Draft:
         return self.whole.stored.status if self.whole.stored else self.stored
 
     @property
+    def needs_preparation(self) -> bool:
+        """Whether the database began with the pages of another one, which may still run (`preparation.py`)."""
+        return self.borrows or self.stored.bootstrap.is_from_backup
+
+    @property
+    def is_unprepared(self) -> bool:
+        """Whether such a database is not ready for its first client yet."""
+        return self.needs_preparation and not self.stored.bootstrap.is_prepared
+
+    @property
     def has_clients(self) -> bool:
         """Whether the endpoints may lead to this state. A restore closes them while it fences the old log."""
-        if self.borrows:
-            return not self.is_successor and self.stored.bootstrap.is_prepared
+        if self.is_successor or self.is_unprepared:
+            return False
         return self.status.restore is None or self.status.restore.phase is not RestorePhase.FENCE
 
     def safekeeper(self, name: str) -> SafekeeperReport | None:

@@ -6,7 +6,7 @@ except for membership changes, which need a writer. When `spec.fenced` is false 
 
 from lakebase_operator.plan.computes import UNKNOWN_PREDECESSOR
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import RESTORE_REQUESTS, Fence
+from lakebase_operator.plan.model import BACKUP_REQUESTS, RESTORE_REQUESTS, Fence
 from lakebase_operator.plan.quorum import NOBODY, Log
 from lakebase_operator.plan.writer import known_term, refuse
 
@@ -28,5 +28,9 @@ def keep_fenced(draft: Draft, log: Log) -> None:
         if acceptor.log.term < stored.term and not log.is_fenced(stored.term, NOBODY):
             draft.do(Fence(acceptor.name, acceptor.log.identity, stored.term, NOBODY))
     request = draft.observed.request
-    if request is not None and request.id != stored.last_request and request.kind not in RESTORE_REQUESTS:
+    if (
+        request is not None
+        and request.id != stored.last_request
+        and request.kind not in RESTORE_REQUESTS + BACKUP_REQUESTS
+    ):
         refuse(draft, request, "the lakebase is fenced: release it first")

@@ -97,7 +97,10 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
         report is not None and is_primary(report, status.term) and report.quorum and report.lease_remaining_ms > 0
     )
     is_as_wanted = is_served or status.is_fenced or status.phase in ("Expired", "Refused")
-    return bool(plan.steps or plan.waiting) or status.holds("Progressing") or not is_as_wanted
+    run = status.backup and status.backup.backups.running
+    return (
+        bool(plan.steps or plan.waiting or (run and run.unflushed)) or status.holds("Progressing") or not is_as_wanted
+    )
 
 
 def _silences(observed: Observed) -> list[float]:

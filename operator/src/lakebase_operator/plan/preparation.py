@@ -1,4 +1,4 @@
-"""Prepares a branch, or the successor of a restore, for its clients.
+"""Prepares a branch, the successor of a restore, or a lakebase that was restored from a backup, for its clients.
 
 If something must not happen before the operator's statements have run, PostgreSQL first starts *sealed*: it admits only the
 operator, and runs neither subscriptions nor scheduled jobs. Leaving that costs a restart, so other databases start as usual.
@@ -16,7 +16,7 @@ from lakebase_operator.resources.compute import has_scheduled_jobs
 def first_start(draft: Draft) -> FirstStart | None:
     """What DeclareDatabase has to prepare; None in a lakebase that was not made of another state, or is declared already."""
     identity, lender = draft.stored.identity, draft.lender
-    if not draft.borrows or identity is None or draft.stored.bootstrap.declared:
+    if not draft.needs_preparation or identity is None or draft.stored.bootstrap.declared:
         return None
     if not draft.is_successor or lender.restore is None:
         return FirstStart(StartKind.BRANCH, identity.branch)
@@ -29,8 +29,11 @@ def first_start(draft: Draft) -> FirstStart | None:
 def is_sealed(draft: Draft) -> bool:
     """Whether computes are to run sealed."""
     host, restore = draft.observed.host, draft.lender.restore
-    if not draft.borrows or draft.stored.bootstrap.declared:
+    if not draft.needs_preparation or draft.stored.bootstrap.declared:
         return False
+    if not draft.borrows:
+        # Nothing says whether a backup has subscriptions, and the owner still has the original's password.
+        return True
     if host is None:
         # The branch list knows a kept state's subscriptions only as of its beginning.
         return restore is not None and (restore.has_subscriptions or restore.kind is RestoreKind.UNDO)
@@ -48,7 +51,7 @@ def note_prepared(draft: Draft, log: Log) -> None:
     del log  # The primary's report says that it has a quorum.
     stored = draft.stored
     if (
-        not draft.borrows
+        not draft.needs_preparation
         or stored.bootstrap.is_prepared
         or not stored.bootstrap.declared
         or stored.failover is not None

@@ -179,6 +179,8 @@ class PageServerReport:
     """The newest branch list that the page server knows; None from an older engine, which cannot make branches."""
     main_branch: str = ""
     """The main branch in that list."""
+    borrowed_bytes: int | None = None
+    """What is left to copy from the backup that the lakebase was restored from; None if the page server does not know."""
 
 
 class ComputeRole(StrEnum):

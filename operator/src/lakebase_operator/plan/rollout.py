@@ -10,6 +10,7 @@ from lakebase_operator.api.status import FailoverCause, FailoverPhase
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.addresses import has_wrong_addresses
 from lakebase_operator.plan.bootstrap import lacks_operator
+from lakebase_operator.plan.borrowing import reads_backup
 from lakebase_operator.plan.computes import (
     REPLICA_SILENT_MS_MAX,
     candidates,
@@ -90,7 +91,9 @@ def _page_servers(draft: Draft) -> list[Manifest]:
             break
         name = page_server(draft.name, shard.shard)
         members = [grant for grant in stored.safekeepers if grant.disk]
-        manifest = page_server_manifest(draft.cluster, stored.identity, shard, members, draft.site)
+        manifest = page_server_manifest(
+            draft.cluster, stored.identity, shard, members, draft.site, reads_backup=reads_backup(draft)
+        )
         manifest = _confined(draft, manifest)
         member = draft.observed.members.get(name)
         if member is not None and member.labels.get("generation") != str(shard.generation):
@@ -213,7 +216,7 @@ def _is_due_to_start(member: ObservedMember) -> bool:
 def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
     """Restarts the first outdated member if nothing is in the way, and says what the others wait for."""
     # A database that no client has seen yet has nothing to lose by a restart.
-    unhealthy = "" if draft.borrows and not draft.has_clients else _first_unhealthy(draft, log)
+    unhealthy = "" if draft.is_successor or draft.is_unprepared else _first_unhealthy(draft, log)
     first, *others = _in_order(draft, outdated, unhealthy)
     for manifest in others:
         draft.wait(f"{manifest.name}: restart waits for {first.name}")

@@ -4,6 +4,8 @@ from lakebase_operator.api.branch_status import History
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.draft import Draft
 
+PROGRESS_MS = 5_000
+"""The progress of a copy is written to the status at most this often."""
 _SIZE_STEP_BYTES_MIN = 1 << 20
 _BEGIN_STEP_MS = 3_600_000
 

@@ -24,6 +24,7 @@ from lakebase_operator.plan.model import (
     DemoteReply,
     Fence,
     FenceReply,
+    FlushLayers,
     ForgetShard,
     Grant,
     Outcome,
@@ -39,7 +40,18 @@ from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.statements import StatementFailed
 
 Answer = FenceReply | DemoteReply | FoundMoment | BranchList | None
-Call = CreateLog | Fence | SetMembership | Grant | Demote | PushShardMap | ChangeShardMap | ForgetShard | BranchStep
+Call = (
+    CreateLog
+    | Fence
+    | SetMembership
+    | Grant
+    | Demote
+    | PushShardMap
+    | ChangeShardMap
+    | ForgetShard
+    | FlushLayers
+    | BranchStep
+)
 
 
 async def call(clients: Clients, step: Call) -> Answer:
@@ -65,6 +77,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.page_server(member).change_shard_map(step)
         case ForgetShard(member, identity, shard):
             await clients.safekeeper(member).forget_shard(identity, shard)
+        case FlushLayers(member):
+            await clients.page_server(member).flush_layers()
         case DeleteLog(member, identity):
             await clients.safekeeper(member).delete_log(identity)
         case SetDefaultLog(member, identity):

@@ -18,13 +18,17 @@ from lakebase_operator.plan import pace
 from lakebase_operator.plan.branch_model import BranchStep
 from lakebase_operator.plan.model import (
     Applied,
+    BackupJob,
     ChangeShardMap,
     DeclareDatabase,
     Demote,
     EnsureMember,
     Event,
+    FlushLayers,
     Observed,
     Plan,
+    ProofJob,
+    RemoveJob,
     Result,
     Step,
     WriteStatus,
@@ -37,7 +41,9 @@ _log = logging.getLogger("lakebase.operator")
 Planner = Callable[[LakebaseCluster, Observed], Plan]
 
 # Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
-_Slow = ChangeShardMap | BranchStep
+_Slow = ChangeShardMap | BranchStep | FlushLayers
+# Steps that no round waits for. The successor of a demoted primary is elected while the old primary's processes exit.
+_Unawaited = _Slow | Demote | BackupJob | ProofJob | RemoveJob
 
 # The pause between rounds or glances. A wake-up, such as a process exit or a request, cuts it short.
 ROUND_SECONDS = 0.15
@@ -204,8 +210,7 @@ class Rounds:
         for step in plan.steps:
             if has_room and not any(_is_same(step, other) for other, _ in self._pending):
                 begun.append((step, asyncio.ensure_future(self._run_step(cluster, step))))
-        # Do not wait for a demotion: the successor is elected while the old primary's processes exit.
-        awaited = [task for step, task in begun if not isinstance(step, Demote | _Slow)]
+        awaited = [task for step, task in begun if not isinstance(step, _Unawaited)]
         if awaited:
             await asyncio.wait(awaited, timeout=_APPLY_SECONDS)
         self._pending = [pair for pair in (*self._pending, *begun) if not pair[1].done()]
@@ -235,7 +240,8 @@ class Rounds:
         if outcome.result is Result.DONE:
             self.log_once(name, "")
             _log.debug("%s: done", name)
-            if any(step == other for other, _ in self._pending):
+            # A removal is repeated while its pod ends, so rounds would follow each other without a pause.
+            if not isinstance(step, RemoveJob) and any(step == other for other, _ in self._pending):
                 # A background step has finished, so the next round has something new to observe.
                 self.wake()
         else:

@@ -9,9 +9,6 @@ PROOF_JOB = "proof"
 KEYS_PREFIX = "BACKUP_"
 """The engine reads the settings of the backup's store from the usual variables with this prefix."""
 
-_PROOF_PARAMETERS = ("shared_preload_libraries", "max_prepared_transactions", "max_locks_per_transaction")
-"""Settings without which a database may not start or not be readable. Others, such as sizes of memory, suit only computes."""
-
 
 def create_arguments(backup: Backup, name: str, cluster: str, object_storage_url: str) -> list[str]:
     """Returns the arguments for a backup of the lakebase with this name and the UUID `cluster`."""
@@ -30,7 +27,7 @@ def prove_arguments(backup: Backup, spec: ClusterSpec, cluster: str, part: tuple
         database, _ = spec.bootstrap.login or ("postgres", "")
         found += [f"--database={backup.verify.database or database}", f"--sql={sql_file}"]
     parameters = sorted((name.lower(), value) for name, value in spec.postgres.parameters.items())
-    return [*found, *(f"--parameter={name}={value}" for name, value in parameters if name in _PROOF_PARAMETERS)]
+    return [*found, *(f"--parameter={name}={value}" for name, value in parameters)]
 
 
 def restore_arguments(restore: Restore, identity: Identity, shards: int, object_storage_url: str) -> list[str]:

@@ -13,12 +13,14 @@ from pathlib import Path
 
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.model import (
+    BackupJob,
     DeclareDatabase,
     Endpoints,
     EnsureMember,
     ImportJob,
     Outcome,
     PointEndpoints,
+    ProofJob,
     RemoveJob,
     RemoveMember,
     RenewAuthority,
@@ -28,6 +30,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.platform.calls import Answer, call, outcome_of
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, declare
+from lakebase_operator.platform.local.backup_store import member_variables
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, MemberNote, Settings
 from lakebase_operator.platform.local.documents import write_status
@@ -76,13 +79,13 @@ class Applier:
             case WriteStatus(expected, status):
                 await asyncio.to_thread(write_status, self._directory, expected, status)
             case EnsureMember():
-                await self._ensure(step)
+                await self._ensure(cluster, step)
             case RemoveMember(name, volume):
                 await asyncio.to_thread(self._remove, name, volume)
-            case ImportJob():
+            case ImportJob() | BackupJob() | ProofJob():
                 self._jobs.start(cluster, step)
-            case RemoveJob():
-                self._jobs.remove()
+            case RemoveJob(name):
+                await self._jobs.remove(name)
             case DeclareDatabase():
                 await self._declare(cluster, step)
             case PointEndpoints(endpoints):
@@ -96,7 +99,7 @@ class Applier:
 
     # --- Members -------------------------------------------------------------------------------------------------------
 
-    async def _ensure(self, step: EnsureMember) -> None:
+    async def _ensure(self, cluster: LakebaseCluster, step: EnsureMember) -> None:
         manifest = step.manifest
         name, role = manifest.name, manifest.role
         supervisor = self._directory.supervisor
@@ -121,6 +124,8 @@ class Applier:
             stop_timeout_seconds=STOP_SECONDS[role],
             listener=os.fspath(self._directory.listener),
             confinement=self._site.confinement(name, role),
+            environment=member_variables(cluster.spec, manifest),
+            has_backup_keys=manifest.reads_backup,
         )
         await asyncio.to_thread(supervisor.want, member)
         # The volume comes last, because it lets the member start: a new, empty one must not be used with the old configuration.

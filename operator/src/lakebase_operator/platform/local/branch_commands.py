@@ -1,4 +1,4 @@
-"""The commands `branch` and `restore` on this machine: gives the shared commands their files, and applies Branch manifests."""
+"""The commands `branch`, `restore` and `backup` on this machine: gives them their files, and applies Branch manifests."""
 
 import argparse
 import asyncio
@@ -10,7 +10,7 @@ from pathlib import Path
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request
-from lakebase_operator.platform import CallFailed, StatusUnreadable, branch_command, restore_command
+from lakebase_operator.platform import CallFailed, StatusUnreadable, backup_command, branch_command, restore_command
 from lakebase_operator.platform.branch_command import FoundBranch, await_ready
 from lakebase_operator.platform.conversation import ANSWER_SECONDS, CommandFailed, Person
 from lakebase_operator.platform.local.branches import (
@@ -32,6 +32,7 @@ from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.probe import probe
 
 _POLL_SECONDS = 0.01
+_BACKUP_POLL_SECONDS = 0.1
 
 
 def run_branch(directory: Directory, arguments: argparse.Namespace) -> None:
@@ -50,6 +51,15 @@ def run_branch(directory: Directory, arguments: argparse.Namespace) -> None:
 
 def run_restore(directory: Directory, arguments: argparse.Namespace) -> None:
     """Restores the lakebase in place, or undoes that. Raises: CommandFailed, NotReady."""
+    restore_command.run(arguments, _restorable(directory), Person(_POLL_SECONDS))
+
+
+def run_backup(directory: Directory, arguments: argparse.Namespace) -> None:
+    """Makes a backup now, and perhaps proves it. Raises: CommandFailed, NotReady."""
+    backup_command.back_up(_restorable(directory), Person(_BACKUP_POLL_SECONDS), arguments)
+
+
+def _restorable(directory: Directory) -> restore_command.Restorable:
     _check_running(directory)
     manifest = read_manifest(directory)
 
@@ -57,7 +67,7 @@ def run_restore(directory: Directory, arguments: argparse.Namespace) -> None:
         write_request(directory, request)
         wake(directory.listener)
 
-    lakebase = restore_command.Restorable(
+    return restore_command.Restorable(
         name=manifest.metadata.name,
         undo_for_ms=manifest.spec.retention.undo_for,
         command=directory.command,
@@ -65,7 +75,6 @@ def run_restore(directory: Directory, arguments: argparse.Namespace) -> None:
         read_request=lambda: read_request(directory),
         write_request=submit,
     )
-    restore_command.run(arguments, lakebase, Person(_POLL_SECONDS))
 
 
 def check_branches(directory: Directory, lakebase: str, manifests: Sequence[Branch]) -> list[Branch]:

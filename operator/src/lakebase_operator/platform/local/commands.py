@@ -24,10 +24,17 @@ from lakebase_operator.api.object_storage import check_object_storage
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.writer import REFUSED
-from lakebase_operator.platform import StatusUnreadable, VersionConflict, branch_command, reshard, restore_command
+from lakebase_operator.platform import (
+    StatusUnreadable,
+    VersionConflict,
+    backup_command,
+    branch_command,
+    reshard,
+    restore_command,
+)
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local import invocation, procfs
-from lakebase_operator.platform.local.branch_commands import run_branch, run_restore
+from lakebase_operator.platform.local.branch_commands import run_backup, run_branch, run_restore
 from lakebase_operator.platform.local.branches import all_branches, existing_branch, is_deleted
 from lakebase_operator.platform.local.copies import check_settled
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory, MemberNote
@@ -131,6 +138,11 @@ def add_verbs(local: argparse.ArgumentParser) -> None:
         f"{branch.epilog} `lakebase branch create|remove` are the engine's commands for members started by hand."
     )
     restore_command.add_arguments(verb("restore", _restore, restore_command.HELP))
+    backup = verb("backup", _backup, backup_command.HELP)
+    backup_command.add_arguments(backup)
+    backup.epilog = (
+        "`lakebase backup create|list|prove|prune|restore` are the engine's commands, which need no operator."
+    )
     kill = verb("kill", _kill, "kill a member (SIGKILL)")
     kill.add_argument("member", metavar="primary|random|NAME")
     kill.add_argument("--lose-disk", action="store_true", help="remove its disk, too")
@@ -347,7 +359,7 @@ def _login(directory: Directory) -> Login:
     return login
 
 
-# --- branch, restore ---------------------------------------------------------------------------------------------------
+# --- branch, restore, backup -------------------------------------------------------------------------------------------
 
 
 def _branch(arguments: argparse.Namespace) -> int:
@@ -357,6 +369,11 @@ def _branch(arguments: argparse.Namespace) -> int:
 
 def _restore(arguments: argparse.Namespace) -> int:
     run_restore(_existing(arguments), arguments)
+    return 0
+
+
+def _backup(arguments: argparse.Namespace) -> int:
+    run_backup(_existing(arguments), arguments)
     return 0
 
 

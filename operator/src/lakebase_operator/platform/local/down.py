@@ -96,7 +96,7 @@ def _may_have_objects(directory: Directory) -> bool:
         stored = read_status(directory)
     except StatusUnreadable:
         return True
-    return stored is None or stored.status.bootstrap != Bootstrap()
+    return stored is None or stored.status.bootstrap not in (Bootstrap(), Bootstrap(is_from_backup=True))
 
 
 def left_behind(files: MemberFiles) -> list[procfs.Process]:

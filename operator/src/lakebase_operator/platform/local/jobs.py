@@ -1,39 +1,36 @@
-"""The import job that creates a lakebase: turns a fresh or an existing PGDATA into layers in object storage.
+"""The jobs of a lakebase on this machine: the import or the restore that creates it, backups, and proofs."""
 
-The job runs beside the operator's rounds and dies with the operator. The next operator sees it as failed and restarts it.
-"""
-
-import asyncio
-import json
 import logging
 import shutil
-import time
-from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.plan.bootstrap import INTERRUPTED
-from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, StoreAnswer
+from lakebase_operator.api.object_storage import ObjectStorage
+from lakebase_operator.plan.bootstrap import IMPORT_JOB
+from lakebase_operator.plan.model import BackupJob, ImportJob, JobState, ObservedJob, ProofJob, StoreAnswer
 from lakebase_operator.platform.description import read_description
+from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.directory import Directory, Settings
-from lakebase_operator.platform.local.files import read_as, write_durably
+from lakebase_operator.platform.local.files import make_way, write_durably
+from lakebase_operator.platform.local.job import Job
 from lakebase_operator.platform.programs import DENIED, ProgramFailed, run
+from lakebase_operator.resources.backup import (
+    BACKUP_JOB,
+    PROOF_JOB,
+    create_arguments,
+    prove_arguments,
+    restore_arguments,
+)
 from lakebase_operator.resources.initdb import OPTIONS
 
 _log = logging.getLogger("lakebase.operator")
 
-NAME = "import"
 _INITDB_SECONDS = 300
 # A large database is read, checked and uploaded.
-_IMPORT_SECONDS = 7 * 86_400
-
-
-@dataclass(frozen=True)
-class _JobRecord:
-    key: str
-    state: JobState
-    message: str = ""
-    is_denied: bool = False
+_JOB_SECONDS = 7 * 86_400
+# Backups and proofs share the machine with the primary.
+_NICE = ("nice", "-n", "19")
 
 
 class Jobs:
@@ -42,81 +39,105 @@ class Jobs:
     def __init__(self, directory: Directory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
-        self._file = directory.jobs / f"{NAME}.json"
-        self._scratch = directory.jobs / NAME
-        self._progress = directory.jobs / f"{NAME}.progress"
-        self._running: asyncio.Task[None] | None = None
-        self._has_ended = False
+        self._jobs = {name: Job(directory, name) for name in (IMPORT_JOB, BACKUP_JOB, PROOF_JOB)}
+        self._import_job = self._jobs[IMPORT_JOB]
 
     def seen(self) -> dict[str, ObservedJob]:
         """Returns the state of each job."""
-        record = self._read_record()
-        if record is None:
-            return {}
-        if record.state is JobState.RUNNING and (self._running is None or self._running.done()):
-            return {NAME: ObservedJob(NAME, record.key, JobState.FAILED, INTERRUPTED)}
-        if record.state is JobState.RUNNING:
-            return {NAME: ObservedJob(NAME, record.key, record.state, record.message, self._last_progress())}
-        ended_ms = max(0, round((time.time() - self._file.stat().st_mtime) * 1000))
-        return {
-            NAME: ObservedJob(
-                NAME, record.key, record.state, record.message, ended_ms=ended_ms, is_denied=record.is_denied
-            )
-        }
+        return {name: seen for name, job in self._jobs.items() if (seen := job.seen()) is not None}
 
     def failure(self) -> tuple[str, str] | None:
-        """Returns the key and error message of a failed job. For other processes, which cannot see whether a job runs."""
-        record = self._read_record()
-        return (record.key, record.message) if record is not None and record.state is JobState.FAILED else None
+        """Returns the key and error message of a failed import."""
+        return self._import_job.failure()
 
     def changed(self) -> bool:
-        """Whether a job has ended since the last call, so that object storage should be read again."""
-        ended, self._has_ended = self._has_ended, False
-        return ended
+        """Whether an import has ended since the last call, so that object storage should be read again."""
+        return self._import_job.changed()
 
-    def start(self, cluster: LakebaseCluster, step: ImportJob) -> None:
-        """Starts the import unless one of the same key runs or has succeeded."""
-        seen = self.seen().get(NAME)
-        if seen is not None and seen.key == step.key and seen.state is not JobState.FAILED:
-            return
-        if self._running is not None and not self._running.done():
-            return
-        self._progress.unlink(missing_ok=True)
-        self._write_record(_JobRecord(step.key, JobState.RUNNING))
-        self._running = asyncio.ensure_future(self._run(cluster, step))
+    def start(self, cluster: LakebaseCluster, step: ImportJob | BackupJob | ProofJob) -> None:
+        """Starts a job, unless the step says to leave the present one alone."""
+        seen = self.seen()
+        match step:
+            case ImportJob():
+                last = seen.get(IMPORT_JOB)
+                if last is None or last.key != step.key or last.state is JobState.FAILED:
+                    self._import_job.start(step.key, partial(self._import, cluster, step))
+            case BackupJob():
+                if BACKUP_JOB not in seen:
+                    self._jobs[BACKUP_JOB].start(step.key, partial(self._back_up, step))
+            case ProofJob():
+                if PROOF_JOB not in seen:
+                    self._jobs[PROOF_JOB].start(step.key, partial(self._prove, cluster, step))
 
-    def remove(self) -> None:
-        """Forgets a job that has ended."""
-        self._file.unlink(missing_ok=True)
-        self._progress.unlink(missing_ok=True)
+    async def remove(self, name: str) -> None:
+        """Ends a job, and forgets it."""
+        await self._jobs[name].remove()
 
     async def close(self) -> None:
-        """Cancels a running job; the next operator finds it interrupted."""
-        if self._running is not None:
-            self._running.cancel()
-            await asyncio.wait({self._running})
+        """Cancels the running jobs; the next operator finds them interrupted."""
+        for job in self._jobs.values():
+            await job.close()
 
-    async def _run(self, cluster: LakebaseCluster, step: ImportJob) -> None:
+    async def _back_up(self, step: BackupJob) -> str:
+        job, settings = self._jobs[BACKUP_JOB], self._settings
+        await self._make_scratch(job)
+        arguments = create_arguments(step.backup, settings.name, step.cluster, settings.object_storage_url)
+        return await self._report_of(job, step.backup.to, arguments)
+
+    async def _prove(self, cluster: LakebaseCluster, step: ProofJob) -> str:
+        job, engine = self._jobs[PROOF_JOB], self._settings.engine
+        await self._make_scratch(job)
+        sql_file = job.scratch / "verify.sql"
+        if step.backup.verify is not None:
+            write_durably(sql_file, step.backup.verify.sql)
+        arguments = prove_arguments(step.backup, cluster.spec, step.cluster, step.part, str(sql_file))
+        arguments += [f"--postgres-bin={engine.postgres_bin_dir}", f"--vfs-library={engine.vfs_library}"]
+        if engine.postgres_user:
+            arguments.append(f"--postgres-user={engine.postgres_user}")
+        return await self._report_of(job, step.backup.to, arguments)
+
+    async def _make_scratch(self, job: Job) -> None:
+        await job.clear_scratch()
+        make_way(job.scratch, for_others=bool(self._settings.engine.postgres_user))
+
+    async def _report_of(self, job: Job, storage: ObjectStorage, arguments: list[str]) -> str:
+        report = job.scratch / "report.json"
+        await self._run_on(job, storage, [*_NICE, self._settings.engine.lakebase, *arguments, f"--report={report}"])
+        return report.read_text(errors="replace")
+
+    async def _run_on(self, job: Job, storage: ObjectStorage, command: list[str]) -> None:
+        """Runs a command that uses a store of backups. Raises: ProgramFailed with the engine's last line, the reason."""
+        environment = job_environment(storage)
         try:
-            await self._import(cluster, step)
-        except (ProgramFailed, OSError) as error:
-            _log.error("import: %s", error)
-            is_denied = isinstance(error, ProgramFailed) and error.exit_status == DENIED
-            self._write_record(_JobRecord(step.key, JobState.FAILED, str(error), is_denied))
-        else:
-            self._write_record(_JobRecord(step.key, JobState.SUCCEEDED))
-        finally:
-            self._has_ended = True
+            await run(
+                [*command, f"--scratch={job.scratch}", f"--progress-to={job.progress}"], environment, _JOB_SECONDS
+            )
+        except ProgramFailed as error:
+            output = str(error).removeprefix(f"{' '.join(command[:3])}: ")
+            earlier, _, reason = f"\n{output}".rpartition("\nlakebase: ")
+            if earlier:
+                _log.info("%s:%s", job.name, earlier)
+            raise ProgramFailed(reason.strip(), error.exit_status) from error
 
-    async def _import(self, cluster: LakebaseCluster, step: ImportJob) -> None:
+    async def _import(self, cluster: LakebaseCluster, step: ImportJob) -> str:
         answer, found, why = await read_description(
             self._settings.engine.lakebase, self._settings.object_storage_url, step.identity.cluster
         )
         if answer is StoreAnswer.FOUND and found is not None and found.identity == step.identity:
-            return
+            return ""
         if answer is not StoreAnswer.ABSENT:
             text = f"object storage does not say whether the lakebase exists: {why.message if why else found}"
             raise ProgramFailed(text, DENIED if why and why.is_denied else 1)
+        restore, settings = cluster.spec.bootstrap.restore, self._settings
+        if restore is None:
+            await self._import_pgdata(cluster, step)
+        else:
+            await self._make_scratch(self._import_job)
+            arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url)
+            await self._run_on(self._import_job, restore.storage, [settings.engine.lakebase, *arguments])
+        return ""
+
+    async def _import_pgdata(self, cluster: LakebaseCluster, step: ImportJob) -> None:
         declared = cluster.spec.bootstrap.import_
         if declared is None:
             pgdata = await self._initdb()
@@ -126,13 +147,11 @@ class Jobs:
         lakebase = self._settings.engine.lakebase
         identity = ["--cluster", step.identity.cluster, "--branch", step.identity.branch]
         storage = ["--object-storage", self._settings.object_storage_url, "--shards", str(step.shards)]
-        files = ["--scratch", str(self._directory.jobs), "--progress-to", str(self._progress)]
+        files = ["--scratch", str(self._directory.jobs), "--progress-to", str(self._import_job.progress)]
         # Listed while `cluster.json` does not exist: afterwards, other directories are those of branches and restores.
         leftovers = self._leftovers(step)
-        await run(
-            [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files], seconds=_IMPORT_SECONDS
-        )
-        shutil.rmtree(self._scratch, ignore_errors=True)
+        await run([lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files], seconds=_JOB_SECONDS)
+        shutil.rmtree(self._import_job.scratch, ignore_errors=True)
         for path in filter(Path.exists, leftovers):
             shutil.rmtree(path)
 
@@ -147,28 +166,11 @@ class Jobs:
     async def _initdb(self) -> Path:
         """Makes a fresh PGDATA with checksums."""
         engine = self._settings.engine
-        shutil.rmtree(self._scratch, ignore_errors=True)
-        self._scratch.mkdir()
+        shutil.rmtree(self._import_job.scratch, ignore_errors=True)
+        self._import_job.scratch.mkdir()
         if engine.postgres_user:
-            shutil.chown(self._scratch, engine.postgres_user)
-        pgdata = self._scratch / "pgdata"
+            shutil.chown(self._import_job.scratch, engine.postgres_user)
+        pgdata = self._import_job.scratch / "pgdata"
         initdb = [f"{engine.postgres_bin_dir}/initdb", f"--pgdata={pgdata}", *OPTIONS]
         await run(engine.as_postgres(initdb), seconds=_INITDB_SECONDS)
         return pgdata
-
-    def _last_progress(self) -> str:
-        """Returns the import's last progress line; empty until it starts writing pages."""
-        lines = self._progress.read_text().splitlines() if self._progress.exists() else []
-        return lines[-1] if lines else ""
-
-    def _read_record(self) -> _JobRecord | None:
-        try:
-            return read_as(self._file, _JobRecord)
-        except ValueError as error:
-            # The file is only a record of attempts: the import checks object storage before it starts.
-            _log.error("%s: removed", error)
-            self._file.unlink(missing_ok=True)
-            return None
-
-    def _write_record(self, record: _JobRecord) -> None:
-        write_durably(self._file, json.dumps(asdict(record)))

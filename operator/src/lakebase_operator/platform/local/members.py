@@ -20,6 +20,8 @@ from lakebase_operator.platform.local.wake import wake
 
 # An environment variable that names a member and its directory, so that a new supervisor finds the processes to adopt.
 MARK = "LAKEBASE_MEMBER"
+# The environment variables with the credentials of the backups' store begin like this.
+BACKUP_VARIABLES = ("BACKUP_AWS_", "BACKUP_AZURE_", "BACKUP_GOOGLE_")
 
 
 @dataclass(frozen=True)
@@ -47,6 +49,8 @@ class WantedMember:
     # The named pipe to wake when the state changes; empty for `MemberFiles.listener`.
     listener: str = ""
     confinement: Confinement | None = None
+    # Whether the process inherits the supervisor's BACKUP_VARIABLES.
+    has_backup_keys: bool = False
 
 
 class Phase(StrEnum):

@@ -12,6 +12,7 @@ from rich.text import Text
 
 from lakebase_operator.api.status import FailoverRecord
 from lakebase_operator.moment import Change, Member, Moment, finished
+from lakebase_operator.platform.backup_picture import backups
 from lakebase_operator.platform.branch_picture import past
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
@@ -42,7 +43,7 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
         parts.append(Text(f"page servers: {moment.shards_note}", style="dim"))
     if moment.change is not None:
         parts.append(_under_way(moment.change))
-    return Group(*parts, *past(moment), *(_finished_change(change) for change in moment.changes))
+    return Group(*parts, *backups(moment), *past(moment), *(_finished_change(change) for change in moment.changes))
 
 
 def failovers(records: tuple[FailoverRecord, ...]) -> RenderableType:

@@ -11,9 +11,11 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server, safekeeper
 from lakebase_operator.platform.clients import AdminAddress
+from lakebase_operator.platform.local.backup_store import backup_directories
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.directory import Directory, Settings, owner_of
+from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_operator.storage_api import Credentials
 
@@ -104,6 +106,7 @@ class LocalSite:
         places = [directory.root, *directory.root.iterdir(), *(directory.root / "volumes").iterdir()]
         if self.object_storage_url.startswith("file://"):
             places.append(Path(self.object_storage_url.removeprefix("file://")))
+        places += filter(Path.is_dir, backup_directories(read_manifest(Directory(directory.root)).spec))
         outside = {real for path in places if not (real := path.resolve()).is_relative_to(directory.root)}
         return Confinement(
             hidden=sorted(map(os.fspath, (directory.root, *outside))),

@@ -20,6 +20,7 @@ from pathlib import Path
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.members import (
+    BACKUP_VARIABLES,
     MARK,
     MemberFiles,
     MemberState,
@@ -323,7 +324,9 @@ class Supervisor:
         member.start_at = now + member.backoff_seconds
         member.backoff_seconds = min(member.backoff_seconds * 2, _BACKOFF_SECONDS_MAX)
         member.started_at, member.error, member.revision = now, None, wanted.revision
-        environment = {**os.environ, **wanted.environment, MARK: self._files.mark(member.name, wanted.incarnation)}
+        hidden = () if wanted.has_backup_keys else BACKUP_VARIABLES
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(hidden)}
+        environment = {**inherited, **wanted.environment, MARK: self._files.mark(member.name, wanted.incarnation)}
         confinement = wanted.confinement
         try:
             if confinement is not None and (lacks := shortcomings()):

@@ -23,6 +23,7 @@ from lakebase_operator.plan.bootstrap import IMPORT_ATTEMPTS_MAX
 from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
+from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branch_commands import apply_branches, check_branches
 from lakebase_operator.platform.local.branches import allow_branches
 from lakebase_operator.platform.local.copies import holder_of, recovery_advice, settle
@@ -92,7 +93,10 @@ def bring_up(
         engine = find_engine()
         settings = _settings(directory, wish.manifest, engine, object_storage)
         _check_reachable(directory.root, engine)
+        check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
+        if not is_new and not original_is_gone:
+            check_copy(directory, wish.manifest.spec)
         if not is_new:
             settle(directory, port=port, original_is_gone=original_is_gone)
             settings = replace(settings, object_storage_url=directory.settings().object_storage_url)
@@ -271,6 +275,7 @@ def _start(directory: Directory, ui: bool | None) -> None:
             revision="",
             restart=True,
             stop_order=order,
+            has_backup_keys=name == OPERATOR,
         )
         files.want(member)
 

@@ -1,0 +1,274 @@
+"""Runs backups and proofs when they are due, and records their results in `status.backup`.
+
+A run is first stored in the status, then gets its job, and ends when that job's result is recorded. A job without a run is
+removed. The engine allows any number of jobs at once, so a lost or stale status costs only work. Nothing here grants anything or
+counts as waiting, so neither a failover nor a command waits for a backup. When runs are due: `backup_times.py`.
+"""
+
+from typing import TypeVar
+
+from pydantic import BaseModel, Field, ValidationError
+
+from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof, Run, Runs
+from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
+from lakebase_operator.naming import page_server
+from lakebase_operator.plan.backup_times import next_part, with_times
+from lakebase_operator.plan.bootstrap import INTERRUPTED
+from lakebase_operator.plan.borrowing import reads_backup
+from lakebase_operator.plan.computes import current_report, is_primary
+from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.model import (
+    BACKUP_REQUESTS,
+    BackupJob,
+    FlushLayers,
+    JobState,
+    ProofJob,
+    RemoveJob,
+    RequestKind,
+    Result,
+)
+from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.sizes import PROGRESS_MS
+from lakebase_operator.plan.writer import refuse
+from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
+
+FLUSH_MS_MAX = 30_000
+"""After this wait for the page servers, a backup takes what object storage has."""
+REFUSED_MS_MAX = 5_000
+"""A run this old fails if its job cannot be created. Earlier, a refusal may only mean that the observation lags."""
+START_MS_MAX = 600_000
+"""A run fails if its job has not begun by then. It may have to wait for a node and an image."""
+FAILOVER_MS_MAX = 30_000
+"""A change of the writer has the operator to itself for this long. If it is stuck, backups go on beside it."""
+_MESSAGE_CHARACTERS = 600
+
+
+class _Report(BaseModel, defer_build=True):
+    number: int
+    newest_commit: str | None = Field(max_length=40)
+
+
+class _BackupReport(_Report):
+    lsn: str = Field(pattern="^[0-9A-F]{1,8}/[0-9A-F]{1,8}$")
+    bytes: int
+    copied_bytes: int
+    kept: int
+    warning: str = ""
+
+
+class _ProofReport(_Report):
+    relations: int
+    layers: int
+    took_ms: int
+
+
+_R = TypeVar("_R", bound=_Report)
+_M = TypeVar("_M", bound=BaseModel)
+
+
+def keep_backups(draft: Draft, log: Log) -> None:
+    """Takes up a request, follows the running jobs, and begins the runs that are due."""
+    stored, declared, now_ms = draft.stored, draft.spec.backup, draft.observed.now_ms
+    if stored.failover is not None and 0 <= now_ms - stored.failover.started_ms < FAILOVER_MS_MAX:
+        return
+    _remove_jobs(draft)
+    requested = _take_up_request(draft)
+    if declared is None or stored.identity is None:
+        draft.note(backup=None)
+        return
+    state = stored.backup
+    if state is None or (state.url, state.endpoint) != (declared.to.url, declared.to.endpoint):
+        state = BackupStatus(url=declared.to.url, endpoint=declared.to.endpoint, since_ms=now_ms)
+    if requested is RequestKind.BACKUP:
+        state = _with(state, backups=_with(state.backups, is_requested=True))
+    elif requested is RequestKind.PROVE:
+        state = _with(state, proofs=_with(state.proofs, is_requested=True))
+    if (run := state.backups.running) is not None:
+        state = _follow_backup(draft, state, run, BackupJob(declared, stored.identity.cluster, run.key))
+    if (run := state.proofs.running) is not None:
+        step = ProofJob(declared, stored.identity.cluster, run.key, (run.part, run.parts))
+        state = _follow_proof(draft, state, run, step)
+    draft.note(backup=_begin_due(draft, log, declared, with_times(declared, state)))
+
+
+def backup_obstacle(draft: Draft) -> str:
+    """What every backup waits for; empty if nothing."""
+    if not draft.stored.bootstrap.declared or draft.is_unprepared:
+        return "the lakebase to be made"
+    return "the restore to copy all layers" if reads_backup(draft) else ""
+
+
+def _remove_jobs(draft: Draft) -> None:
+    state = draft.stored.backup
+    for name, run in ((BACKUP_JOB, state and state.backups.running), (PROOF_JOB, state and state.proofs.running)):
+        job = draft.observed.jobs.get(name)
+        if job is not None and (run is None or run.key != job.key):
+            draft.do(RemoveJob(name))
+
+
+def _take_up_request(draft: Draft) -> RequestKind | None:
+    request = draft.observed.request
+    if request is None or request.kind not in BACKUP_REQUESTS or request.id == draft.stored.last_request:
+        return None
+    if draft.spec.backup is None:
+        refuse(draft, request, "branches are not backed up" if draft.borrows else "declare spec.backup first")
+        return None
+    draft.note(last_request=request.id)
+    return request.kind
+
+
+# ---- the beginning of a run ----
+
+
+def _begin_due(draft: Draft, log: Log, declared: Backup, state: BackupStatus) -> BackupStatus:
+    # Recipes that grant take their UUIDs from the front.
+    *_, backup_key, proof_key = draft.observed.fresh_ids
+    if _is_due(draft, state.backups) and not backup_obstacle(draft):
+        servers = tuple(page_server(draft.name, shard.shard) for shard in draft.stored.serving_shards)
+        run = Run(key=backup_key, lsn=format_lsn(_committed(draft, log)), unflushed=servers)
+        state = _with(state, backups=_begun(draft, state.backups, run))
+    if state.last is not None and _is_due(draft, state.proofs) and not _is_being_repaired(state, state.last):
+        part, parts = next_part(declared.prove, state.last_proven)
+        state = _with(state, proofs=_begun(draft, state.proofs, Run(key=proof_key, part=part, parts=parts)))
+    return with_times(declared, state)
+
+
+def _is_due(draft: Draft, runs: Runs) -> bool:
+    now_ms = draft.observed.now_ms
+    may_be_corrected = runs.failures > 0 and runs.generation != draft.observed.generation
+    # A clock that was once far ahead must not put off all runs until that time.
+    was_clock_ahead = runs.started_ms > now_ms + START_MS_MAX
+    is_planned = runs.next_ms > 0 and (runs.next_ms <= now_ms or may_be_corrected or was_clock_ahead)
+    return runs.running is None and (runs.is_requested or is_planned)
+
+
+def _is_being_repaired(state: BackupStatus, last: LastBackup) -> bool:
+    """Whether the backup that follows a failed proof is still running. It copies the damaged layers again."""
+    is_older = last.at_ms - last.took_ms < state.proofs.ended_ms
+    return state.proofs.failures > 0 and is_older and state.backups.running is not None
+
+
+def _committed(draft: Draft, log: Log) -> Lsn:
+    """The position of the newest commit that the primary or the safekeepers know; 0 if too few of them answer."""
+    report = current_report(draft, draft.stored.primary)
+    if report is not None and is_primary(report, draft.stored.term):
+        return max(report.commit_lsn, log.commit_lsn)
+    return log.commit_lsn if log.majority_answers() else NO_LSN
+
+
+def _begun(draft: Draft, runs: Runs, run: Run) -> Runs:
+    observed = draft.observed
+    return _with(runs, running=run, is_requested=False, started_ms=observed.now_ms, generation=observed.generation)
+
+
+# ---- a run in progress ----
+
+
+def _follow_backup(draft: Draft, state: BackupStatus, run: Run, step: BackupJob) -> BackupStatus:
+    before = state.backups
+    if run.unflushed:
+        return _with(state, backups=_with(before, running=_with(run, unflushed=_flush(draft, before, run))))
+    runs, report = _follow(draft, before, run, step, _BackupReport)
+    if runs.failures > before.failures:
+        draft.event("BackupFailed", runs.problem, warning=True)
+    if report is None:
+        return _with(state, backups=runs)
+    last = LastBackup(
+        number=report.number,
+        at_ms=runs.ended_ms,
+        took_ms=max(0, runs.ended_ms - runs.started_ms),
+        lsn=report.lsn,
+        newest_commit=report.newest_commit or "",
+        bytes=report.bytes,
+        copied_bytes=report.copied_bytes,
+        kept=report.kept,
+        warning=report.warning[:_MESSAGE_CHARACTERS],
+    )
+    # An event for each backup would be one a minute.
+    if state.last is None or before.failures:
+        draft.event("BackedUp", f"backup {last.number} reaches to {last.lsn}")
+    if last.warning and (state.last is None or not state.last.warning):
+        draft.event("BackupWarning", last.warning, warning=True)
+    is_complete = NO_LSN < parse_lsn(run.lsn) <= parse_lsn(last.lsn)
+    return _with(state, backups=runs, last=last, complete_ms=runs.started_ms if is_complete else state.complete_ms)
+
+
+def _flush(draft: Draft, runs: Runs, run: Run) -> tuple[str, ...]:
+    """Has each page server flush once it has ingested the run's position. Returns those that the backup still waits for."""
+    if abs(draft.observed.now_ms - runs.started_ms) >= FLUSH_MS_MAX:
+        return ()
+    done = [applied.step for applied in draft.outcomes(FlushLayers) if applied.outcome.result is Result.DONE]
+    left = tuple(name for name in run.unflushed if FlushLayers(name, run.key) not in done)
+    for name in left:
+        last = draft.observed.page_servers.get(name)
+        if last is not None and last.now is not None and last.now.ingested_lsn >= parse_lsn(run.lsn):
+            draft.do(FlushLayers(name, run.key))
+    return left
+
+
+def _follow_proof(draft: Draft, state: BackupStatus, run: Run, step: ProofJob) -> BackupStatus:
+    runs, report = _follow(draft, state.proofs, run, step, _ProofReport)
+    if runs.failures > state.proofs.failures:
+        draft.event("ProofFailed", runs.problem, warning=True)
+        # The proof has marked any damaged copies. They can be replaced only while the first store still has those layers.
+        state = _with(state, backups=_with(state.backups, is_requested=True))
+    if report is None:
+        return _with(state, proofs=runs)
+    proof = LastProof(
+        number=report.number,
+        at_ms=runs.ended_ms,
+        took_ms=report.took_ms,
+        newest_commit=report.newest_commit or "",
+        part=run.part,
+        parts=run.parts,
+        relations=report.relations,
+        layers=report.layers,
+    )
+    draft.event(
+        "BackupProven", f"backup {proof.number}: {proof.layers} layers and {proof.relations} relations are sound"
+    )
+    return _with(state, proofs=runs, last_proven=proof)
+
+
+def _follow(draft: Draft, runs: Runs, run: Run, step: BackupJob | ProofJob, kind: type[_R]) -> tuple[Runs, _R | None]:
+    """Starts the run's job, or notes how far it is. Returns the job's report, too, if it has just succeeded."""
+    now_ms = draft.observed.now_ms
+    job = draft.observed.jobs.get(BACKUP_JOB if isinstance(step, BackupJob) else PROOF_JOB)
+    age_ms = abs(now_ms - runs.started_ms)
+    if job is None:
+        failed = [
+            it.outcome for it in draft.observed.outcomes if it.step == step and it.outcome.result is not Result.DONE
+        ]
+        if failed and age_ms >= REFUSED_MS_MAX:
+            return _ended(runs, now_ms, f"the job cannot be started: {failed[-1].message}"), None
+        draft.do(step)
+        return runs, None
+    if job.key != run.key:
+        return (_ended(runs, now_ms, "the job before it does not end") if age_ms >= START_MS_MAX else runs), None
+    waits = job.message if job.state is JobState.RUNNING else ""
+    if job.message == INTERRUPTED or (waits and runs.generation != draft.observed.generation):
+        # Neither is a failure. A changed manifest may have what the waiting job lacks.
+        return _with(runs, running=None, is_requested=True), None
+    if waits and age_ms >= START_MS_MAX:
+        return _ended(runs, now_ms, f"the job does not begin: {waits}"), None
+    if job.state is JobState.RUNNING:
+        progress = (f"waits: {waits}" if waits else job.progress)[:_MESSAGE_CHARACTERS]
+        is_news = progress != run.progress and abs(now_ms - run.progress_ms) >= PROGRESS_MS
+        return (_with(runs, running=_with(run, progress=progress, progress_ms=now_ms)) if is_news else runs), None
+    ended_ms = now_ms - job.ended_ms
+    if job.state is JobState.FAILED:
+        return _ended(runs, ended_ms, job.message or "the job failed without a message"), None
+    try:
+        return _ended(runs, ended_ms, ""), kind.model_validate_json(job.message)
+    except ValidationError:
+        return _ended(runs, ended_ms, f"the job's report is unreadable: {job.message!r}"), None
+
+
+def _ended(runs: Runs, ended_ms: int, problem: str) -> Runs:
+    failures, problem = runs.failures + 1 if problem else 0, problem[:_MESSAGE_CHARACTERS]
+    return _with(runs, running=None, ended=runs.ended + 1, ended_ms=ended_ms, failures=failures, problem=problem)
+
+
+def _with(model: _M, **changes: object) -> _M:
+    return model.model_copy(update=changes)

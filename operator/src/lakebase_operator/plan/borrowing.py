@@ -1,0 +1,34 @@
+"""Follows a lakebase that was restored from a backup until it has copied all layers, and needs the backup no longer."""
+
+from lakebase_operator.api.backup_status import Borrowing
+from lakebase_operator.plan.branch_list import metadata_server
+from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.sizes import PROGRESS_MS
+
+
+def note_borrowing(draft: Draft, log: Log) -> None:
+    """Notes how much is left to copy. Call it before `roll_out`."""
+    del log  # Only a page server knows.
+    known, now_ms = draft.stored.borrowing, draft.observed.now_ms
+    if draft.spec.bootstrap.restore is None or draft.borrows or (known is not None and known.bytes == 0):
+        return
+    last = draft.observed.page_servers.get(metadata_server(draft))
+    left = last.now.borrowed_bytes if last is not None and last.now is not None else None
+    # The end restarts the page servers, which must not hold up the first start of PostgreSQL.
+    if left is None or (left == 0 and draft.is_unprepared):
+        return
+    if known is None or left == 0 or (left != known.bytes and abs(now_ms - known.at_ms) >= PROGRESS_MS):
+        draft.note(borrowing=Borrowing(bytes=left, at_ms=now_ms))
+    if left == 0:
+        draft.event(
+            "RestoreCopied", "all layers are copied: the lakebase needs neither the backup nor its keys any more"
+        )
+
+
+def reads_backup(draft: Draft) -> bool:
+    """Whether page servers may have to read layers from the backup. Those of branches and successors share these layers."""
+    restore, known = draft.spec.bootstrap.restore, (draft.lender if draft.borrows else draft.status).borrowing
+    if restore is None:
+        return False
+    return not restore.copy_first if known is None else known.bytes > 0

@@ -1,0 +1,96 @@
+"""The command `backup` on both platforms: asks for a backup now, and perhaps for its proof, and waits for the results."""
+
+import argparse
+import uuid
+
+from lakebase_operator.api.backup_status import BackupStatus, Runs
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.backup_picture import backup_text, proof_text
+from lakebase_operator.platform.conversation import ANSWER_SECONDS, CommandFailed, Person, add_timeout
+from lakebase_operator.platform.restore_command import Restorable
+
+HELP = "make a backup now, as spec.backup declares, and wait for it"
+
+
+def add_arguments(parser: argparse.ArgumentParser) -> None:
+    """Adds the options of `backup`."""
+    parser.add_argument("--prove", action="store_true", help="then start a PostgreSQL from the backup, and check it")
+    add_timeout(parser)
+
+
+def back_up(lakebase: Restorable, person: Person, arguments: argparse.Namespace) -> None:
+    """Returns when a backup has all commits from before the command, and with --prove is proven. Raises: CommandFailed."""
+    deadline = person.seconds() + arguments.timeout
+    try:
+        state = _await_run(lakebase, person, RequestKind.BACKUP, deadline)
+        last = state.last
+        assert last is not None, "a backup has just succeeded"
+        person.tell(backup_text(last))
+        if last.warning:
+            person.remark(last.warning)
+        if state.complete_ms < last.at_ms - last.took_ms:
+            raise CommandFailed(
+                f"the backup may lack the newest commits, since members are behind or away: see `{lakebase.command('status')}`"
+            )
+        if arguments.prove:
+            proof = _await_run(lakebase, person, RequestKind.PROVE, deadline).last_proven
+            assert proof is not None, "a proof has just succeeded"
+            person.tell(proof_text(proof))
+    except KeyboardInterrupt:
+        person.remark(f"what has begun goes on without this command: `{lakebase.command('status')}` shows it")
+        raise
+
+
+def _await_run(lakebase: Restorable, person: Person, kind: RequestKind, deadline: float) -> BackupStatus:
+    """Asks for a run, and returns the state after a run that began later has succeeded. Raises: CommandFailed."""
+    what = "backup" if kind is RequestKind.BACKUP else "proof"
+    request = Request(str(uuid.uuid4()), kind, asked_ms=person.now_ms())
+    first = _state(lakebase, lakebase.read_status())
+    before = _runs(first, kind)
+    lakebase.write_request(request)
+    heard_at = person.seconds()
+    while True:
+        status = lakebase.read_status()
+        state = _state(lakebase, status)
+        runs = _runs(state, kind)
+        if state.since_ms != first.since_ms:
+            raise CommandFailed("spec.backup.to has changed meanwhile, or the status was lost: try again")
+        if _has_later_end(before, runs):
+            if runs.problem:
+                raise CommandFailed(f"the {what} failed: {runs.problem}")
+            return state
+        if runs.is_requested or runs.started_ms != before.started_ms:
+            heard_at = person.seconds()
+        if person.seconds() - heard_at > ANSWER_SECONDS:
+            raise CommandFailed(
+                "the operator has not taken up the request: does it run, or did another request replace it?"
+            )
+        waits = status.reason("NoBackupYet")
+        doing = (runs.running and runs.running.progress) or (waits and waits.message) or f"the {what} is under way"
+        if person.seconds() > deadline:
+            raise CommandFailed(f"not done within --timeout, but the {what} goes on: {doing}")
+        person.progress(doing)
+        person.pause()
+
+
+def _has_later_end(before: Runs, now: Runs) -> bool:
+    """Whether a run has ended that began after `before`. One that was running then may lack the newest commits."""
+    ended = now.ended - before.ended
+    # An interrupted run is replaced without an end of its own.
+    is_replaced = now.running is None and not now.is_requested and now.started_ms != before.started_ms
+    return ended > 1 or (ended == 1 and (before.running is None or is_replaced))
+
+
+def _state(lakebase: Restorable, status: ClusterStatus) -> BackupStatus:
+    if status.holds("Paused"):
+        raise CommandFailed(f"{lakebase.name} is paused: set spec.paused to false first")
+    if status.origin is not None:
+        raise CommandFailed(f"{lakebase.name} is a branch, and branches are not backed up")
+    if status.backup is None:
+        raise CommandFailed(f"{lakebase.name} has no place for backups: add `backup: {{to: {{url: URL}}}}` to its spec")
+    return status.backup
+
+
+def _runs(state: BackupStatus, kind: RequestKind) -> Runs:
+    return state.backups if kind is RequestKind.BACKUP else state.proofs

@@ -1,0 +1,37 @@
+"""Renders backups and proofs for a terminal; a part of `status` and `backup` on both platforms."""
+
+from rich.text import Text
+
+from lakebase_operator.api.backup_status import LastBackup, LastProof
+from lakebase_operator.moment import Backup, Moment, Proof
+from lakebase_operator.platform.conversation import size_text, time_text
+
+_BUSY = "yellow"
+
+
+def backups(moment: Moment) -> list[Text]:
+    """Renders the last backup, the last proof, and what is under way; nothing for what there is not."""
+    parts: list[Text] = []
+    if moment.borrowed_bytes:
+        parts.append(
+            Text(f"restored from a backup, of which {size_text(moment.borrowed_bytes)} are yet to be copied", _BUSY)
+        )
+    if moment.backup is not None:
+        upcoming = f"; the next at {time_text(moment.backup.next_ms)}" if moment.backup.next_ms else ""
+        parts.append(Text(backup_text(moment.backup) + upcoming))
+    if moment.proof is not None:
+        parts.append(Text(proof_text(moment.proof)))
+    return [*parts, *(Text(note, _BUSY) for note in moment.backup_notes)]
+
+
+def backup_text(backup: Backup | LastBackup) -> str:
+    """Says how far a backup reaches, and what it cost."""
+    newest = f"the commit of {backup.newest_commit}" if backup.newest_commit else f"position {backup.lsn}"
+    cost = f"{size_text(backup.bytes)}, {size_text(backup.copied_bytes)} copied in {backup.took_ms / 1000:.1f} s"
+    return f"backup {backup.number} of {time_text(backup.at_ms)}, up to {newest}\n  {cost}; {backup.kept} kept"
+
+
+def proof_text(proof: Proof | LastProof) -> str:
+    """Says what a proof has checked."""
+    checked = f"{proof.layers} layers and {proof.relations} relations in {proof.took_ms / 1000:.1f} s"
+    return f"backup {proof.number} was proven at {time_text(proof.at_ms)}: {checked}"

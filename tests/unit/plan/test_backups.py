@@ -1,0 +1,330 @@
+"""When backups and proofs run, what the status says of them, and the command that asks for one; in simulated time."""
+
+import argparse
+import json
+from dataclasses import replace
+
+import pytest
+
+from control_plane.clusters import demo
+from control_plane.scenes import acts, conditions, ended, look, ready, silent, with_status, writer_silent
+from lakebase_operator.api.backup import DAY_MS
+from lakebase_operator.api.backup_status import BackupStatus
+from lakebase_operator.api.quantities import Lsn
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.backup_times import BACKUP_GRACE_MS, BACKUP_RETRY_MS_MAX, PROOF_RETRY_MS
+from lakebase_operator.plan.backups import FAILOVER_MS_MAX, FLUSH_MS_MAX, REFUSED_MS_MAX, START_MS_MAX
+from lakebase_operator.plan.bootstrap import INTERRUPTED
+from lakebase_operator.plan.cluster import plan
+from lakebase_operator.plan.model import (
+    Applied,
+    BackupJob,
+    FlushLayers,
+    JobState,
+    ObservedJob,
+    Outcome,
+    ProofJob,
+    RemoveJob,
+    Request,
+    RequestKind,
+    Result,
+    Step,
+    Stored,
+)
+from lakebase_operator.platform.backup_command import back_up
+from lakebase_operator.platform.conversation import CommandFailed, Person
+from lakebase_operator.platform.restore_command import Restorable
+
+HOUR_MS = 3_600_000
+MIDNIGHT_MS = 20_000 * DAY_MS
+NEWEST = "2026-12-27T05:00:01.123456Z"
+READY = look(ready())
+
+
+class Scene:
+    """A ready lakebase whose members stay as they are. Jobs run until the test ends them."""
+
+    def __init__(self, **backup: object) -> None:
+        self.observed = replace(READY, now_ms=MIDNIGHT_MS)
+        self.jobs: dict[str, ObservedJob] = {}
+        self.steps: list[Step] = []
+        self.events: list[str] = []
+        self.refusal = ""
+        self._rounds = 0
+        self.ingest(1 << 40)
+        self.declare(**backup)
+
+    def declare(self, spec: dict[str, object] | None = None, /, **backup: object) -> None:
+        self.cluster = demo(**{"backup": {"to": {"url": "s3://second/demo"}, **backup}, **(spec or {})})
+        self.observed = replace(self.observed, generation=self.observed.generation + 1)
+
+    def ingest(self, lsn: int) -> None:
+        last = self.observed.page_servers["demo-ps-0"]
+        assert last.report is not None
+        last = replace(last, report=replace(last.report, ingested_lsn=Lsn(lsn)))
+        self.observed = replace(self.observed, page_servers={"demo-ps-0": last})
+
+    def request(self, request: Request) -> None:
+        self.observed = replace(self.observed, request=request)
+
+    def run(self, after_ms: int = 0) -> "Scene":
+        """Lets time pass, and then runs enough rounds for a due job to start."""
+        self.observed = replace(self.observed, now_ms=self.observed.now_ms + after_ms)
+        for _ in range(6):
+            self._rounds += 1
+            ids = tuple(f"{self._rounds}-{n}" for n in range(32))
+            decided = plan(self.cluster, replace(self.observed, jobs=dict(self.jobs), fresh_ids=ids))
+            outcomes = tuple(Applied(step, self._apply(step)) for step in acts(decided))
+            self.observed = replace(self.observed, stored=Stored(decided.status, "later"), outcomes=outcomes)
+            self.events += [event.reason for event in decided.events]
+        return self
+
+    def end(self, name: str, state: JobState, message: str) -> "Scene":
+        self.jobs[name] = replace(self.jobs[name], state=state, message=message)
+        return self.run(1)
+
+    def succeed(self, name: str, lsn: str = "FF/0") -> "Scene":
+        sizes = dict.fromkeys(("bytes", "copied_bytes", "kept", "relations", "layers", "took_ms"), 1)
+        return self.end(
+            name, JobState.SUCCEEDED, json.dumps({"number": 7, "newest_commit": NEWEST, "lsn": lsn, **sizes})
+        )
+
+    @property
+    def status(self) -> ClusterStatus:
+        assert self.observed.stored is not None
+        return self.observed.stored.status
+
+    @property
+    def state(self) -> BackupStatus:
+        assert self.status.backup is not None
+        return self.status.backup
+
+    @property
+    def reasons(self) -> list[str]:
+        return [it.reason for it in self.status.conditions if it.type.startswith("Back")]
+
+    def _apply(self, step: Step) -> Outcome:
+        self.steps.append(step)
+        if isinstance(step, RemoveJob):
+            del self.jobs[step.name]
+        elif isinstance(step, BackupJob | ProofJob):
+            if self.refusal:
+                return Outcome(Result.REFUSED, message=self.refusal)
+            name = "backup" if isinstance(step, BackupJob) else "proof"
+            assert name not in self.jobs
+            self.jobs[name] = ObservedJob(name, step.key, JobState.RUNNING)
+        return Outcome(Result.DONE)
+
+
+def proven(**backup: object) -> Scene:
+    """A lakebase just after its first backup and proof."""
+    return Scene(**backup).run().succeed("backup").succeed("proof")
+
+
+def test_first_backup_and_proof_run_at_once_and_then_nothing_is_written() -> None:
+    """A mistake in the keys should show while somebody still looks."""
+    scene = Scene().run()
+    assert (scene.reasons, scene.status.phase, scene.status.waiting) == (["NoBackupYet", "NoProofYet"], "Ready", ())
+
+    scene.succeed("backup").succeed("proof")
+
+    assert [type(step) for step in scene.steps] == [FlushLayers, BackupJob, RemoveJob, ProofJob, RemoveJob]
+    assert scene.reasons == ["BackupIsRecent", "ProofIsRecent"]
+    assert scene.state.last is not None
+    assert scene.state.last.newest_commit == NEWEST
+    assert not plan(scene.cluster, replace(scene.observed, now_ms=MIDNIGHT_MS + HOUR_MS - 1)).steps
+
+
+@pytest.mark.parametrize(("schedule", "due_ms"), [("0 */6 * * *", 6 * HOUR_MS), ("continuous", 60_000)])
+def test_backups_follow_the_schedule_and_missed_ones_count_once(schedule: str, due_ms: int) -> None:
+    """The first proof never ends here, and must not hold them up."""
+    scene = Scene(schedule=schedule).run().succeed("backup")
+
+    assert "backup" not in scene.run(due_ms - 2).jobs
+    scene.run(1).succeed("backup").run(10 * due_ms).succeed("backup")
+
+    assert (list(scene.jobs), scene.state.backups.ended, scene.events) == (["proof"], 3, ["BackedUp"])
+
+
+def test_backups_of_stuck_page_servers_are_made_but_count_as_old() -> None:
+    """They succeed, and have no new commit."""
+    scene = proven()
+    scene.ingest(0)
+
+    assert not scene.run(HOUR_MS + BACKUP_GRACE_MS).jobs
+    scene.run(FLUSH_MS_MAX).succeed("backup", lsn="0/0")
+    assert scene.run(2 * FLUSH_MS_MAX).reasons[0] == "BackupOld"
+
+    scene.ingest(1 << 40)
+    assert scene.run(BACKUP_RETRY_MS_MAX).succeed("backup").reasons[0] == "BackupIsRecent"
+
+
+def test_failed_backups_are_repeated_after_growing_pauses_or_a_changed_manifest() -> None:
+    """A daily schedule must not turn one failure into a day without a backup."""
+    scene = Scene(schedule="0 0 * * *").run()
+    for seconds in (10, 20, 40, 80, 160, 320, 600, 600):
+        assert not scene.end("backup", JobState.FAILED, "denied").run(seconds * 1000 - 1).jobs
+        assert (scene.run(1).reasons[0], scene.status.phase) == ("BackupFailed", "Ready")
+
+    scene.end("backup", JobState.FAILED, "denied").declare(prune=False)
+
+    assert scene.run().succeed("backup").reasons[0] == "BackupIsRecent"
+
+
+@pytest.mark.parametrize("report", ["", "{}", '{"number": 7'])
+def test_unreadable_report_is_a_failure(report: str) -> None:
+    """An exception in the planner would stop failovers."""
+    assert Scene().run().end("backup", JobState.SUCCEEDED, report).reasons[0] == "BackupFailed"
+
+
+def test_interrupted_or_vanished_job_runs_again_and_is_no_failure() -> None:
+    """Operators restart, and nodes are drained."""
+    scene = Scene().run().end("backup", JobState.FAILED, INTERRUPTED)
+    del scene.jobs["backup"]
+
+    assert scene.run().succeed("backup").events == ["BackedUp"]
+
+
+def test_job_that_is_refused_or_does_not_begin_fails_with_the_reason() -> None:
+    """Neither leaves a log."""
+    scene = Scene()
+    scene.refusal = "exceeded quota"
+    assert "exceeded quota" in scene.run().run(REFUSED_MS_MAX).state.backups.problem
+
+    scene = Scene().run().end("backup", JobState.RUNNING, "no such Secret")
+    assert (
+        "no such Secret"
+        in conditions(plan(scene.cluster, replace(scene.observed, jobs=scene.jobs)))["BackedUp"].message
+    )
+    assert "no such Secret" in scene.run(START_MS_MAX).state.backups.problem
+    assert not scene.jobs
+
+
+@pytest.mark.parametrize(("prove", "days"), [("daily", 1), ("weekly", 7), ("monthly", 28)])
+def test_every_table_is_checked_within_28_days(prove: str, days: int) -> None:
+    """Then the turns begin again."""
+    scene, parts = proven(prove=prove), 28 // days
+    for _ in range(parts):
+        scene.run(days * DAY_MS).succeed("proof")
+
+    checked = [step.part for step in scene.steps if isinstance(step, ProofJob)]
+    assert checked == [(part, parts) for part in (*range(1, parts + 1), 1)]
+
+
+def test_failed_proof_is_repeated_for_the_same_tables_after_a_backup() -> None:
+    """That backup replaces the copies that the proof found damaged."""
+    scene = Scene().run().succeed("backup").end("proof", JobState.FAILED, "checksum mismatch")
+    assert (list(scene.run(PROOF_RETRY_MS).jobs), scene.reasons[1]) == (["backup"], "ProofFailed")
+
+    scene.succeed("backup").succeed("proof")
+
+    assert [step.part for step in scene.steps if isinstance(step, ProofJob)] == [(1, 4), (1, 4)]
+    assert scene.reasons[1] == "ProofIsRecent"
+
+
+def test_another_url_starts_afresh_and_none_ends_all_jobs() -> None:
+    """A job for the former store must not count for the new one."""
+    scene = proven().run(HOUR_MS)
+    former = scene.jobs["backup"].key
+
+    scene.declare(to={"url": "s3://third/demo"})
+    assert scene.run().jobs["backup"].key != former
+    assert scene.reasons == ["NoBackupYet", "NoProofYet"]
+
+    scene.declare({"backup": None})
+    assert (scene.run().jobs, scene.status.backup, scene.reasons) == ({}, None, [])
+
+
+def test_conditions_age_while_the_lakebase_is_paused() -> None:
+    """A forgotten pause stops backups."""
+    scene = proven()
+    scene.declare({"paused": True})
+
+    assert (scene.run(9 * DAY_MS).reasons, scene.jobs) == (["BackupOld", "ProofOld"], {})
+
+
+def test_clock_that_was_ahead_does_not_put_backups_off() -> None:
+    """The next one would be due in a year."""
+    assert "backup" in proven().run(-365 * DAY_MS).jobs
+
+
+def test_failover_goes_first_but_a_stuck_one_does_not_stop_backups() -> None:
+    """A backup needs no primary."""
+    scene = Scene()
+    scene.observed = ended(writer_silent(silent(scene.observed, "demo-0", 5000), 5000), "demo-0")
+
+    assert not scene.run().jobs
+    assert "backup" in scene.run(FAILOVER_MS_MAX).run().jobs
+    assert scene.status.failover is not None
+
+
+def test_fenced_lakebase_takes_up_a_request_for_a_backup() -> None:
+    """People fence a lakebase before they move it elsewhere."""
+    scene = proven()
+    scene.declare({"fenced": True})
+    scene.run().request(Request("r", RequestKind.BACKUP))
+
+    assert "backup" in scene.run().jobs
+
+
+def test_lost_status_costs_one_backup() -> None:
+    """The job of the lost run is replaced."""
+    scene = proven().run(HOUR_MS)
+    scene.observed = with_status(scene.observed, backup=None)
+
+    assert scene.run().succeed("backup").reasons == ["BackupIsRecent", "NoProofYet"]
+
+
+class Waiting(Person):
+    """A person in whose every pause a second passes, and the next job ends as the test says."""
+
+    def __init__(self, scene: Scene, *ends: str) -> None:
+        self._scene, self.ends = scene, list(ends)
+        super().__init__(0)
+
+    def seconds(self) -> float:
+        return self._scene.observed.now_ms / 1000
+
+    def pause(self) -> None:
+        name = next(iter(self._scene.run(1000).jobs), "")
+        if name and self.ends:
+            end = self.ends.pop(0)
+            _ = self._scene.succeed(name, end) if "/" in end else self._scene.end(name, JobState.FAILED, end)
+
+    def back_up(self, *, prove: bool = False) -> None:
+        scene = self._scene
+        lakebase = Restorable("demo", 0, str, lambda: scene.status, lambda: scene.observed.request, scene.request)
+        back_up(lakebase, self, argparse.Namespace(prove=prove, timeout=5))
+
+
+@pytest.mark.parametrize("end", ["FF/0", "denied", INTERRUPTED])
+def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """The one that runs already lacks the commits since. A proof on request works with `prove: never`, too."""
+    person = Waiting(Scene(prove="never").run(), end, "FF/0", "FF/0")
+
+    person.back_up(prove=True)
+
+    said = capsys.readouterr().out
+    assert not person.ends
+    assert f"up to the commit of {NEWEST}" in said
+    assert "backup 7 was proven" in said
+
+
+@pytest.mark.parametrize(
+    ("spec", "ends", "message"),
+    [
+        ({}, ["denied"], "the backup failed: denied"),
+        ({}, ["FF/0", "damaged"], "the proof failed: damaged"),
+        ({}, ["0/0"], "may lack the newest commits"),
+        ({}, [], "but the backup goes on"),
+        ({"paused": True}, [], "is paused"),
+        ({"backup": None}, [], "no place for backups"),
+    ],
+)
+def test_command_says_why_it_fails(spec: dict[str, object], ends: list[str], message: str) -> None:
+    """Scripts go on to change the database if it succeeds."""
+    scene = proven()
+    scene.declare(spec)
+
+    with pytest.raises(CommandFailed, match=message):
+        Waiting(scene.run(), *ends).back_up(prove=True)
