@@ -1,4 +1,4 @@
-# An S3 server for trying Lakebase on Kubernetes: one pod, one volume, a bucket named lakebase. examples/cluster.yaml names it.
+# An S3 server for trying Lakebase on Kubernetes: one pod, one volume, the buckets lakebase and backups. The examples name it.
 # A lakebase is only as durable as its object storage: use a real store for data that you want to keep.
 apiVersion: v1
 kind: Secret
@@ -46,7 +46,7 @@ spec:
       initContainers:
         - name: bucket
           image: &image versity/versitygw:v1.8.0
-          command: [mkdir, -p, /data/lakebase]
+          command: [mkdir, -p, /data/lakebase, /data/backups]
           securityContext: &unprivileged
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}

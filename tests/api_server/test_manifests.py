@@ -85,6 +85,9 @@ def example(**changes: object) -> Document:
         ("spec.objectStorage.url", None, "spec.objectStorage.url: Required value"),
         ("spec.objectStorage.url", "http://bucket", "spec.objectStorage.url in body should match"),
         ("spec.objectStorage.url", "s3://other/demo", "the data is there: export the lakebase"),
+        ("spec.backup", {"to": {"url": "s3://b"}, "schedule": "daily"}, "spec.backup.schedule in body should match"),
+        ("spec.backup", {"to": {"url": "s3://b"}, "renewAfter": "36h"}, "write whole days"),
+        ("spec.bootstrap.restore", {"from": "s3://b"}, "write restore without initdb and import"),
         ("spec.failover.detection", "fast", "spec.failover.detection in body should match"),
         ("spec.failover.detection", "100ms", "write at least 500ms"),
         ("spec.failover.detection", "1h", "write at most 10min"),
@@ -132,6 +135,34 @@ def test_value_can_be_corrected_until_it_is_in_force(
     declared.namespace.kubectl("patch", *where, json.dumps({"status": dict.fromkeys(in_force)}))
 
     assert expected in str(refused.value)
+
+
+def test_source_of_a_restore_is_fixed_once_it_has_succeeded_but_keys_and_backups_are_not(namespace: Namespace) -> None:
+    """Keys may be rotated while layers are still being copied."""
+    namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(example_manifest("restore-from-backup.yaml")))
+
+    def patch(changes: object, *options: str) -> None:
+        namespace.kubectl("patch", "lakebase/restored", *options, "--type=merge", "--patch", json.dumps(changes))
+
+    first = {"to": {"url": "s3://first"}, "renewAfter": "20d"}
+    patch({"spec": {"bootstrap": {"restore": {"from": "s3://corrected", "number": 3}}, "backup": first}})
+    patch({"status": {"bootstrap": {"logCreated": True, "declared": True}}}, "--subresource=status")
+    patch({"spec": {"bootstrap": {"restore": {"credentials": {"secretName": "rotated"}}}}})
+    patch({"spec": {"backup": {"to": {"url": "s3://second"}}}})
+
+    with pytest.raises(CommandFailed, match=r"restore\.number: it is read once"):
+        patch({"spec": {"bootstrap": {"restore": {"number": None}}}})
+
+
+@pytest.mark.parametrize("file", ["backup.yaml", "restore-from-backup.yaml"])
+def test_pods_of_backups_and_restores_are_admitted_as_restricted(namespace: Namespace, file: str) -> None:
+    """The namespace enforces the pod security standard `restricted`."""
+    made = objects_of(parse_cluster(example_manifest(file)), namespace.name, Defaults(ENGINE_IMAGE))
+    pods = [found for found in made if found["kind"] == "Pod" and "BACKUP_" in json.dumps(found)]
+
+    said = namespace.kubectl("create", "--dry-run=server", "-f", "-", text=yaml.safe_dump_all(pods))
+
+    assert said.count("created") == 2
 
 
 def test_the_api_server_and_the_operator_read_a_manifest_alike(declared: Lakebase) -> None:

@@ -144,6 +144,7 @@ class Lakebase:
         """Creates the lakebase from examples/cluster.yaml. `spec` replaces parts of its spec; each role gets a CPU request."""
         self.namespace = namespace
         document = cast("dict[str, dict[str, object]]", yaml.safe_load((TOP / "examples" / "cluster.yaml").read_text()))
+        document["metadata"]["name"] = self.name
         document["spec"] |= spec
         for role in ("compute", "safekeepers", "pageServers"):
             document["spec"][role] = {"resources": _SHARE, **cast("Document", document["spec"][role])}

@@ -62,6 +62,16 @@ def test_history_example_changes_only_the_retention_of_the_first_example() -> No
     assert longer.spec.retention.history == 7 * 86_400_000
 
 
+def test_backup_example_adds_only_backups_to_the_first_example_and_the_restore_example_reads_them() -> None:
+    """Users apply the three files one after the other."""
+    spec, restore = read("backup.yaml").spec, read("restore-from-backup.yaml").spec.bootstrap.restore
+
+    assert spec == read("cluster.yaml").spec.model_copy(update={"backup": spec.backup})
+    assert spec.backup is not None
+    assert restore is not None
+    assert restore.storage.model_dump() == spec.backup.to.model_dump()
+
+
 @pytest.mark.parametrize("file", lakebase_examples())
 def test_example_is_valid_and_yields_pods(file: str) -> None:
     """Users copy these files."""

@@ -100,3 +100,21 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: writers are slowed, since page servers or object storage cannot follow"
           runbook_url: docs/operating.md#lakebasewritersslowed
+      - alert: LakebaseBackupOld
+        expr: |-
+          max by (namespace, cluster) (lakebase_operator_backup_overdue{kind="backup"}) == 1
+          or max by (namespace, cluster) (lakebase_operator_backup_failures{kind="backup"}) >= 3
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: backups fail or are overdue"
+          runbook_url: docs/operating.md#lakebasebackupold
+      - alert: LakebaseBackupUnproven
+        expr: |-
+          max by (namespace, cluster) (lakebase_operator_backup_overdue{kind="proof"}) == 1
+          or max by (namespace, cluster) (lakebase_operator_backup_failures{kind="proof"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the proof of its backup has failed or is overdue"
+          runbook_url: docs/operating.md#lakebasebackupunproven

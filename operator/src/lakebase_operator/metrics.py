@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
+from lakebase_operator.api.backup_status import BackupStatus
 from lakebase_operator.api.branch_status import BranchState, RestoreKind
 from lakebase_operator.api.status import ClusterStatus, FailoverCause
 from lakebase_operator.plan.model import Observed, Outcome, Plan, Result, Step
@@ -17,10 +18,11 @@ _WRITES = ("POST", "PUT", "PATCH", "DELETE")
 """HTTP methods that count as writes, as in the API server's own metrics."""
 _GLANCES = {True: "same", False: "different"}
 _RESTORED = {True: "done", False: "failed"}
+_NO_BACKUPS = BackupStatus(url="")
 
 
-class _ByMember:
-    """A gauge labelled by member. Drops the series of a member that has no value, such as the lag of a promoted replica."""
+class _ByLabel:
+    """A gauge with one label. Drops a series that has no value any more, such as the lag of a promoted replica."""
 
     def __init__(self, gauge: Gauge) -> None:
         self._gauge = gauge
@@ -41,8 +43,8 @@ class Metrics:
         def gauge(name: str, text: str, *labels: str) -> Gauge:
             return Gauge(f"{_PREFIX}_{name}", text, labels, registry=registry)
 
-        def by_member(name: str, text: str) -> _ByMember:
-            return _ByMember(gauge(name, text, "member"))
+        def by_member(name: str, text: str) -> _ByLabel:
+            return _ByLabel(gauge(name, text, "member"))
 
         self._round = Histogram(
             f"{_PREFIX}_round_seconds",
@@ -76,7 +78,7 @@ class Metrics:
         self._failover_seconds = Gauge(
             f"{_PREFIX}_last_failover_seconds", "Time of the last change of the writer", ["phase"], registry=registry
         )
-        self._condition = gauge("condition", "1: the condition is True; 0: False; -1: Unknown", "type")
+        self._condition = _ByLabel(gauge("condition", "1: the condition is True; 0: False; -1: Unknown", "type"))
         self._term = gauge("term", "The highest term granted")
         self._failover = gauge("failover_under_way", "1 while the writer changes")
         self._waiting = gauge("waiting", "Number of things that the operator waits for")
@@ -96,6 +98,13 @@ class Metrics:
         for kind in RestoreKind:
             for result in _RESTORED.values():
                 self._restores.labels(kind.value, result)
+        self._backup_overdue = gauge("backup_overdue", "1 while the last backup or proof is too old", "kind")
+        self._backup_failures = gauge("backup_failures", "Failed backups or proofs since the last success", "kind")
+        self._backup_at = gauge("backup_success_timestamp_seconds", "When a backup or proof last succeeded", "kind")
+        self._backup_seconds = gauge("backup_seconds", "Time that the last backup or proof took", "kind")
+        self._backup_complete = gauge("backup_complete_timestamp_seconds", "All earlier commits are in the last backup")
+        self._backup_bytes = gauge("backup_bytes", "Layers that the last backup needs")
+        self._borrowed = gauge("borrowed_bytes", "Layers that a restored lakebase has yet to copy from its backup")
         # The status of the previous plan; None before the first.
         self._previous: ClusterStatus | None = None
 
@@ -131,8 +140,7 @@ class Metrics:
     def planned(self, observed: Observed, plan: Plan) -> None:
         """Updates the gauges from a round's observation and plan."""
         status = plan.status
-        for condition in status.conditions:
-            self._condition.labels(condition.type).set({"True": 1, "False": 0}.get(condition.status, -1))
+        self._condition.show({each.type: {"True": 1, "False": 0}.get(each.status, -1) for each in status.conditions})
         self._term.set(status.term)
         self._failover.set(status.failover is not None)
         self._waiting.set(len(plan.waiting))
@@ -164,10 +172,21 @@ class Metrics:
             self._branches.labels(state.value).set(states.count(state))
         self._history.set(status.history.size_bytes if status.history is not None else 0)
         self._restore.set(status.restore is not None)
+        self._show_backups(status.backup or _NO_BACKUPS, observed.now_ms)
+        self._borrowed.set(status.borrowing.bytes if status.borrowing is not None else 0)
         if self._previous is not None:
             self._count_failover(self._previous, status)
             self._count_restore(self._previous, status)
         self._previous = status
+
+    def _show_backups(self, backup: BackupStatus, now_ms: int) -> None:
+        for kind, runs, last in (("backup", backup.backups, backup.last), ("proof", backup.proofs, backup.last_proven)):
+            self._backup_overdue.labels(kind).set(0 < runs.overdue_ms <= now_ms)
+            self._backup_failures.labels(kind).set(runs.failures)
+            self._backup_at.labels(kind).set(last.at_ms / 1000 if last is not None else 0)
+            self._backup_seconds.labels(kind).set(last.took_ms / 1000 if last is not None else 0)
+        self._backup_complete.set(backup.complete_ms / 1000)
+        self._backup_bytes.set(backup.last.bytes if backup.last is not None else 0)
 
     def _count_failover(self, before: ClusterStatus, status: ClusterStatus) -> None:
         """Counts a failover that is new since the previous plan. A restore brings another state's records, which are not new."""

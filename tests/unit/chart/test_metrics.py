@@ -8,8 +8,9 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from control_plane.scenes import cluster, look, ready, with_compute
+from lakebase_operator.api.backup_status import BackupStatus, Runs
 from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
-from lakebase_operator.api.status import FailoverCause, FailoverEnd, FailoverRecord, Identity
+from lakebase_operator.api.status import Condition, FailoverCause, FailoverEnd, FailoverRecord, Identity
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import Demote, Outcome, Result
@@ -126,3 +127,22 @@ def test_a_restore_is_counted_once_and_the_other_states_failovers_and_computes_a
     assert registry.get_sample_value("lakebase_operator_restores_total", {"kind": "Restore", "result": "done"}) == 1
     assert registry.get_sample_value("lakebase_operator_failovers_total", {"cause": first.cause.value}) == 0
     assert registry.get_sample_value("lakebase_operator_commit_lsn") == 0
+
+
+def test_backup_metrics_follow_the_status_and_end_with_it() -> None:
+    """Otherwise a lakebase whose backups were turned off would alert until the operator restarts."""
+    registry = CollectorRegistry()
+    metrics, observed = Metrics(registry), replace(look(ready()), now_ms=9000)
+    without = plan(cluster(), observed)
+    backup = BackupStatus(url="s3://b", backups=Runs(overdue_ms=8000), proofs=Runs(overdue_ms=9500, failures=2))
+    old = Condition(type="BackedUp", status="False", reason="BackupOld", message="")
+
+    def values(name: str) -> list[float | None]:
+        return [registry.get_sample_value(f"lakebase_operator_{name}", {"kind": kind}) for kind in ("backup", "proof")]
+
+    status = without.status.model_copy(update={"backup": backup, "conditions": (old,)})
+    metrics.planned(observed, replace(without, status=status))
+    assert (values("backup_overdue"), values("backup_failures")) == ([1, 0], [0, 2])
+    metrics.planned(observed, without)
+    assert (values("backup_overdue"), values("backup_failures")) == ([0, 0], [0, 0])
+    assert registry.get_sample_value("lakebase_operator_condition", {"type": "BackedUp"}) is None

@@ -1,4 +1,4 @@
-"""Lets the synchronous commands that both platforms share (`branch`, `restore`) call the API server."""
+"""Lets the synchronous commands that both platforms share (`backup`, `branch`, `restore`) call the API server."""
 
 import argparse
 import asyncio

@@ -11,11 +11,12 @@ from pathlib import Path
 
 from lakebase_operator.api.quantities import parse_size
 from lakebase_operator.naming import check_cluster_name
-from lakebase_operator.platform import StatusUnreadable, branch_command, restore_command
+from lakebase_operator.platform import StatusUnreadable, backup_command, branch_command, restore_command
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.credentials import NoApiServer, find_access
 from lakebase_operator.platform.reshard import HELP, TIMEOUT_SECONDS, parse_count
+from lakebase_operator.plugin.backup import backup
 from lakebase_operator.plugin.blocking import with_session
 from lakebase_operator.plugin.branch import branch
 from lakebase_operator.plugin.export import export
@@ -81,6 +82,7 @@ def _parser() -> argparse.ArgumentParser:
     added.add_argument("arguments", nargs=argparse.REMAINDER, help="arguments for psql, after --")
     branch_command.add_arguments(command("branch", partial(with_session, branch), branch_command.HELP))
     restore_command.add_arguments(command("restore", partial(with_session, restore), restore_command.HELP))
+    backup_command.add_arguments(command("backup", partial(with_session, backup), backup_command.HELP))
     added = verb("switchover", switchover, "make a replica the primary, after stopping the old primary")
     added.add_argument(
         "--to", default="", metavar="COMPUTE", help="the new primary (default: the most advanced replica)"

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping
 from typing import cast
 from urllib.parse import quote
 
+from lakebase_operator.resources.kubernetes.backup_pods import ANNOTATION_SQL
 from lakebase_operator.resources.kubernetes.meta import Object
 
 REMOVED = "(removed)"
@@ -24,7 +25,7 @@ _PUBLIC = {
 """Keys of Secrets whose values are public. Redacting them would remove all member names from a report."""
 _NOISE = {"managedFields", "kubectl.kubernetes.io/last-applied-configuration"}
 """Fields that are left out of a report, because they repeat the object's contents in another format."""
-_STATEMENTS = {"postInitSQL", "onCreateSQL"}
+_STATEMENTS = {"postInitSQL", "onCreateSQL", "sql", ANNOTATION_SQL}
 """Fields with a user's SQL, which are removed entirely: passwords can take too many forms there."""
 
 _WORD = (

@@ -4,6 +4,7 @@ import argparse
 from pathlib import Path
 
 from lakebase_operator import naming
+from lakebase_operator.api.backup import Prove
 from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
 from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ShardGrant
@@ -12,6 +13,7 @@ from lakebase_operator.plan.model import EnsureMember, Observed, StoreAnswer, St
 from lakebase_operator.plan.resharding import even_ranges
 from lakebase_operator.plugin.documents import as_yaml
 from lakebase_operator.plugin.lakebase import NotDone
+from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, proof_pod
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
 from lakebase_operator.resources.kubernetes.member import configuration, resource, safekeeper_budget, service
@@ -58,6 +60,10 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     ]
     if spec.bootstrap.import_ is None and status.identity is not None:
         found.append(import_pod(cluster, owner, status.identity, spec.page_servers.first_shards, "first", defaults))
+    if spec.backup is not None and status.identity is not None:
+        found.append(backup_pod(spec, owner, spec.backup, status.identity.cluster, "first", defaults))
+        if spec.backup.prove is not Prove.NEVER:
+            found.append(proof_pod(spec, owner, spec.backup, status.identity.cluster, "first", (1, 1), defaults))
     for step in plan(_active(cluster), _observed(cluster, Stored(status, "1"))).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)

@@ -26,6 +26,12 @@ _OWNED = (
     *("Safekeeper", "PageServerShard", "Compute", "Pod", "PersistentVolumeClaim", "ConfigMap", "Service"),
     *("EndpointSlice", "PodDisruptionBudget", "NetworkPolicy"),
 )
+_SECRET_FIELDS = (
+    "objectStorage.credentials",
+    "backup.to.credentials",
+    "bootstrap.restore.credentials",
+    "certificateAuthority",
+)
 _CALL_SECONDS = 30.0
 _CALLS_MAX = 8
 """Concurrent kubectl calls; each is a process with a connection to the API server."""
@@ -82,6 +88,18 @@ def write(path: Path, findings: Findings) -> None:
             archive.writestr(name, text)
 
 
+def named_secrets(found: Object) -> list[str]:
+    """Returns the Secrets with keys that a LakebaseCluster names. Validates nothing: a mistake may be the reason for a report."""
+    names: set[str] = set()
+    for path in _SECRET_FIELDS:
+        part = cast("Object", found["spec"])
+        for key in path.split("."):
+            part = cast("Object", part.get(key) or {})
+        if part:
+            names.add(str(part["secretName"]))
+    return sorted(names)
+
+
 async def _collect(lakebase: Lakebase, found: Object) -> Findings:
     findings = Findings(documents={"lakebase.yaml": [found]}, texts={"status.txt": as_text(found)})
     selector = lakebase.selector
@@ -98,11 +116,8 @@ async def _collect(lakebase: Lakebase, found: Object) -> Findings:
     else:
         hosts = [found]
         await _collect_branches(lakebase, findings)
-    # Read the spec without validation: an invalid manifest may be the reason for the report.
-    spec = cast("dict[str, dict[str, dict[str, str]]]", hosts[0]["spec"] if hosts else {})
-    for named in (spec.get("objectStorage", {}).get("credentials"), spec.get("certificateAuthority")):
-        if named:
-            findings.secrets += await _get(lakebase, "Secret", str(named["secretName"]), findings)
+    for name in named_secrets(hosts[0]) if hosts else ():
+        findings.secrets += await _get(lakebase, "Secret", name, findings)
     events = await _list(lakebase, "Event", lakebase.namespace, "", findings)
     findings.documents["events.yaml"] = [event for event in events if _is_about(event, lakebase.name)]
     operators = await _list(lakebase, "Pod", "", f"app.kubernetes.io/name={naming.MANAGER}", findings)

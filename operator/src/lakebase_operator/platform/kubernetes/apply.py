@@ -13,11 +13,13 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.model import (
+    BackupJob,
     DeclareDatabase,
     EnsureMember,
     ImportJob,
     Outcome,
     PointEndpoints,
+    ProofJob,
     RemoveJob,
     RemoveMember,
     RenewAuthority,
@@ -125,8 +127,12 @@ class Applier:
                 await self._put_budget(found, cluster)
             case ImportJob():
                 await self._jobs.start(cluster, step)
-            case RemoveJob():
-                await self._jobs.remove()
+            case BackupJob():
+                await self._jobs.back_up(cluster, step)
+            case ProofJob():
+                await self._jobs.prove(cluster, step)
+            case RemoveJob(name):
+                await self._jobs.remove(name)
             case DeclareDatabase():
                 await self._declare(found, cluster, step)
             case PointEndpoints(wanted):

@@ -63,6 +63,14 @@ def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluste
         raise ManifestError(
             ["spec.bootstrap.import.from: pods do not see the directories of a machine: write volumeClaim"]
         )
+    backup, restore = manifest.spec.backup, manifest.spec.bootstrap.restore
+    urls = {
+        "backup.to.url": backup.to.url if backup else "",
+        "bootstrap.restore.from": restore.source if restore else "",
+    }
+    for field, url in urls.items():
+        if url.startswith("file:"):
+            raise ManifestError([f"spec.{field}: pods do not see the directories of a machine: write a bucket's URL"])
     return manifest
 
 

@@ -1,23 +1,28 @@
-"""Runs the import job that creates a lakebase's first data, as a pod. The job for deletion is in `removal.py`."""
+"""Runs a lakebase's import, its backups and their proofs, each as a pod. The job for deletion is in `removal.py`."""
 
 from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
+from lakebase_operator.plan.model import BackupJob, ImportJob, JobState, ObservedJob, ProofJob
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, metadata
+from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.platform.kubernetes.removal import Removal
 from lakebase_operator.platform.kubernetes.writing import create
 from lakebase_operator.platform.programs import DENIED
+from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
+from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, proof_pod
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT, import_pod, reader
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
 from lakebase_operator.resources.kubernetes.pod import Defaults
 
 _MESSAGE_CHARACTERS = 500
+_POD_NAMES = {IMPORT: naming.import_job, BACKUP_JOB: naming.backup_job, PROOF_JOB: naming.proof_job}
+_ERROR = "lakebase: "
+"""The engine's last line begins with this when it has failed."""
 
 
 class Jobs:
@@ -32,16 +37,15 @@ class Jobs:
 
     def seen(self) -> dict[str, ObservedJob]:
         """Returns the state of each job."""
-        pod = self._pod()
-        job = job_of(pod, self._api.now()) if pod is not None else None
-        return {} if job is None else {IMPORT: job}
+        jobs = (job_of(pod, self._api.now()) for pod in map(self._pod, _POD_NAMES) if pod is not None)
+        return {job.name: job for job in jobs if job is not None}
 
     async def start(self, cluster: LakebaseCluster, step: ImportJob) -> None:
         """Starts the import unless one with the same key is running or has succeeded. Raises: ApiFailed.
 
         A pod that has not started is replaced if its definition changed: it may wait for ever for a wrong image or Secret.
         """
-        seen, pod = self.seen().get(IMPORT), self._pod()
+        seen, pod = self.seen().get(IMPORT), self._pod(IMPORT)
         user = reader_of(pod) if pod is not None else None
         made = import_pod(cluster, self._owner, step.identity, step.shards, step.key, self._defaults, user=user)
         document = hashed(made)
@@ -49,39 +53,57 @@ class Jobs:
             has_begun = seen.state is not JobState.RUNNING or not seen.message
             if has_begun or self._objects.has(document):
                 return
-        await self.remove()
+        await self.remove(IMPORT)
         await create(self._api, self._objects, self._owner, document)
 
-    async def remove(self) -> None:
-        """Removes the pod, if there is one. Raises: ApiFailed."""
-        pod = self._pod()
-        if pod is not None:
-            # Forced deletion is safe, because a pod on an unreachable node writes only to its own branch. For a finished pod it
-            # saves a second or two before the next pod can take the name.
-            process = process_of(pod, self._api.now())
-            force = process.abandoned or not process.running
+    async def back_up(self, cluster: LakebaseCluster, step: BackupJob) -> None:
+        """Starts a backup, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
+        made = backup_pod(cluster.spec, self._owner, step.backup, step.cluster, step.key, self._defaults)
+        await create(self._api, self._objects, self._owner, made)
+
+    async def prove(self, cluster: LakebaseCluster, step: ProofJob) -> None:
+        """Starts a proof, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
+        made = proof_pod(cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults)
+        await create(self._api, self._objects, self._owner, made)
+
+    async def remove(self, job: str) -> None:
+        """Removes a job's pod, if there is one. Raises: ApiFailed."""
+        pod = self._pod(job)
+        if pod is None:
+            return
+        # Forced deletion is safe: an import on an unreachable node writes only to its own branch, and backups and proofs may run
+        # twice at once. For a finished pod it saves a second or two before the next pod can take the name.
+        process = process_of(pod, self._api.now())
+        force = process.abandoned or not process.running
+        if force or "deletionTimestamp" not in metadata(pod):
             name, uid = str(metadata(pod)["name"]), str(metadata(pod)["uid"])
             await self._api.delete("Pod", self._owner.namespace, name, uid, force=force)
 
-    def _pod(self) -> Object | None:
-        return own(self._objects, self._owner, "Pod", naming.import_job(self._owner.name))
+    def _pod(self, job: str) -> Object | None:
+        """Returns a job's pod. A user's pod of that name may have the lakebase's label, but has not this role."""
+        pod = own(self._objects, self._owner, "Pod", _POD_NAMES[job](self._owner.name))
+        return pod if pod is not None and labels(pod).get(naming.LABEL_ROLE) == job else None
 
 
 def job_of(pod: Object, now: datetime) -> ObservedJob | None:
     """Returns the state of a pod's job; None if it must be restarted under another user ID to read its source."""
-    key, process, message = annotations(pod)[naming.ANNOTATION_REVISION], process_of(pod, now), _message(pod)
+    name, key = labels(pod)[naming.LABEL_ROLE], annotations(pod).get(naming.ANNOTATION_REVISION, "")
+    process, message = process_of(pod, now), _message(pod)
     if _end(pod).get("exitCode") == 0:
-        return ObservedJob(IMPORT, key, JobState.SUCCEEDED, message)
+        whole = str(_end(pod).get("message", "")).strip()
+        return ObservedJob(name, key, JobState.SUCCEEDED, message if name == IMPORT else whole)
     if process.abandoned:
-        return ObservedJob(IMPORT, key, JobState.FAILED, "its node does not answer")
+        return ObservedJob(name, key, JobState.FAILED, "its node does not answer")
     if process.running:
-        return ObservedJob(IMPORT, key, JobState.RUNNING, process.trouble)
-    if reader_of(pod) != _user(pod):
+        return ObservedJob(name, key, JobState.RUNNING, process.trouble)
+    if name != IMPORT:
+        message = _failure(pod)
+    elif reader_of(pod) != _user(pod):
         return None
     # Engines of version 0.1.0 report denied access only in the message.
     is_denied = _end(pod).get("exitCode") == DENIED or "check credentials" in message
     return ObservedJob(
-        IMPORT, key, JobState.FAILED, message or process.exit, ended_ms=process.ended_ms, is_denied=is_denied
+        name, key, JobState.FAILED, message or process.exit, ended_ms=process.ended_ms, is_denied=is_denied
     )
 
 
@@ -98,6 +120,16 @@ def _user(pod: Object) -> int | None:
 def _end(pod: Object) -> Object:
     """Returns the container's `terminated` state; empty if it has not terminated."""
     return cast("dict[str, Object]", container_of(pod).get("state") or {}).get("terminated", {})
+
+
+def _failure(pod: Object) -> str:
+    """Returns why a backup or a proof has failed; empty if unknown. The message is the end of the log, with its progress."""
+    end, status = _end(pod), cast("Object", pod.get("status") or {})
+    if end.get("reason") == "OOMKilled":
+        return "its pod ran out of memory: raise spec.pageServers.resources.limits.memory"
+    errors = [line for line in str(end.get("message", "")).splitlines() if line.startswith(_ERROR)]
+    # An evicted pod has the kubelet's reason in its own status.
+    return str(status.get("message") or (errors[-1] if errors else ""))[:_MESSAGE_CHARACTERS]
 
 
 def _message(pod: Object) -> str:

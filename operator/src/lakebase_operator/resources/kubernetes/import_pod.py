@@ -1,7 +1,7 @@
 """The pod that creates a lakebase, by importing a database into object storage (`docs/import-export.md`).
 
-The database is new, or lies on a volume. The pod reads such a volume as the user that owns the files: no other user may read
-them, and the policy `restricted` forbids root.
+The database is new, or lies in a backup or on a volume. The pod reads a volume as the user that owns the files: no other user
+may read them, and the policy `restricted` forbids root.
 """
 
 import re
@@ -10,15 +10,22 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster, VolumeClaimReference
 from lakebase_operator.api.status import Identity
+from lakebase_operator.resources.backup import restore_arguments
 from lakebase_operator.resources.initdb import OPTIONS
-from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes
+from lakebase_operator.resources.kubernetes.job import (
+    SCRATCH,
+    SCRATCH_MOUNTS,
+    SCRATCH_VOLUMES,
+    job_spec,
+    literal,
+    place_of_computes,
+)
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
-from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
+from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, POSTGRES_BIN
 
 IMPORT = "import"
-_SCRATCH = "/scratch"
 _SOURCE = "/source"
 
 # The operator's role is created in single-user mode, so that no server ever runs without it. `initdb` and `postgres` need the
@@ -28,10 +35,10 @@ if ! getent passwd "$(id -u)" >/dev/null; then
   echo "lakebase:x:$(id -u):$(id -g)::/nonexistent:/usr/sbin/nologin" >/tmp/passwd
   export LD_PRELOAD=libnss_wrapper.so NSS_WRAPPER_PASSWD=/tmp/passwd NSS_WRAPPER_GROUP=/etc/group
 fi
-{POSTGRES_BIN}/initdb --pgdata={_SCRATCH}/pgdata {" ".join(OPTIONS)}
-echo 'CREATE ROLE {OPERATOR_ROLE} SUPERUSER LOGIN' | {POSTGRES_BIN}/postgres --single -D {_SCRATCH}/pgdata postgres
+{POSTGRES_BIN}/initdb --pgdata={SCRATCH}/pgdata {" ".join(OPTIONS)}
+echo 'CREATE ROLE {OPERATOR_ROLE} SUPERUSER LOGIN' | {POSTGRES_BIN}/postgres --single -D {SCRATCH}/pgdata postgres
 unset LD_PRELOAD
-exec lakebase import --from-pgdata {_SCRATCH}/pgdata --scratch {_SCRATCH} "$@"
+exec lakebase import --from-pgdata {SCRATCH}/pgdata --scratch {SCRATCH} "$@"
 """
 
 # `stat` shows the owner even of a directory that the script may not enter. The import's messages go to the termination log,
@@ -46,7 +53,11 @@ if [ ! -r "$place" ] || {{ [ -d "$place" ] && [ ! -x "$place" ]; }}; then
   exit 1
 fi
 [ -w /dev/stdout ] && set -- "$@" --progress-to /dev/stdout
-exec lakebase import --from-pgdata "$pgdata" --scratch {_SCRATCH} "$@" 2>/dev/termination-log
+exec lakebase import --from-pgdata "$pgdata" --scratch {SCRATCH} "$@" 2>/dev/termination-log
+"""
+_RESTORED = f"""
+[ -w /dev/stdout ] && set -- "$@" --progress-to /dev/stdout
+exec lakebase "$@" --scratch {SCRATCH} 2>/dev/termination-log
 """
 _OWNER = re.compile(r"belongs to user ([1-9][0-9]*),")
 
@@ -72,14 +83,14 @@ def import_pod(
     declared = cluster.spec.bootstrap.import_
     claim = declared.source.volume_claim if declared is not None else None
     assert (claim is None) == (declared is None), "a manifest of Kubernetes names no other source"
-    script, given = (_FRESH, []) if claim is None else (_EXISTING, [f"{_SOURCE}/{claim.path}".rstrip("/")])
-    arguments = [*given, "--object-storage", storage.url, "--shards", str(shards)]
-    arguments += ["--cluster", identity.cluster, "--branch", identity.branch]
-    mounts: list[Object] = [{"name": "scratch", "mountPath": _SCRATCH}, {"name": "tmp", "mountPath": "/tmp"}]
-    volumes: list[Object] = [
-        {"name": "scratch", "emptyDir": {}},
-        {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},
-    ]
+    restore = cluster.spec.bootstrap.restore
+    if restore is not None:
+        script, arguments = _RESTORED, literal(restore_arguments(restore, identity, shards, storage.url))
+    else:
+        script, given = (_FRESH, []) if claim is None else (_EXISTING, [f"{_SOURCE}/{claim.path}".rstrip("/")])
+        arguments = [*given, "--object-storage", storage.url, "--shards", str(shards)]
+        arguments += ["--cluster", identity.cluster, "--branch", identity.branch]
+    mounts, volumes = list(SCRATCH_MOUNTS), list(SCRATCH_VOLUMES)
     if claim is not None:
         mounts.append({"name": "source", "mountPath": _SOURCE, "readOnly": True})
         volumes.append(_source(claim))
@@ -99,7 +110,8 @@ def import_pod(
         spec["securityContext"] = kept if user is None else {**kept, "runAsUser": user, "runAsGroup": user}
     meta = metadata(owner, name, role=IMPORT, annotations={naming.ANNOTATION_REVISION: key})
     document: Object = {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": {**spec, "volumes": volumes}}
-    return with_object_storage(document, storage)
+    document = with_object_storage(document, storage)
+    return document if restore is None else with_backup_storage(document, restore.storage)
 
 
 def _source(claim: VolumeClaimReference) -> Object:

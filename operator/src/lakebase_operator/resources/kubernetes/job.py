@@ -1,16 +1,24 @@
-"""What the pods of import, export and removal have in common. Each runs one task for a lakebase, and ends.
+"""What the pods of import, export, backup, proof and removal have in common. Each runs one task for a lakebase, and ends.
 
 They use the nodes, the image registry and the user that the manifest declares for computes. They request the resources that it
 declares for page servers, since they do similar work. So they are accepted in every namespace that accepts the members.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import cast
 
 from lakebase_operator.api.cluster import ClusterSpec, Resources
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.pod import CONTAINER_SECURITY, Defaults, pod_basics, resources
+
+SCRATCH = "/scratch"
+SCRATCH_MOUNTS: tuple[Object, ...] = ({"name": "scratch", "mountPath": SCRATCH}, {"name": "tmp", "mountPath": "/tmp"})
+SCRATCH_VOLUMES: tuple[Object, ...] = (
+    {"name": "scratch", "emptyDir": {}},
+    {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},
+)
+"""The only places that a job may write to. Both go with its pod."""
 
 _PLACE = ("affinity", "imagePullSecrets", "nodeSelector", "priorityClassName", "tolerations")
 _USER = ("runAsUser", "runAsGroup", "fsGroup")
@@ -27,6 +35,11 @@ def place(pod_spec: Mapping[str, object]) -> Object:
 def place_of_computes(spec: ClusterSpec) -> Object:
     """Returns the nodes, the image registry and the user that the manifest declares for computes."""
     return place(cast("Object", spec.overlay.compute.get("spec") or {}))
+
+
+def literal(arguments: Sequence[str]) -> list[str]:
+    """Escapes a container's arguments. The kubelet would replace `$(NAME)` by a variable, which may be a key, and `$$` by `$`."""
+    return [argument.replace("$", "$$") for argument in arguments]
 
 
 def job_spec(container: Object, declared: Resources, where: Object, defaults: Defaults) -> Object:

@@ -10,7 +10,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Resources, Volume
 from lakebase_operator.api.quantities import format_size, shortest
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
-from lakebase_operator.resources.kubernetes.object_storage import started_with, with_object_storage
+from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import overlaid, with_shortest_quantities
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
 from lakebase_operator.resources.manifest import STOP_SECONDS, Manifest, digest
@@ -77,6 +77,8 @@ class Template:
     """Further settings that a pod reads only at its start, such as the name of the Secret for object storage."""
     storage: ObjectStorage | None = None
     """None for computes: they need no object storage, and so get no credentials for it."""
+    backup: ObjectStorage | None = None
+    """For page servers: the store of `bootstrap.restore`. Not in the digest: the revision covers it while it is needed."""
 
     @property
     def digest(self) -> str:
@@ -109,7 +111,8 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
             return Template(image, declared.resources, declared.storage, defaults, overlay, read_once, storage)
         case Role.PAGE_SERVER:
             servers, overlay = spec.page_servers, spec.overlay.page_servers
-            return Template(image, servers.resources, servers.cache, defaults, overlay, read_once, storage)
+            backup = spec.bootstrap.restore.storage if spec.bootstrap.restore is not None else None
+            return Template(image, servers.resources, servers.cache, defaults, overlay, read_once, storage, backup)
         case Role.COMPUTE:
             compute = spec.compute
             of_postgres = spec.postgres.image or image
@@ -175,6 +178,9 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
     }
     if of.storage is not None:
         document = with_object_storage(document, of.storage)
+    if of.backup is not None and manifest.reads_backup:
+        # After a lost status this is asked for again, when the layers were copied and the Secrets deleted long ago.
+        document = with_backup_storage(document, of.backup, is_optional=True)
     return overlaid(document, of.overlay)
 
 

@@ -1,0 +1,89 @@
+"""The pods that make a backup and prove it (`docs/backups.md`). The pod that restores one is in `import_pod.py`.
+
+Each pod leaves its report in its termination message, and its progress in its log.
+"""
+
+from collections.abc import Sequence
+from typing import cast
+
+from lakebase_operator import naming
+from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB, create_arguments, prove_arguments
+from lakebase_operator.resources.kubernetes.job import (
+    SCRATCH,
+    SCRATCH_MOUNTS,
+    SCRATCH_VOLUMES,
+    job_spec,
+    literal,
+    place_of_computes,
+)
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
+from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.site import PodSite
+
+ANNOTATION_SQL = f"{naming.API_GROUP}/verify-sql"
+"""On a proof's pod: `backup.verify.sql`. The kubelet makes a file of it, so that no shell ever sees the text."""
+_SQL_DIRECTORY = "/etc/lakebase-verify"
+_SQL_FILE = "verify.sql"
+_STOP_SECONDS = 5
+"""Both jobs may be killed at any moment, so a drain need not wait for them."""
+_SCRIPT = f"""
+[ -w /dev/stdout ] && set -- "$@" --progress-to /dev/stdout
+exec lakebase "$@" --scratch {SCRATCH} --report /dev/termination-log
+"""
+
+
+def backup_pod(spec: ClusterSpec, owner: Owner, backup: Backup, cluster: str, key: str, defaults: Defaults) -> Object:
+    """Returns the pod of a backup, which has the keys to both stores. cluster: the lakebase's UUID; key: identifies the run."""
+    arguments = create_arguments(backup, owner.name, cluster, spec.object_storage.url)
+    container = _container(BACKUP_JOB, defaults.engine_image, arguments)
+    notes = {naming.ANNOTATION_REVISION: key}
+    meta = metadata(owner, naming.backup_job(owner.name), role=BACKUP_JOB, annotations=notes)
+    return with_backup_storage(
+        with_object_storage(_pod(spec, meta, container, defaults), spec.object_storage), backup.to
+    )
+
+
+def proof_pod(
+    spec: ClusterSpec, owner: Owner, backup: Backup, cluster: str, key: str, part: tuple[int, int], defaults: Defaults
+) -> Object:
+    """Returns the pod of a proof. Arguments are those of `backup_pod`, and the part of the tables to check.
+
+    It has the computes' image, for their extensions and locales. It has nothing of the first store, so it cannot depend on that.
+    """
+    arguments = prove_arguments(backup, spec, cluster, part, f"{_SQL_DIRECTORY}/{_SQL_FILE}")
+    arguments += [f"--postgres-bin={PodSite.postgres_bin_dir}", f"--vfs-library={PodSite.vfs_library}"]
+    container = _container(PROOF_JOB, spec.postgres.image or defaults.engine_image, arguments)
+    notes, volumes = {naming.ANNOTATION_REVISION: key}, list[Object]()
+    if backup.verify is not None:
+        notes[ANNOTATION_SQL] = backup.verify.sql
+        file = {"path": _SQL_FILE, "fieldRef": {"fieldPath": f"metadata.annotations['{ANNOTATION_SQL}']"}}
+        volumes.append({"name": "verify", "downwardAPI": {"items": [file]}})
+        container["volumeMounts"] = [*SCRATCH_MOUNTS, {"name": "verify", "mountPath": _SQL_DIRECTORY, "readOnly": True}]
+    meta = metadata(owner, naming.proof_job(owner.name), role=PROOF_JOB, annotations=notes)
+    return with_backup_storage(_pod(spec, meta, container, defaults, volumes), backup.to)
+
+
+def _container(job: str, image: str, arguments: Sequence[str]) -> Object:
+    return {
+        "name": job,
+        "image": image,
+        "command": ["sh", "-ceu", _SCRIPT, job],
+        "args": literal(arguments),
+        "volumeMounts": list(SCRATCH_MOUNTS),
+    }
+
+
+def _pod(
+    spec: ClusterSpec, meta: Object, container: Object, defaults: Defaults, volumes: Sequence[Object] = ()
+) -> Object:
+    where = place_of_computes(spec)
+    # Only the rules about nodes apply. A rule that keeps computes apart would leave no node for a job that runs beside them.
+    affinity = cast("Object", where.pop("affinity", None) or {})
+    if "nodeAffinity" in affinity:
+        where["affinity"] = {"nodeAffinity": affinity["nodeAffinity"]}
+    job = job_spec(container, spec.page_servers.resources, where, defaults)
+    job |= {"terminationGracePeriodSeconds": _STOP_SECONDS, "volumes": [*SCRATCH_VOLUMES, *volumes]}
+    return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": job}

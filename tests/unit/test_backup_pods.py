@@ -1,0 +1,215 @@
+"""The pods of backups, proofs and restores: which keys each gets, and how the operator reads their results."""
+
+import asyncio
+import json
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import cast
+
+import pytest
+
+from control_plane.clusters import demo
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.manifest import ManifestError
+from lakebase_operator.api.status import Identity, ShardGrant
+from lakebase_operator.plan.model import BackupJob, JobState, ProofJob
+from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.platform.kubernetes.documents import read_manifest
+from lakebase_operator.platform.kubernetes.jobs import Jobs, job_of
+from lakebase_operator.platform.kubernetes.objects import Objects, annotations, metadata
+from lakebase_operator.plugin.redaction import Redaction
+from lakebase_operator.plugin.render import objects_of
+from lakebase_operator.plugin.report import named_secrets
+from lakebase_operator.resources.kubernetes.backup_pods import ANNOTATION_SQL
+from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.resources.kubernetes.pod import Defaults, pod, template
+from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.pageserver import page_server
+from lakebase_operator.resources.site import Role
+from lakebase_testing.api_in_memory import ApiInMemory, served
+
+OWNER = Owner("demo", "shop", "u")
+DEFAULTS = Defaults("engine")
+SQL = "SELECT $$it's $(HOME)$$ <> 'hunter2'"
+
+
+def store(name: str) -> Object:
+    """The settings of a store, each of which contains its name."""
+    secrets = {"credentials": {"secretName": f"{name}-keys"}, "certificateAuthority": {"secretName": f"{name}-ca"}}
+    return {"endpoint": f"https://{name}", **secrets}
+
+
+FIRST: Object = {"url": "s3://near/demo", "serviceAccountName": "near-role", **store("near")}
+BACKUP: Object = {"to": {"url": "s3://remote/demo", **store("remote")}, "verify": {"sql": SQL}}
+RESTORE: Object = {"restore": {"from": "s3://origin/demo", **store("origin")}}
+CLUSTER = demo(objectStorage=FIRST, backup=BACKUP, bootstrap=RESTORE)
+
+
+def pods(cluster: LakebaseCluster = CLUSTER) -> dict[str, Object]:
+    """The pods of a new lakebase, by name."""
+    made = objects_of(cluster, "shop", DEFAULTS)
+    return {str(metadata(found)["name"]): found for found in made if found["kind"] == "Pod"}
+
+
+def container(document: Object) -> dict[str, list[object]]:
+    """A pod's own container."""
+    return cast("dict[str, list[dict[str, list[object]]]]", document["spec"])["containers"][0]
+
+
+def variables(document: Object) -> dict[str, str]:
+    """The variables that a pod's manifest sets."""
+    return {each["name"]: each["value"] for each in cast("list[dict[str, str]]", container(document)["env"])}
+
+
+def as_stored(cluster: LakebaseCluster) -> Object:
+    """The manifest as the API server returns it."""
+    return cluster.model_dump(mode="json", by_alias=True, exclude_none=True)
+
+
+@pytest.mark.parametrize(
+    ("name", "stores"),
+    [
+        ("demo-backup", ["near", "remote"]),
+        ("demo-proof", ["remote"]),
+        ("demo-import", ["near", "origin"]),
+        ("demo-ps-0", ["near", "origin"]),
+        ("demo-sk-0", ["near"]),
+        ("demo-0", []),
+    ],
+)
+def test_each_pod_knows_only_the_stores_that_it_needs(name: str, stores: list[str]) -> None:
+    """A member that was broken into must not be able to destroy the backups."""
+    text = json.dumps(pods()[name])
+
+    assert [each for each in ("near", "remote", "origin") if each in text] == stores
+
+
+def test_backup_pod_keeps_the_settings_of_the_two_stores_apart() -> None:
+    """Both Secrets have the same key names."""
+    found = pods()["demo-backup"]
+
+    assert container(found)["envFrom"] == [
+        {"secretRef": {"name": "near-keys"}},
+        {"prefix": "BACKUP_", "secretRef": {"name": "remote-keys"}},
+    ]
+    assert variables(found) == {
+        "AWS_ENDPOINT_URL": "https://near",
+        "BACKUP_AWS_ENDPOINT_URL": "https://remote",
+        "BACKUP_AWS_PROFILE": "",
+        "SSL_CERT_FILE": "/etc/lakebase-object-storage/ca.crt",
+        "SSL_CERT_DIR": "/etc/ssl/certs:/etc/lakebase-backup-storage",
+    }
+    assert cast("Object", found["spec"])["serviceAccountName"] == "near-role"
+
+
+def test_backup_with_only_a_role_does_not_go_to_the_first_stores_endpoint() -> None:
+    """The engine falls back to the first store's settings if no variable has the prefix."""
+    backup = {"to": {"url": "s3://remote/demo", "serviceAccountName": "remote-role"}}
+
+    found = pods(demo(objectStorage=FIRST, backup=backup))["demo-backup"]
+
+    assert any(name.startswith("BACKUP_AWS_") for name in variables(found))
+    assert cast("Object", found["spec"])["serviceAccountName"] == "remote-role"
+
+
+def test_declaring_backups_changes_no_other_pod() -> None:
+    """A changed pod would restart."""
+    without, found = pods(demo(objectStorage=FIRST)), pods(demo(objectStorage=FIRST, backup=BACKUP))
+
+    assert {name: found[name] for name in without} == without
+
+
+def test_page_server_has_the_backups_keys_only_while_it_reads_the_backup() -> None:
+    """And it starts without them, because they may be gone when a lost status asks for them again."""
+    shard, of = (
+        ShardGrant(shard=0, begin=0, end=1 << 32, generation=1),
+        template(CLUSTER.spec, Role.PAGE_SERVER, DEFAULTS),
+    )
+    manifest = page_server(CLUSTER, Identity(cluster="c", branch="b"), shard, (), PodSite("s3://near/demo"))
+
+    reading = pod(replace(manifest, reads_backup=True), OWNER, of)
+
+    assert "origin" not in json.dumps(pod(manifest, OWNER, of))
+    assert json.dumps(reading).count('"optional": true') == 2
+
+
+def test_users_text_reaches_the_engine_unchanged() -> None:
+    """The kubelet expands `$(NAME)` and `$$` in arguments."""
+    found = pods(demo(backup={**BACKUP, "to": {"url": "s3://remote/$(HOME)"}}))["demo-proof"]
+
+    assert annotations(found)[ANNOTATION_SQL] == SQL
+    assert "--from=s3://remote/$$(HOME)" in container(found)["args"]
+
+
+def test_proof_has_the_image_and_nodes_of_computes_but_may_run_beside_one() -> None:
+    """With a compute on each node, their required anti-affinity would keep every backup and proof pending."""
+    overlay = {"compute": {"spec": {"affinity": {"nodeAffinity": {"a": 1}, "podAntiAffinity": {"b": 2}}}}}
+
+    found = pods(demo(backup=BACKUP, overlay=overlay, postgres={"image": "with-extensions"}))["demo-proof"]
+
+    assert cast("Object", found["spec"])["affinity"] == {"nodeAffinity": {"a": 1}}
+    assert str(container(found)["image"]) == "with-extensions"
+
+
+@pytest.mark.parametrize(
+    ("end", "of_pod", "state", "message"),
+    [
+        ({"exitCode": 0, "message": "r" * 900 + "\n"}, "", JobState.SUCCEEDED, "r" * 900),
+        ({"exitCode": 1, "message": "10 %\nlakebase: damaged\n20 %\n"}, "", JobState.FAILED, "lakebase: damaged"),
+        ({"exitCode": 1, "message": "lakebase: belongs to user 7, "}, "", JobState.FAILED, "lakebase: belongs to"),
+        ({"exitCode": 137, "message": "10 %\n"}, "", JobState.FAILED, "exit status 137"),
+        ({"exitCode": 137, "reason": "OOMKilled"}, "", JobState.FAILED, "its pod ran out of memory"),
+        ({"exitCode": 137, "message": "10 %\n"}, "The node was low on disk", JobState.FAILED, "The node was low"),
+    ],
+    ids=["report", "error", "like an import's error", "killed", "memory", "evicted"],
+)
+def test_result_is_read_from_the_pod(end: Object, of_pod: str, state: JobState, message: str) -> None:
+    """A report stays whole, and a failure is told without the progress lines around it."""
+    found = pods()["demo-proof"]
+    metadata(found)["uid"] = "v"
+    found["status"] = {"message": of_pod, "containerStatuses": [{"name": "proof", "state": {"terminated": end}}]}
+
+    job = job_of(found, datetime.now(UTC))
+
+    assert job is not None
+    assert (job.name, job.state) == ("proof", state)
+    assert job.message.startswith(message)
+
+
+def test_backup_and_proof_start_once_and_are_removed_separately() -> None:
+    """Steps may be repeated or late, and a proof may run through many backups."""
+    server, backup = ApiInMemory(), CLUSTER.spec.backup
+    assert backup is not None
+
+    async def whole() -> dict[str, str]:
+        async with served(server.answer) as access:
+            api = Api(access)
+            jobs = Jobs(api, Objects(api, (), lambda found, is_gone: None), OWNER, DEFAULTS)
+            for key in ("first", "late"):
+                await jobs.back_up(CLUSTER, BackupJob(backup, "c", key))
+                await jobs.prove(CLUSTER, ProofJob(backup, "c", key, (1, 4)))
+            seen = {name: job.key for name, job in jobs.seen().items()}
+            await jobs.remove("backup")
+            await api.close()
+            return seen
+
+    assert asyncio.run(whole()) == {"backup": "first", "proof": "first"}
+    left = [metadata(found) for found in server.objects.values()]
+    assert [meta["name"] for meta in left if "deletionTimestamp" not in meta] == ["demo-proof"]
+
+
+@pytest.mark.parametrize(
+    "spec", [{"backup": {"to": {"url": "file:///scratch/b"}}}, {"bootstrap": {"restore": {"from": "file:///b"}}}]
+)
+def test_directory_is_refused_as_a_backup(spec: Object) -> None:
+    """A backup into the pod's own file system would succeed, and vanish with the pod."""
+    with pytest.raises(ManifestError, match="write a bucket's URL"):
+        read_manifest(as_stored(demo(**spec)))
+
+
+def test_report_for_support_hides_the_backups_keys_and_the_users_sql() -> None:
+    """The report removes the contents of the Secrets that it knows."""
+    cleaned = [Redaction([]).document(found) for found in (as_stored(CLUSTER), pods()["demo-proof"])]
+
+    assert named_secrets(as_stored(CLUSTER)) == ["near-keys", "origin-keys", "remote-keys"]
+    assert "hunter2" not in json.dumps(cleaned)
