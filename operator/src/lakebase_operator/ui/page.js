@@ -138,7 +138,7 @@ function notes(lakebase) {
     if (member.note) found.push(`${member.name}: ${member.note}`);
   }
   found.push(...lakebase.branches.filter((branch) => branch.note).map((branch) => `${branch.name}: ${branch.note}`));
-  return [...new Set([...found, ...lakebase.waiting])];
+  return [...new Set([...found, ...lakebase.waiting, ...lakebase.backup_notes])];
 }
 
 // --- History, restores and branches ------------------------------------------------------------------------------------
@@ -172,6 +172,18 @@ function pastLines({ origin, history, restore, kept }) {
   return lines;
 }
 
+function backupLines({ backup, proof, borrowed_bytes }) {
+  const lines = [];
+  if (borrowed_bytes) lines.push(`Restored from a backup, of which ${bytes(borrowed_bytes)} are yet to be copied.`);
+  if (backup) {
+    const newest = backup.newest_commit ? `the commit of ${timeOf(Date.parse(backup.newest_commit))}` : `position ${backup.lsn}`;
+    const next = backup.next_ms ? ` The next is due at ${timeOf(backup.next_ms)}.` : "";
+    lines.push(`Backup ${backup.number} of ${timeOf(backup.at_ms)} reaches to ${newest}, and has ${bytes(backup.bytes)}; ${backup.kept} kept.${next}`);
+  }
+  if (proof) lines.push(`Backup ${proof.number} was proven at ${timeOf(proof.at_ms)}: ${proof.layers} layers and ${proof.relations} relations.`);
+  return lines;
+}
+
 function makeBranch() {
   const name = element("th");
   name.scope = "row";
@@ -194,6 +206,9 @@ function showPast(lakebase) {
   const lines = pastLines(lakebase);
   byId("past-section").hidden = lines.length === 0;
   keyed(byId("past"), lines, (line) => line, () => element("li"), text);
+  const backups = backupLines(lakebase);
+  byId("backups-section").hidden = backups.length === 0;
+  keyed(byId("backups"), backups, (line) => line, () => element("li"), text);
   byId("branches-section").hidden = lakebase.branches.length === 0;
   keyed(byId("branches"), lakebase.branches, (branch) => branch.name, makeBranch, showBranch);
 }
