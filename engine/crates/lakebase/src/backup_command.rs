@@ -12,7 +12,7 @@ use remote_storage::RemoteStorage;
 use serde_json::json;
 
 use crate::{
-    CommandResult, restore_command, store,
+    CommandResult, prove_command, restore_command, store,
     transfer_progress::{ProgressArguments, with_progress},
 };
 
@@ -30,6 +30,8 @@ pub(crate) enum Command {
     },
     /// Remove what no kept backup needs; for backups that are made with --no-prune
     Prune(PruneArguments),
+    /// Read all of a backup, start a temporary PostgreSQL from it, and check its tables
+    Prove(prove_command::Arguments),
     /// Make a new lakebase of a backup, as `lakebase import` does of a PGDATA
     Restore(restore_command::Arguments),
 }
@@ -107,6 +109,7 @@ pub(crate) fn run(command: &Command) -> CommandResult {
         Command::Create(arguments) => create(arguments),
         Command::List { source, json } => list(source, *json),
         Command::Prune(arguments) => prune(arguments),
+        Command::Prove(arguments) => prove_command::run(arguments),
         Command::Restore(arguments) => restore_command::run(arguments),
     }
 }

@@ -19,6 +19,7 @@ mod log_command;
 mod membership;
 mod mounted_backup;
 mod process;
+mod prove_command;
 mod quorum;
 mod remove_command;
 mod restore_command;

@@ -1,0 +1,155 @@
+//! Proves a backup: reads all of it, restores it into a temporary lakebase, and has that PostgreSQL check its tables.
+//!
+//! It promises that the restore is the one that users run, and that every process it starts ends with it. It may not talk to the
+//! lakebase that was backed up or to its store, and writes to the backup's store only a hold and marks of damage. All calls block.
+//!
+//! For users: `docs/backup-proofs.md`. Read next: `copies.rs`, `temporary.rs`, `databases.rs`.
+
+mod configuration;
+mod copies;
+mod databases;
+mod findings;
+mod logins;
+mod part;
+mod processes;
+mod session;
+mod temporary;
+
+use std::{fmt::Display, path::PathBuf, time::Duration};
+
+use backup_store::{BackupError, Backups, Damage, ReadingHold, Record, Summary};
+use pgtypes::ClusterId;
+use transfer::Progress;
+
+pub use crate::part::Part;
+use crate::{copies::Copies, databases::Databases, temporary::Temporary};
+
+/// How often to look whether a process is ready or has ended, and whether the user has interrupted.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// How often the newest backup may be replaced and forgotten before it is held. Then the proof fails.
+const HOLD_ATTEMPTS_MAX: u32 = 3;
+
+/// Why a backup is not proven. Errors of its store keep their type, which decides the exit status.
+pub type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// What to prove, and how. All paths are absolute.
+pub struct Proof {
+    /// URL of the backup's store.
+    pub from: String,
+    /// The lakebase that was backed up; `None` for the only one there.
+    pub of: Option<ClusterId>,
+    /// `None` for the newest backup.
+    pub number: Option<u64>,
+    /// Which tables, and which layers of other backups, have their turn.
+    pub part: Part,
+    pub postgres: Postgres,
+    /// The user's statements, and the database that they run in.
+    pub sql: Option<String>,
+    pub database: String,
+    pub scratch: PathBuf,
+}
+
+/// How PostgreSQL runs, as in the table `[postgres]` of `compute.toml`.
+pub struct Postgres {
+    pub bin_dir: PathBuf,
+    pub vfs_library: PathBuf,
+    pub user: Option<String>,
+    pub parameters: Vec<(String, String)>,
+}
+
+/// A backup in which nothing wrong was found, and how much was checked.
+pub struct Proven {
+    pub backup: Summary,
+    pub relations: u64,
+    pub layers: usize,
+}
+
+/// Proves a backup. Every finding is written to standard error.
+///
+/// # Errors
+/// The first finding, or why the proof could not be made, as one line of bounded length.
+pub fn prove(proof: &Proof, progress: &dyn Progress) -> Result<Proven, Failure> {
+    let backups = Backups::open(&proof.from, proof.of)?;
+    let (record, _hold) = hold(&backups, proof.number)?;
+    let lakebase = Temporary::prepare(proof, progress)?;
+    examine(proof, &backups, &record, &lakebase, progress).map_err(|error| {
+        if progress.is_interrupted() {
+            return BackupError::Interrupted.into();
+        }
+        lakebase.show_logs();
+        if error.is::<BackupError>() { error } else { findings::last_line(&error.to_string()).into() }
+    })
+}
+
+fn hold(backups: &Backups, number: Option<u64>) -> Result<(Record, ReadingHold), BackupError> {
+    let mut attempt = 1;
+    loop {
+        let record = backups.record(number)?;
+        match backups.hold_for_reading(&record) {
+            Err(BackupError::NoBackup(_)) if attempt < HOLD_ATTEMPTS_MAX => attempt += 1,
+            hold => return Ok((record, hold?)),
+        }
+    }
+}
+
+fn examine(
+    proof: &Proof,
+    backups: &Backups,
+    record: &Record,
+    lakebase: &Temporary<'_>,
+    progress: &dyn Progress,
+) -> Result<Proven, Failure> {
+    let backup = record.summary();
+    let name = format!("backup {}", backup.number);
+    let copies = Copies { backups, record, scratch: lakebase.private_directory(), progress };
+    let own = copies.check_own()?;
+    // PostgreSQL is started from a damaged backup, too: only its catalogs have the names of tables.
+    let started = lakebase.start(proof, backups.cluster(), backup.number);
+    let databases = started.and_then(|candidates| Databases::open(lakebase, &candidates));
+    if let Err(error) = &databases {
+        eprintln!("found: {name} does not start: {error}");
+    }
+    fail_on(&describe(&own.damaged, databases.as_ref().ok())).context(&name)?;
+    let databases = databases.context(format!("{name} does not start"))?;
+    let checked = databases.check(proof.part, progress).context(&name)?;
+    fail_on(&checked.findings).context(&name)?;
+    if let Some(sql) = &proof.sql {
+        databases.verify(&proof.database, sql).context(format!("{name}: your SQL"))?;
+    }
+    let older = copies.check_older(proof.part)?;
+    fail_on(&describe(&older.damaged, Some(&databases)))
+        .context(format!("{name} is sound, but not backup {}", findings::list(&older.affected)))?;
+    Ok(Proven { backup, relations: checked.relations, layers: own.layers + older.layers })
+}
+
+/// A finding for each damaged copy.
+fn describe(damaged: &[Damage], databases: Option<&Databases<'_>>) -> Vec<String> {
+    let files = damaged.iter().flat_map(|damage| &damage.keys).filter_map(|key| findings::file_of(*key)).collect();
+    let tables = databases.map(|databases| databases.table_names(&files)).unwrap_or_default();
+    damaged.iter().map(|damage| findings::of_damage(damage, &tables)).collect()
+}
+
+/// Shows all findings, and returns the first as the error.
+fn fail_on(findings: &[String]) -> Result<(), String> {
+    findings.iter().for_each(|finding| eprintln!("found: {}", findings::printable(finding)));
+    match findings {
+        [] => Ok(()),
+        [only] => Err(only.clone()),
+        [first, ..] => Err(format!("{} findings, the first: {first}", findings.len())),
+    }
+}
+
+fn check_interrupted(progress: &dyn Progress) -> Result<(), BackupError> {
+    if progress.is_interrupted() { Err(BackupError::Interrupted) } else { Ok(()) }
+}
+
+/// Puts what was being done, or to what, before the text of an error.
+trait Context<T> {
+    fn context(self, what: impl Display) -> Result<T, Failure>;
+}
+
+impl<T, E: Display> Context<T> for Result<T, E> {
+    fn context(self, what: impl Display) -> Result<T, Failure> {
+        self.map_err(|error| format!("{what}: {error}").into())
+    }
+}

@@ -1,0 +1,116 @@
+//! The command `lakebase backup prove`.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Instant,
+};
+
+use backup_proof::{Part, Postgres, Proof, Proven};
+use serde_json::json;
+
+use crate::{
+    CommandResult,
+    backup_command::{Source, write_report},
+    transfer_progress::{ProgressArguments, with_progress},
+};
+
+#[derive(clap::Args)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    source: Source,
+    /// Which backup; the newest without it
+    #[arg(long, value_name = "N")]
+    number: Option<u64>,
+    /// Directory with the `postgres` program
+    #[arg(long, value_name = "DIR")]
+    postgres_bin: PathBuf,
+    /// Path of liblakebase_vfs.so
+    #[arg(long, value_name = "FILE")]
+    vfs_library: PathBuf,
+    /// System user that PostgreSQL runs as; root must give one
+    #[arg(long, value_name = "USER")]
+    postgres_user: Option<String>,
+    /// Check only the Kth of N parts of the tables, and of the layers that only older backups have
+    #[arg(long, value_name = "K/N", default_value = "1/1")]
+    part: Part,
+    /// File with your own statements. An error fails the proof, and so does a boolean that is false or null
+    #[arg(long, value_name = "FILE")]
+    sql: Option<PathBuf>,
+    /// Database that --sql runs in
+    #[arg(long, value_name = "NAME", default_value = "postgres")]
+    database: String,
+    /// A setting of PostgreSQL that the database needs, such as shared_preload_libraries; may be repeated
+    #[arg(long = "parameter", value_name = "NAME=VALUE", value_parser = parse_parameter)]
+    parameters: Vec<(String, String)>,
+    /// Directory for the temporary lakebase: 2 GiB of caches, and what its PostgreSQL writes
+    #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir())]
+    scratch: PathBuf,
+    /// File that gets the result as JSON
+    #[arg(long, value_name = "FILE")]
+    report: Option<PathBuf>,
+    #[command(flatten)]
+    progress: ProgressArguments,
+}
+
+pub(crate) fn run(arguments: &Arguments) -> CommandResult {
+    let began = Instant::now();
+    // Find mistakes now: PostgreSQL starts only after all layers are read, which may take hours.
+    check_user(arguments.postgres_user.as_deref())?;
+    existing("--postgres-bin", &arguments.postgres_bin.join("postgres"))?;
+    let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("--sql: {}: {error}", path.display()));
+    let proof = Proof {
+        from: arguments.source.from.clone(),
+        of: arguments.source.of,
+        number: arguments.number,
+        part: arguments.part,
+        postgres: Postgres {
+            bin_dir: existing("--postgres-bin", &arguments.postgres_bin)?,
+            vfs_library: existing("--vfs-library", &arguments.vfs_library)?,
+            user: arguments.postgres_user.clone(),
+            parameters: arguments.parameters.clone(),
+        },
+        sql: arguments.sql.as_deref().map(read).transpose()?,
+        database: arguments.database.clone(),
+        scratch: existing("--scratch", &arguments.scratch)?,
+    };
+    let Proven { backup, relations, layers } =
+        with_progress(&arguments.progress, move |progress| backup_proof::prove(&proof, progress))?
+            .map_err(|failure| -> Box<dyn std::error::Error> { failure })?;
+    let took = began.elapsed();
+    println!(
+        "backup {} is proven: {layers} layers and {relations} relations in {:.1} s",
+        backup.number,
+        took.as_secs_f64()
+    );
+    let report = json!({
+        "number": backup.number,
+        "newest_commit": backup.newest_commit,
+        "relations": relations,
+        "layers": layers,
+        "took_ms": took.as_millis(),
+    });
+    write_report(arguments.report.as_deref(), &report)
+}
+
+fn parse_parameter(text: &str) -> Result<(String, String), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    compute_postgres::settings::check_parameter(name, value)?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn check_user(name: Option<&str>) -> CommandResult {
+    match name {
+        None if fs::metadata("/proc/self")?.uid() == 0 => Err("PostgreSQL refuses root: give --postgres-user".into()),
+        Some(name) if compute_postgres::find_user(name)?.is_none() => {
+            Err(format!("--postgres-user: there is no system user {name:?}").into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The absolute path of a file or directory that has to exist.
+fn existing(option: &str, path: &Path) -> Result<PathBuf, String> {
+    fs::canonicalize(path).map_err(|error| format!("{option}: {}: {error}", path.display()))
+}
