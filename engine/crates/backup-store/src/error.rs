@@ -57,11 +57,6 @@ impl BackupError {
     pub fn is_not_found(&self) -> bool {
         matches!(self, BackupError::Storage { source, .. } if source.is_not_found())
     }
-
-    /// Whether the keys lack a right.
-    pub fn is_denied(&self) -> bool {
-        matches!(self, BackupError::Storage { source, .. } if source.is_denied())
-    }
 }
 
 /// Waits for a request. Its error names the store, since there are two.

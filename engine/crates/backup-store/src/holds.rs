@@ -23,7 +23,7 @@ pub struct Hold {
     pub expires: i64,
 }
 
-/// Holds a backup until it is dropped, unless the keys may only read.
+/// Holds a backup until it is dropped, unless its store takes no writes.
 #[derive(Debug)]
 #[must_use]
 pub struct ReadingHold {
@@ -47,11 +47,9 @@ impl Backups {
     pub fn hold_for_reading(&self, record: &Record) -> Result<ReadingHold, BackupError> {
         let (backup, holder) = (record.summary().number, ClusterId(uuid::Uuid::new_v4().into_bytes()));
         let hold = Hold { backup, holder, expires: Time::now().unix_seconds() + READING_SECONDS };
-        let hold = match self.put_hold(hold) {
-            Err(error) if error.is_denied() => None,
-            put => put.map(|()| Some(hold))?,
-        };
-        let guard = ReadingHold { backups: self.clone(), hold };
+        // A store that is full, or keys that may only read, must not prevent a restore.
+        let put = self.put_hold(hold).inspect_err(|error| tracing::info!(%error, "the backup is read without a hold"));
+        let guard = ReadingHold { backups: self.clone(), hold: put.is_ok().then_some(hold) };
         match self.is_kept(backup) {
             // A damaged newest record stops all removals, and must not keep older backups from being read.
             Ok(true) | Err(BackupError::Record { .. }) => Ok(guard),
@@ -75,7 +73,7 @@ impl Backups {
 }
 
 impl ReadingHold {
-    /// `false` if the keys may only read.
+    /// `false` if the store took no hold.
     pub fn is_held(&self) -> bool {
         self.hold.is_some()
     }

@@ -79,7 +79,7 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
         Some(_) if arguments.copy_first => Copying::First,
         Some(hold) if hold.is_held() => Copying::Behind,
         Some(_) => {
-            progress.wait("these keys cannot keep the backup from removal, so all layers are copied first");
+            progress.wait("the backup's store takes no hold against removal, so all layers are copied first");
             Copying::First
         }
     };

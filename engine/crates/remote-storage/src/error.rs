@@ -106,7 +106,9 @@ impl From<object_store::Error> for AttemptError {
     fn from(error: object_store::Error) -> Self {
         use object_store::Error;
         let text = with_cause(&error);
-        let code = element(&text, "Code");
+        // S3 answers a deletion with a code for each key, which `object_store` quotes without its element.
+        let of_deletion = || Some(text.split_once("(code: ")?.1.split_once(')')?.0);
+        let code = element(&text, "Code").or_else(of_deletion);
         if code.is_some_and(|code| NO_BUCKET.contains(&code)) {
             return AttemptError::Rejected(shortened(&text));
         }
@@ -238,6 +240,16 @@ mod tests {
         assert!(matches!(error("404 page not found\n"), AttemptError::Temporary(_)));
         assert!(matches!(error(""), AttemptError::NotFound));
         assert!(matches!(error("<Error><Code>NoSuchKey</Code></Error>"), AttemptError::NotFound));
+    }
+
+    /// Regression: keys that may not delete were retried for a minute.
+    #[test]
+    fn denied_deletion_is_not_retried() {
+        let source = "DeleteObjects request failed for key k: Access Denied. (code: AccessDenied)".into();
+        assert!(matches!(
+            AttemptError::from(object_store::Error::Generic { store: "S3", source }),
+            AttemptError::Denied(_)
+        ));
     }
 
     #[test]
