@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 from bench import (
     append,
+    backups,
     branches,
     bulk_load,
     cold_start,
@@ -57,6 +58,8 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "branch_large": (("R-branch-5GB",), branches.measure_large),
     "restore": (("R-restore",), branches.measure_restore),
     "idle_branches": (("R-idle-memory", "R-idle-commits", "R-idle-each"), branches.measure_idle),
+    "backups": (("K-first", "K-incremental", "K-commits"), backups.measure),
+    "backup_restores": (("K-restore",), backups.measure_restores),
     "endpoint": (("dsn-reads", "dsn-tpcb"), endpoint.measure),
     "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure_pooled),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
@@ -73,7 +76,15 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
 LONG: Sequence[str] = (
     ()
     if os.environ.get("LAKEBASE_BENCH_LARGE")
-    else ("cold_start_large", "reshard_large", "branch_large", "idle_branches", "bulk_load")
+    else (
+        "cold_start_large",
+        "reshard_large",
+        "branch_large",
+        "idle_branches",
+        "backups",
+        "backup_restores",
+        "bulk_load",
+    )
 )
 _ON_DISK = "/var/tmp"
 

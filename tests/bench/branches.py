@@ -40,7 +40,7 @@ def measure() -> list[Row]:
 def measure_large() -> list[Row]:
     """The duration of a branch of 5 GB, and its ratio to that of the smaller database."""
     small = _small_seconds()
-    with _lakebase(LARGE_SCALE) as lakebase:
+    with pgbench_lakebase(LARGE_SCALE) as lakebase:
         large = _branch_seconds(lakebase)
     pairs = list(zip(large, small, strict=True))
     ratio = compare("R-branch-5GB-ratio", "a branch of 5 GB ÷ of 0.5 GB", "s", pairs, 1.2, "lower")
@@ -50,7 +50,7 @@ def measure_large() -> list[Row]:
 def measure_restore() -> list[Row]:
     """The longest time without an acknowledged commit, for clients that reconnect at once."""
     gaps: dict[str, list[float]] = {"restore": [], "undo": []}
-    with _lakebase(SCALE) as lakebase, Inserters(lakebase.dsn) as inserters:
+    with pgbench_lakebase(SCALE) as lakebase, Inserters(lakebase.dsn) as inserters:
         for _ in range(ROUNDS):
             with lakebase.connect() as connection:
                 position = str(value(connection, "select pg_current_wal_flush_lsn()::text"))
@@ -78,7 +78,7 @@ def measure_restore() -> list[Row]:
 
 def measure_idle() -> list[Row]:
     """Memory of idle branches, and their parent's commits: before they are made, with them, and after they are deleted."""
-    with _lakebase(SCALE) as lakebase:
+    with pgbench_lakebase(SCALE) as lakebase:
         _commit_rates(lakebase)  # Fills the compute's cache.
         before = _commit_rates(lakebase)
         hold(_SETTLE_SECONDS)
@@ -111,7 +111,7 @@ def _duration(row_id: str, gigabytes: str, seconds: list[float]) -> Row:
 
 
 @contextmanager
-def _lakebase(scale: int) -> Generator[LocalLakebase]:
+def pgbench_lakebase(scale: int) -> Generator[LocalLakebase]:
     """A lakebase of one shard, with pgbench's tables in the database `postgres`."""
     with LocalLakebase(shards=1, up=False) as lakebase:
         with pgbench_database(scale, ("grant select on pgbench_accounts to public",)) as database:
@@ -128,7 +128,7 @@ def _lakebase(scale: int) -> Generator[LocalLakebase]:
 @cache
 def _small_seconds() -> list[float]:
     """Two parts need these durations; they are measured once."""
-    with _lakebase(SCALE) as lakebase:
+    with pgbench_lakebase(SCALE) as lakebase:
         return _branch_seconds(lakebase)
 
 
@@ -136,7 +136,7 @@ def _branch_seconds(lakebase: LocalLakebase) -> list[float]:
     """Times branches of now up to a row of the large table. The parent has just written, so it has to flush for each."""
     seconds: list[float] = []
     for n in range(ROUNDS):
-        pgbench(_parent(lakebase), "--no-vacuum", "--transactions=200")
+        pgbench(pgbench_dsn(lakebase), "--no-vacuum", "--transactions=200")
         began_at = time.monotonic()
         branch = lakebase.branch(f"b{n}")
         with psycopg.connect(branch.dsn(), dbname="postgres") as connection:
@@ -148,7 +148,8 @@ def _branch_seconds(lakebase: LocalLakebase) -> list[float]:
     return seconds
 
 
-def _parent(lakebase: LocalLakebase) -> str:
+def pgbench_dsn(lakebase: LocalLakebase) -> str:
+    """The superuser's connection string for the database with pgbench's tables."""
     return superuser_dsn(lakebase.directory, lakebase.status().primary, "postgres")
 
 
@@ -159,7 +160,7 @@ def _await_rows(inserters: Inserters) -> None:
 
 def _commit_rates(lakebase: LocalLakebase) -> list[float]:
     options = ("--no-vacuum", "--protocol=prepared", "--client=4", f"--time={COMMIT_SECONDS}")
-    return [round(pgbench(_parent(lakebase), *options).tps) for _ in range(COMMIT_ROUNDS)]
+    return [round(pgbench(pgbench_dsn(lakebase), *options).tps) for _ in range(COMMIT_ROUNDS)]
 
 
 def _memory_mib(lakebase: LocalLakebase) -> float:
