@@ -826,7 +826,7 @@ spec:
                     type: integer
                     format: int64
                   completeMs:
-                    description: Every commit that was acknowledged before this time is in the last backup; 0 if no such time is known.
+                    description: When the last backup began that got every commit that members had reported by then; 0 if none has.
                     type: integer
                     format: int64
                   last:

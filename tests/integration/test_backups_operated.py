@@ -1,0 +1,97 @@
+"""Backups that a manifest declares, and a restore from them after the loss of everything else, with real processes."""
+
+import shutil
+import time
+from datetime import datetime
+from pathlib import Path
+
+import psycopg
+import pytest
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.down import left_behind
+from lakebase_operator.platform.local.members import MARK
+from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.local import LocalLakebase, superuser_dsn
+from lakebase_testing.postgres import value
+from lakebase_testing.waiting import wait_for
+
+KEY = "BACKUP_AWS_SECRET_ACCESS_KEY"
+# The wall clock may be slewed against the monotonic one while the test runs.
+CLOCK_SECONDS = 0.05
+
+
+def key_holders(lakebase: LocalLakebase) -> set[str]:
+    """The members that have a process with the backups' key."""
+    files = lakebase.directory.supervisor
+    environments = [procfs.environment(process.pid) for process in left_behind(files)]
+    return {mark[0] for each in environments if KEY in each and (mark := files.read_mark(each[MARK]))}
+
+
+def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_that_its_status_named(
+    tmp_path: Path,
+) -> None:
+    """The restored lakebase then must neither act for the original nor depend on the backup."""
+    backups, keys = tmp_path / "backups", {KEY: "unused"}
+    with LocalLakebase(up=False, environment=keys) as first:
+        first.change(backup={"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"})
+        first.up()
+        dsn = first.dsn()
+        with first.connect() as connection:
+            create_table(connection)
+        with psycopg.connect(superuser_dsn(first.directory, first.status().primary), autocommit=True) as connection:
+            connection.execute("create role reader login password 'kept'")
+            connection.execute(
+                "create subscription s connection 'host=/nonexistent' publication p with (connect = false)"
+            )
+            connection.execute("alter subscription s enable")
+        with Inserters(lambda: dsn) as inserters:
+            wait_for("100 ids", lambda: inserters.count() >= 100)
+            before_request, epoch = inserters.ids(), time.time() - time.monotonic()
+            first.command("backup")
+            backed_up_at = time.monotonic()
+            wait_for("50 ids after the backup", lambda: len(inserters.sent_after(backed_up_at)) >= 50)
+            assert first.condition("BackedUp") == "True/BackupIsRecent"
+            assert key_holders(first) == {"operator"}
+
+            shutil.rmtree((first.directory.root / "objects").rename(first.root / "lost"))
+            state = first.status().backup
+            first.kill_everything()
+    assert state is not None
+    assert state.last is not None
+    newest_at = datetime.fromisoformat(state.last.newest_commit).timestamp() - epoch
+
+    with LocalLakebase(up=False, shards=1, environment=keys) as second:
+        verify = {"sql": f"select count(*) >= {len(before_request)} from acknowledged"}
+        second.change(
+            bootstrap={"restore": {"from": f"file://{backups}"}},
+            backup={"to": {"url": f"file://{tmp_path}/later"}, "verify": verify},
+        )
+        second.up()
+
+        with second.connect() as connection:
+            found = stored_ids(connection)
+            assert value(connection, "select not subenabled and subslotname is null from pg_subscription")
+        promised = {each.id for each in inserters.acknowledged() if each.received_at < newest_at - CLOCK_SECONDS}
+        assert before_request | promised <= found
+        assert found.isdisjoint(each.id for each in inserters.sent_after(newest_at + CLOCK_SECONDS))
+        assert inserters.ids() - found, "the load did not outlast the backup"
+        psycopg.connect(make_conninfo(second.dsn(), user="reader", password="kept")).close()
+        with pytest.raises(psycopg.OperationalError, match="password"):
+            psycopg.connect(make_conninfo(second.dsn(), password=conninfo_to_dict(dsn)["password"]))
+
+        second.wait_status("all layers to be copied", lambda status: status.borrowing and status.borrowing.bytes == 0)
+        wait_for("the page server to lose the key", lambda: key_holders(second) == {"operator"})
+        shutil.rmtree(backups)
+        second.wait_status("the first proof", lambda status: status.backup and status.backup.proofs.ended, 240)
+        assert second.condition("BackupProven") == "True/ProofIsRecent"
+        assert "was proven" in second.command("status").stdout
+        # Without their caches, the page server and the compute can read only what the new object storage has.
+        status = second.status()
+        second.command("kill", f"demo-ps-{status.shards[0].shard}", "--lose-disk")
+        second.command("kill", "primary", "--lose-disk")
+        second.wait_failover(status.term)
+        second.wait_ready()
+        with second.connect() as connection:
+            assert stored_ids(connection) == found
