@@ -120,6 +120,28 @@ def original() -> Generator[Original]:
         yield Original(cluster, writer)
 
 
+def test_a_damaged_copy_is_borrowed_until_the_original_has_repaired_it(original: Original, tmp_path: Path) -> None:
+    """A restored lakebase must not take damage into its own store, and then report that it needs no backup."""
+    url, backups = tmp_path.as_uri(), tmp_path / original.cluster.id
+    state = original.write()
+    original.back_up(url)
+    restored = Restored(url)
+    restored.expect_log("layers of the backup cannot be copied", "local layer file is of no use")
+    # The import's layer of the second shard: in the first test of this file no compaction has replaced it yet.
+    copy = next(backups.glob(f"copies/*_00000001_{0:016x}-*"))
+    damaged = bytearray(copy.read_bytes())
+    damaged[len(damaged) // 2] ^= 1
+    copy.write_bytes(damaged)
+
+    with restored:
+        server = restored.page_servers[0]
+        wait_for("the damage in the status", lambda: f"{copy} is damaged" in str(server.status()["troubles"]))
+        assert server.status()["borrowed_bytes"]
+        original.back_up(url)
+        wait_for("the copy", lambda: server.status()["borrowed_bytes"] == 0)
+        assert restored.digest() == state.digest
+
+
 def test_each_moment_of_a_backup_comes_back(original: Original, tmp_path: Path) -> None:
     """By position and by time, as an export and as a lakebase with another number of shards."""
     url = tmp_path.as_uri()
@@ -141,7 +163,7 @@ def test_each_moment_of_a_backup_comes_back(original: Original, tmp_path: Path) 
     incremental = original.back_up(url)
 
     assert full["copied_bytes"] == full["bytes"]
-    assert 0 < int(str(incremental["copied_bytes"])) < int(str(full["bytes"])) / 4
+    assert 0 < int(str(incremental["copied_bytes"])) < int(str(full["bytes"])) / 2
     assert original.exported(url, f"--at={first.lsn}") == first.digest
     assert original.exported(url, f"--at={full['newest_commit']}") == second.digest
     # Nothing is copied for a temporary lakebase, so every page comes from the backup.

@@ -18,13 +18,20 @@ pub struct Choice {
 /// Chooses among `backups`, oldest first. Only the layers can tell whether the history of the chosen one reaches back to a time.
 ///
 /// # Errors
-/// `Refused` if no backup has the moment.
+/// `Refused` if no backup has the moment, or a restore in place makes it ambiguous.
 pub fn choose(backups: &[Summary], at: Moment) -> Result<Choice, BackupError> {
     match at {
         Moment::Position(lsn) => {
-            let found = backups.iter().rfind(|backup| (backup.oldest_lsn..=backup.lsn).contains(&lsn));
+            let mut found = backups.iter().rev().filter(|backup| (backup.oldest_lsn..=backup.lsn).contains(&lsn));
             let text = format!("no backup has position {lsn}: `lakebase backup list` shows the positions of each");
-            found.map(|backup| Choice { number: backup.number, at: Some(at) }).ok_or(BackupError::Refused(text))
+            let newest = found.next().ok_or(BackupError::Refused(text))?;
+            match found.find(|other| other.branched != newest.branched) {
+                None => Ok(Choice { number: newest.number, at: Some(at) }),
+                Some(other) => Err(BackupError::Refused(format!(
+                    "backups {} and {} have position {lsn}, with a restore in place between them: name the backup's number, too",
+                    other.number, newest.number
+                ))),
+            }
         }
         Moment::Time(time) => {
             let time = Time::of_postgres(time);
@@ -36,6 +43,13 @@ pub fn choose(backups: &[Summary], at: Moment) -> Result<Choice, BackupError> {
                     "{time} is after the newest commit that is backed up ({newest}): name no moment to get all that there is"
                 )));
             };
+            if let Some(branched) = backup.branched.filter(|branched| time < *branched) {
+                return Err(BackupError::Refused(format!(
+                    "the restore in place at {branched} may have taken back the commits before {time}: restore an earlier backup by \
+                     its number, or add the number {} to get what that restore has left of this time",
+                    backup.number
+                )));
+            }
             Ok(Choice { number: backup.number, at: (backup.newest_commit != Some(time)).then_some(at) })
         }
     }
@@ -49,9 +63,11 @@ mod tests {
 
     #[test]
     fn moment_is_taken_from_a_backup_that_has_it_or_refused() {
-        let backups = [(1, 0, 10), (2, 5, 20), (3, 25, 30)].map(|(number, oldest, end)| {
-            let created = Time::of_postgres(end as i64);
-            Summary { number, created, oldest_lsn: Lsn(oldest), lsn: Lsn(end), newest_commit: Some(created), bytes: 0 }
+        // The last backup follows a restore in place to position 26, at the time 35.
+        let backups = [(1, 0, 10), (2, 5, 20), (3, 25, 30), (4, 25, 40)].map(|(number, oldest, end)| {
+            let (created, branched) = (Time::of_postgres(end as i64), (number == 4).then(|| Time::of_postgres(35)));
+            let (oldest_lsn, lsn) = (Lsn(oldest), Lsn(end));
+            Summary { number, created, branched, oldest_lsn, lsn, newest_commit: Some(created), bytes: 0 }
         });
         for (at, number_and_is_whole) in [
             (Moment::Position(Lsn(7)), Some((2, false))),
@@ -59,7 +75,10 @@ mod tests {
             (Moment::Time(7), Some((1, false))),
             (Moment::Time(20), Some((2, true))),
             (Moment::Time(21), Some((3, false))),
+            (Moment::Position(Lsn(30)), None),
             (Moment::Time(31), None),
+            (Moment::Time(36), Some((4, false))),
+            (Moment::Time(41), None),
         ] {
             let chosen = choose(&backups, at).ok().map(|choice| (choice.number, choice.at.is_none()));
             assert_eq!(number_and_is_whole, chosen, "{at:?}");

@@ -94,7 +94,8 @@ impl Run<'_> {
     fn round(&self) -> Result<Record, BackupError> {
         // The last backup is read before the lakebase, so that a higher number never has an earlier state.
         let last = self.backups.newest()?;
-        let record = self.plan(last.as_ref(), Snapshot::read(&self.create.source, self.backups.cluster)?)?;
+        let (snapshot, branched) = Snapshot::read(&self.create.source, self.backups.cluster)?;
+        let record = self.plan(last.as_ref(), snapshot, branched)?;
         self.copy_missing(&record)?;
         if last.as_ref() != Some(&record) {
             self.backups.commit(&record)?;
@@ -103,9 +104,9 @@ impl Run<'_> {
     }
 
     /// The record that follows `last`, or `last` itself if it has all of `snapshot`.
-    fn plan(&self, last: Option<&Record>, snapshot: Snapshot) -> Result<Record, BackupError> {
+    fn plan(&self, last: Option<&Record>, snapshot: Snapshot, branched: Option<Time>) -> Result<Record, BackupError> {
         let Create { name, keep, renew_after, .. } = self.create;
-        let summary = snapshot.summary(last.map_or(1, |last| last.summary().number + 1), Time::now());
+        let summary = snapshot.summary(last.map_or(1, |last| last.summary().number + 1), Time::now(), branched);
         let made = self.began.unix_seconds();
         let is_fresh = |copy: &StoredCopy| renew_after.is_none_or(|age| made - copy.made < age.as_secs() as i64);
         let reusable = last.into_iter().flat_map(Record::copies).filter(is_fresh);

@@ -55,7 +55,15 @@ mod tests {
         let mut kept = Vec::new();
         for number in 0..74 * 4 + 2 {
             let created = Time::of_postgres(number as i64 * 6 * 3_600_000_000);
-            kept.push(Summary { number, created, oldest_lsn: Lsn(0), lsn: Lsn(0), newest_commit: None, bytes: 0 });
+            kept.push(Summary {
+                number,
+                created,
+                branched: None,
+                oldest_lsn: Lsn(0),
+                lsn: Lsn(0),
+                newest_commit: None,
+                bytes: 0,
+            });
             kept = keep.apply(&kept);
         }
         kept.iter().map(|backup| backup.created.to_string()[5..13].to_owned()).collect()

@@ -33,6 +33,9 @@ pub struct Summary {
     /// Counts the backups of a lakebase, from 1.
     pub number: u64,
     pub created: Time,
+    /// When a restore in place made its log; `None` for the first log. Different logs use the same positions and times for
+    /// different states.
+    pub branched: Option<Time>,
     /// Every position from `oldest_lsn` to `lsn` can be restored.
     #[serde(with = "text")]
     pub oldest_lsn: Lsn,
@@ -128,6 +131,11 @@ impl Time {
     /// From microseconds since 2000.
     pub(crate) fn of_postgres(time: i64) -> Time {
         Time(DateTime::from_timestamp_micros(time.saturating_add(POSTGRES_EPOCH)).unwrap_or(DateTime::<Utc>::MAX_UTC))
+    }
+
+    /// From a time in the branch list, where 0 is none.
+    pub fn of_unix_ms(time: u64) -> Option<Time> {
+        DateTime::from_timestamp_millis(time.try_into().ok()?).filter(|_| time != 0).map(Time)
     }
 
     pub(crate) fn unix_seconds(self) -> i64 {

@@ -155,20 +155,30 @@ impl Loan {
     /// Copies one layer to the lakebase's store.
     ///
     /// # Errors
-    /// A store fails, or the backup lacks the layer.
+    /// A store fails, or the backup's copy is missing or damaged.
     pub fn copy(&self, copy: &StoredCopy, scratch: &Path) -> Result<(), BackupError> {
-        let fetch = || Download::fetch(&self.backups.storage, &copy.name.key(self.backups.cluster), copy, scratch);
-        let mut download = fetch()?;
-        if download.check().is_err() {
-            // If a second read is damaged too, the backup has nothing better, and the layer's other blocks are still of use.
-            download = fetch()?;
-            match download.check() {
-                Err(BackupError::Damaged(damage)) => tracing::error!(%damage, "a layer of the backup is damaged"),
-                checked => checked?,
-            }
-        }
+        let download = Download::fetch(&self.backups.storage, &copy.name.key(self.backups.cluster), copy, scratch)?;
+        download.check()?;
         let key = copy.name.layer_key(self.cluster);
         if download.upload(&self.storage, &key)? { Ok(()) } else { Err(ShardError::LayerDiffers { key }.into()) }
+    }
+
+    /// Like [`Loan::copy`], for a lakebase that runs. A missing or damaged copy is no error once no manifest names its layer.
+    ///
+    /// # Errors
+    /// As [`Loan::copy`].
+    pub fn copy_if_needed(&self, copy: &StoredCopy, scratch: &Path) -> Result<(), BackupError> {
+        let fault = match self.copy(copy, scratch) {
+            Err(fault) if fault.is_not_found() || matches!(fault, BackupError::Damaged(_)) => fault,
+            copied => return copied,
+        };
+        // If the original still runs, its next backup may repair the copy.
+        if let Err(error) = self.backups.mark_damaged(copy) {
+            tracing::info!(%error, "a damaged copy in the backup stays unmarked");
+        }
+        let lists = BranchLists::new(self.storage.clone(), self.cluster);
+        let named = block_on(lists.named_layers(&block_on(lists.current())?))?;
+        if named.contains_key(&copy.name.layer) { Err(fault) } else { Ok(()) }
     }
 
     /// Makes the lakebase independent of the backup. Call it only when all of [`Loan::missing`] is copied.

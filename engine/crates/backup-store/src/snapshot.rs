@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use layers::{HashRange, LayerId, Manifest, ShardGeneration, ShardId, derive};
 use pgtypes::{ClusterId, LogId};
-use remote_storage::{BranchLists, ClusterDescription, RemoteStorage, ShardMaps, ShardStore, block_on};
+use remote_storage::{BranchError, BranchLists, ClusterDescription, RemoteStorage, ShardMaps, ShardStore, block_on};
 use shard::KeptFiles;
 use shardstore::{ShardMap, Span};
 
@@ -27,8 +27,11 @@ pub struct Snapshot {
 
 impl Snapshot {
     /// Reads the newest manifests. Even that of a replaced owner has only committed WAL; its layers may be gone, like any others.
-    pub(crate) fn read(storage: &RemoteStorage, cluster: ClusterId) -> Result<Snapshot, BackupError> {
-        let description = block_on(BranchLists::new(storage.clone(), cluster).description(None))?;
+    /// Also returns [`Summary::branched`].
+    pub(crate) fn read(storage: &RemoteStorage, cluster: ClusterId) -> Result<(Snapshot, Option<Time>), BackupError> {
+        let list = block_on(BranchLists::new(storage.clone(), cluster).current())?;
+        let main = list.made(list.main).map_err(BranchError::from)?;
+        let description = block_on(ClusterDescription::get(storage, cluster))?.of_branch(main);
         let log = description.log();
         let read_map = || block_on(ShardMaps::new(storage.clone(), log).current(&description));
         let map = read_map()?;
@@ -47,7 +50,8 @@ impl Snapshot {
         let mut manifest =
             Manifest { sequence: 1, next_layer: u64::MAX, map_version: 0, knows_branches: true, ..whole };
         manifest.layers.sort_unstable_by_key(|layer| layer.piece());
-        Ok(Snapshot { description: ClusterDescription { shards: vec![WHOLE.into()], ..description }, manifest, files })
+        let description = ClusterDescription { shards: vec![WHOLE.into()], ..description };
+        Ok((Snapshot { description, manifest, files }, Time::of_unix_ms(main.created_ms)))
     }
 
     /// Each layer once, with the length of its file.
@@ -55,12 +59,12 @@ impl Snapshot {
         self.manifest.layers.iter().map(|layer| (layer.id, layer.file_bytes)).collect()
     }
 
-    pub(crate) fn summary(&self, number: u64, created: Time) -> Summary {
+    pub(crate) fn summary(&self, number: u64, created: Time, branched: Option<Time>) -> Summary {
         let Manifest { horizon, through, .. } = self.manifest;
         // PostgreSQL takes a commit's time before it writes the record, so all that was acknowledged by then is earlier in the log.
         let newest_commit = (through.commit_timestamp != 0).then(|| Time::of_postgres(through.commit_timestamp));
         let bytes = self.layers().values().sum();
-        Summary { number, created, oldest_lsn: horizon, lsn: through.record_end, newest_commit, bytes }
+        Summary { number, created, branched, oldest_lsn: horizon, lsn: through.record_end, newest_commit, bytes }
     }
 }
 

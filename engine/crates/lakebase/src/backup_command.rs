@@ -188,7 +188,7 @@ fn list(source: &Source, as_json: bool) -> CommandResult {
         }
         println!("lakebase {cluster} {}", name.escape_debug());
         println!("{:>6}  {:19}  {:27}  {:>12}  POSITIONS", "NUMBER", "MADE (UTC)", "NEWEST COMMIT", "SIZE");
-        for backup_store::Summary { number, created, oldest_lsn, lsn, newest_commit, bytes } in kept {
+        for backup_store::Summary { number, created, oldest_lsn, lsn, newest_commit, bytes, .. } in kept {
             let commit = newest_commit.map_or_else(|| "-".to_owned(), String::from);
             println!("{number:>6}  {created:.19}  {commit:27}  {:>12}  {oldest_lsn} to {lsn}", mebibytes(bytes));
         }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use backup_store::{Backups, ReadingHold, Record, choose};
+use backup_store::{Backups, ReadingHold, Record, Summary, choose};
 use pgtypes::ClusterId;
 use remote_storage::{ClusterDescription, RemoteStorage};
 use transfer::{Scratch, export::Moment};
@@ -29,7 +29,9 @@ impl ChosenBackup {
     pub(crate) fn choose(backups: Backups, number: Option<u64>, at: Option<Moment>) -> Result<ChosenBackup, Failure> {
         let record = backups.record(number)?;
         let Some(at) = at else { return Ok(ChosenBackup { backups, record, at }) };
-        let choice = choose(&if number.is_some() { vec![record.summary()] } else { record.kept }, at)?;
+        // A number settles which log is meant.
+        let named = Summary { branched: None, ..record.summary() };
+        let choice = choose(&if number.is_some() { vec![named] } else { record.kept }, at)?;
         Ok(ChosenBackup { record: backups.record(Some(choice.number))?, backups, at: choice.at })
     }
 

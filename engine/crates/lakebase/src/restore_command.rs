@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use backup_store::{Copying, Restore};
+use backup_store::{Copying, Restore, Time};
 use layers::{HashRange, ShardId};
 use pgtypes::{BranchId, ClusterId, LogId};
 use remote_storage::{ClusterDescription, RemoteStorage, block_on};
@@ -89,10 +89,11 @@ fn restore(arguments: &Arguments, progress: &dyn Progress) -> Result<ClusterDesc
     let (branch, shards) = stored_shards::branch(&mounted, log.branch, chosen.at, spans, progress)
         .map_err(|failure| chosen.explain(failure))?;
     let (lsn, scratch) = (branch.lsn, arguments.scratch.clone());
+    let commit = Time::of_unix_ms(branch.commit_ms).map_or_else(String::new, |time| format!(", last commit {time}"));
     let restore = Restore { storage, cluster: log.cluster, branch, shards, copying, scratch };
     let description = chosen.backups.restore(&chosen.record, restore, progress)?;
     let (number, of) = (chosen.record.summary().number, chosen.backups.cluster());
-    eprintln!("lakebase: backup {number} of lakebase {of} is restored as of {lsn}");
+    eprintln!("lakebase: backup {number} of lakebase {of} is restored as of {lsn}{commit}");
     Ok(description)
 }
 

@@ -9,13 +9,15 @@ use remote_storage::Borrowed;
 
 use crate::owner::Owner;
 
-/// Pause after a failure, and while another page server copies.
-const PAUSE: Duration = Duration::from_secs(5);
+/// Pause after a failure, and while another page server copies. It doubles, since each attempt reads a damaged layer again.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(300);
 
 const TROUBLE: &str = "layers of the backup cannot be copied";
 
 /// Returns when the lakebase borrows nothing, which for most lakebases is at once. Only shards with hash 0 look.
 pub async fn copy_borrowed(owner: Rc<Owner>) {
+    let mut pause = PAUSE;
     while owner.range().begin == 0 {
         match attempt(&owner).await {
             Ok(()) => owner.solved(TROUBLE),
@@ -25,9 +27,10 @@ pub async fn copy_borrowed(owner: Rc<Owner>) {
             }
             Err(error) => owner.report(TROUBLE, &error),
         }
-        if owner.borrowed_bytes.get() == Some(0) || !owner.pause(PAUSE).await {
+        if owner.borrowed_bytes.get() == Some(0) || !owner.pause(pause).await {
             return;
         }
+        pause = (pause * 2).min(PAUSE_MAX);
     }
 }
 
@@ -55,7 +58,7 @@ async fn attempt(owner: &Owner) -> Result<(), Box<dyn std::error::Error>> {
         // The scratch file needs room on the disk, which cached layers may have filled.
         owner.files.reserve(copy.bytes)?;
         // One lost layer must not keep the others in the backup.
-        match behind(&loan, move |loan| loan.copy(&copy, &scratch)).await {
+        match behind(&loan, move |loan| loan.copy_if_needed(&copy, &scratch)).await {
             Ok(()) => left -= copy.bytes,
             Err(error) => {
                 owner.report(TROUBLE, &error);

@@ -18,7 +18,7 @@ use crate::{
     config::Config,
     data_dir::DataDir,
     flush,
-    moment::Wanted,
+    moment::{Wanted, unix_ms},
     server, start,
     start_error::{StartError, doing},
     storage,
@@ -83,7 +83,9 @@ pub fn branch_stored(
             Wanted::Time(time) => owner.position_of(time).await.map_err(refusal)?,
             Wanted::Newest => owner.ingested(),
         };
-        let new = NewBranch { name: String::new(), lsn, commit_ms: 0, shards, keeps_history: false, expires_ms: 0 };
+        // The time is only shown, so a restore goes on without it.
+        let commit_ms = owner.commit_time_at(lsn).await.ok().flatten().map_or(0, unix_ms);
+        let new = NewBranch { name: String::new(), lsn, commit_ms, shards, keeps_history: false, expires_ms: 0 };
         let branch = owner.new_branch(id, new).await.map_err(refusal)?;
         let parents = [layers::Manifest::clone(&owner.manifest())];
         let shards = owner.first_shards(&branch, &parents).await.map_err(refusal)?;

@@ -133,7 +133,22 @@ impl BranchLists {
     /// # Errors
     /// A manifest or shard map is damaged, or see [`StorageError`].
     pub async fn alone_bytes(&self, list: &BranchList) -> Result<BTreeMap<BranchId, u64>, ShardError> {
-        // The bytes of each layer, and the branch that names it if there is only one.
+        let layers = self.named_layers(list).await?;
+        let mut alone: BTreeMap<BranchId, u64> = list.branches.iter().map(|branch| (branch.id, 0)).collect();
+        for (bytes, branch) in layers.into_values().filter_map(|(bytes, only)| Some((bytes, only?))) {
+            *alone.entry(branch).or_default() += bytes;
+        }
+        Ok(alone)
+    }
+
+    /// The layers that the branches of `list` name: the bytes of each, and the branch that names it if there is only one.
+    ///
+    /// # Errors
+    /// As [`BranchLists::alone_bytes`].
+    pub async fn named_layers(
+        &self,
+        list: &BranchList,
+    ) -> Result<BTreeMap<LayerId, (u64, Option<BranchId>)>, ShardError> {
         let mut layers: BTreeMap<LayerId, (u64, Option<BranchId>)> = BTreeMap::new();
         for branch in &list.branches {
             let log = LogId { cluster: self.cluster, branch: branch.id };
@@ -146,11 +161,7 @@ impl BranchLists {
                 }
             }
         }
-        let mut alone: BTreeMap<BranchId, u64> = list.branches.iter().map(|branch| (branch.id, 0)).collect();
-        for (bytes, branch) in layers.into_values().filter_map(|(bytes, only)| Some((bytes, only?))) {
-            *alone.entry(branch).or_default() += bytes;
-        }
-        Ok(alone)
+        Ok(layers)
     }
 
     /// Creates the only layer that a new shard has of its own, and then its first manifest. That needs no claim: generation 0

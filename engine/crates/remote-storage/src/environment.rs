@@ -23,7 +23,7 @@ const OF_ROLE: &[&str] = &[
 pub(crate) enum Environment {
     /// The variables that the services' own tools read.
     Usual,
-    /// Only these, by their usual names; a later one replaces an earlier one.
+    /// Only these, by their usual names.
     Only(Vec<(String, String)>),
 }
 
@@ -43,8 +43,9 @@ impl Environment {
         if own.is_empty() {
             return Environment::Usual;
         }
-        let of_role = variables.iter().filter(|(name, _)| begins(name, OF_ROLE)).cloned();
-        Environment::Only(of_role.chain(own).filter(|(_, value)| !value.is_empty()).collect())
+        let is_inherited = |name: &String| begins(name, OF_ROLE) && own.iter().all(|(own, _)| own != name);
+        let of_role = variables.iter().filter(|(name, _)| is_inherited(name));
+        Environment::Only(of_role.chain(&own).filter(|(_, value)| !value.is_empty()).cloned().collect())
     }
 
     /// What stands before the usual name of a variable, for messages.
@@ -81,6 +82,7 @@ mod tests {
         };
         assert_eq!("usual", chosen("AWS_ACCESS_KEY_ID=a BACKUP_DIR=/x"));
         assert_eq!("AWS_ACCESS_KEY_ID=b;", chosen("AWS_ENDPOINT_URL=x AWS_SESSION_TOKEN=t BACKUP_AWS_ACCESS_KEY_ID=b"));
+        assert_eq!("AWS_DEFAULT_REGION=b;", chosen("AWS_DEFAULT_REGION=a BACKUP_AWS_DEFAULT_REGION=b"));
         assert_eq!("AWS_ROLE_ARN=r;", chosen("AWS_ACCESS_KEY_ID=a AWS_ROLE_ARN=r BACKUP_AWS_ENDPOINT_URL="));
     }
 }
