@@ -26,6 +26,7 @@ _PROGRAMS = ("lakebase", "exe", "postgres")
 
 
 def engine(*arguments: str) -> None:
+    """Runs `lakebase ARGUMENTS`, which has to succeed."""
     subprocess.run([environment().lakebase, *arguments], check=True, timeout=PATIENCE_SECONDS)
 
 
@@ -137,6 +138,7 @@ def imported() -> Iterator[Site]:
 
 @pytest.fixture
 def directory() -> Iterator[Path]:
+    """A scratch directory of PostgreSQL's user."""
     path = give_to_postgres(scratch("p"))
     yield path
     shutil.rmtree(path)
@@ -185,6 +187,7 @@ def test_flipped_bit_is_named_with_its_table_and_repaired_by_the_next_backup(sit
 
 
 def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> None:
+    """The failed start is only a consequence, and must not hide its cause."""
     copy = max(site.copies(), key=lambda copy: copy.stat().st_size)
     copy.unlink()
 
@@ -204,10 +207,12 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
     ids=["false", "null", "error"],
 )
 def test_users_sql_fails_the_proof(site: Site, sql: str, message: str) -> None:
+    """Null fails, too: a comparison with an aggregate is null if the table has lost all rows."""
     assert site.failure(site.proof(sql=sql)) == f"lakebase: backup 1: your SQL: {message}"
 
 
 def test_mistakes_are_named(site: Site) -> None:
+    """The status shows only the last line, so that line must have the cause."""
     assert "has no backup 7" in site.failure(site.proof("--number=7"), status=66)
     assert "--sql: /nonexistent" in site.failure(site.proof("--sql=/nonexistent"))
     assert "no_such_library" in site.failure(site.proof("--parameter=shared_preload_libraries=no_such_library"))
@@ -215,6 +220,7 @@ def test_mistakes_are_named(site: Site) -> None:
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["SIGTERM", "SIGKILL"])
 def test_all_processes_end_with_the_proof(site: Site, number: signal.Signals) -> None:
+    """Regression: an agent that ran as root lost its parent-death signal, and outlived the proof with its PostgreSQL."""
     proof = site.proof(sql="select pg_sleep(600)")
     wait_for("a session of the proof", lambda: any("the chief" in procfs.command_line(pid) for pid in proof.tree()))
     processes = proof.tree()
@@ -229,6 +235,7 @@ def test_all_processes_end_with_the_proof(site: Site, number: signal.Signals) ->
 
 
 def test_damage_in_an_older_backup_is_found(site: Site) -> None:
+    """The second backup has copies of its own, so only the first needs the damaged one."""
     site.back_up("--renew-after-days=0")
     copy = site.flip_marker_bit()
 
