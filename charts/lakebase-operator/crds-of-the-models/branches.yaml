@@ -1036,6 +1036,9 @@ spec:
                     description: When `bytes` was noted.
                     type: integer
                     format: int64
+                  problem:
+                    description: Why the copy does not go on; empty if it does.
+                    type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               origin:

@@ -638,6 +638,7 @@ spec:
                         format: int64
                     type: object
                     default:
+                      last: 24
                       daily: 7
                       weekly: 4
                       monthly: 12
@@ -1650,6 +1651,9 @@ spec:
                     description: When `bytes` was noted.
                     type: integer
                     format: int64
+                  problem:
+                    description: Why the copy does not go on; empty if it does.
+                    type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               origin:

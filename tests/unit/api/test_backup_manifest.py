@@ -43,7 +43,7 @@ def test_similar_url_is_another_place(to: dict[str, str]) -> None:
 @pytest.mark.parametrize(
     ("backup", "options"),
     [
-        ({}, ["--keep-daily=7", "--keep-weekly=4", "--keep-monthly=12"]),
+        ({}, ["--keep-last=24", "--keep-daily=7", "--keep-weekly=4", "--keep-monthly=12"]),
         ({"keep": {"last": 0}}, ["--keep-last=0"]),
         ({"keep": {}, "prune": False, "renewAfter": "48h"}, ["--renew-after-days=2", "--no-prune"]),
     ],

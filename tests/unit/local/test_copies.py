@@ -84,6 +84,11 @@ def test_a_copy_does_not_write_among_the_backups_of_its_original(tmp_path: Path)
     check_copy(copy, other.spec)
     with pytest.raises(NotReady, match="would replace those of the original"):
         check_copy(copy, same.spec)
+    # The first of the two to have all layers would end the hold that the other one needs.
+    (copy.root / "objects/11/borrowed").mkdir()
+    (copy.root / "objects/11/borrowed/22").touch()
+    with pytest.raises(NotReady, match="before it had all layers"):
+        check_copy(copy, other.spec)
 
 
 def test_a_copy_that_used_the_originals_objects_gets_its_own(

@@ -16,7 +16,8 @@ from lakebase_operator.resources.site import Role
 class Restored:
     """A settled world whose page servers report `borrowed_bytes`, and all steps so far."""
 
-    def __init__(self, borrowed_bytes: int, **restore: object) -> None:
+    def __init__(self, borrowed_bytes: int, *troubles: str, **restore: object) -> None:
+        self._troubles = troubles
         self.borrowed_bytes = borrowed_bytes
         self.steps: list[Step] = []
         bootstrap = {"restore": {"from": "s3://second/demo", **restore}}
@@ -28,7 +29,11 @@ class Restored:
 
     def _plan(self, cluster: LakebaseCluster, observed: Observed) -> Plan:
         reports = {
-            name: replace(last, report=last.report and replace(last.report, borrowed_bytes=self.borrowed_bytes))
+            name: replace(
+                last,
+                report=last.report
+                and replace(last.report, borrowed_bytes=self.borrowed_bytes, troubles=self._troubles),
+            )
             for name, last in observed.page_servers.items()
         }
         decided = plan(cluster, replace(observed, page_servers=reports))
@@ -70,6 +75,30 @@ def test_page_servers_lose_the_keys_and_backups_begin_when_all_is_copied() -> No
     assert [manifest.reads_backup for manifest in restored.manifests(Role.PAGE_SERVER)] == [True, False]
     assert backup is not None
     assert backup.backups.running is not None
+
+
+def test_status_says_why_the_copy_stands_still() -> None:
+    """The lakebase serves meanwhile, so nothing else shows that it still depends on the backup."""
+    trouble = "layers of the backup cannot be copied: access denied"
+
+    borrowing = status_of(Restored(100, "another: trouble", trouble).world).borrowing
+
+    assert borrowing is not None
+    assert (borrowing.bytes, borrowing.problem) == (100, trouble)
+
+
+def test_lakebase_that_is_applied_again_starts_sealed() -> None:
+    """Regression: it counted as prepared once a page server had run, even if PostgreSQL had never started."""
+    restored = Restored(0)
+    for manifest in restored.manifests(Role.COMPUTE):
+        restored.world.agents.pop(manifest.name, None)
+    restored.steps.clear()
+
+    restored.world.stored, restored.world.was_restored = None, True
+    restored.world.settle()
+
+    assert status_of(restored.world).phase == "Ready"
+    assert {manifest.name for manifest in restored.manifests(Role.COMPUTE) if is_sealed(manifest)} == {"demo-0"}
 
 
 def test_with_copy_first_page_servers_never_have_the_keys() -> None:

@@ -100,3 +100,5 @@ class Borrowing(OperatorModel):
     """What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more."""
     at_ms: int = 0
     """When `bytes` was noted."""
+    problem: str = ""
+    """Why the copy does not go on; empty if it does."""

@@ -89,10 +89,9 @@ def _begin(draft: Draft, identity: Identity, *, adopted: bool, log_created: bool
     """Grants the identity and the first members. For an adopted lakebase, later plans correct the members from the log."""
     ids = iter(draft.observed.fresh_ids[2:])
     known = _observed_computes(draft, identity.branch) if adopted else ()
-    # A restored lakebase that has run already must not be sealed again, and closed to its clients, when its status is lost.
-    description = draft.observed.description
-    has_run = adopted and (description is None or description.may_be_written)
-    is_from_backup = draft.spec.bootstrap.restore is not None and not has_run
+    # A lost status must not close a restored lakebase to its clients. Without computes it has none, and starts sealed, since only
+    # the database knows whether it was prepared.
+    is_from_backup = draft.spec.bootstrap.restore is not None and not known
     new = _new_computes(draft, list(ids))
     draft.grant(
         identity=identity,

@@ -6,6 +6,10 @@ from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.quorum import Log
 from lakebase_operator.plan.sizes import PROGRESS_MS
 
+_TROUBLE = "layers of the backup cannot be copied"
+"""How a page server begins that entry of its `troubles`."""
+_MESSAGE_CHARACTERS = 600
+
 
 def note_borrowing(draft: Draft, log: Log) -> None:
     """Notes how much is left to copy. Call it before `roll_out`."""
@@ -14,12 +18,18 @@ def note_borrowing(draft: Draft, log: Log) -> None:
     if draft.spec.bootstrap.restore is None or draft.borrows or (known is not None and known.bytes == 0):
         return
     last = draft.observed.page_servers.get(metadata_server(draft))
-    left = last.now.borrowed_bytes if last is not None and last.now is not None else None
+    if last is None or last.now is None:
+        return
+    left = last.now.borrowed_bytes
+    problem = next((text[:_MESSAGE_CHARACTERS] for text in last.now.troubles if left and text.startswith(_TROUBLE)), "")
     # The end restarts the page servers, which must not hold up the first start of PostgreSQL.
     if left is None or (left == 0 and draft.is_unprepared):
         return
-    if known is None or left == 0 or (left != known.bytes and abs(now_ms - known.at_ms) >= PROGRESS_MS):
-        draft.note(borrowing=Borrowing(bytes=left, at_ms=now_ms))
+    is_news = known is None or (
+        (left, problem) != (known.bytes, known.problem) and abs(now_ms - known.at_ms) >= PROGRESS_MS
+    )
+    if is_news or left == 0:
+        draft.note(borrowing=Borrowing(bytes=left, at_ms=now_ms, problem=problem))
     if left == 0:
         draft.event(
             "RestoreCopied", "all layers are copied: the lakebase needs neither the backup nor its keys any more"

@@ -310,7 +310,8 @@ def scale_computes(draft: Draft) -> None:
     is_beginning = not is_ready and (stored.primary != "" or stored.term == 0)
     if stored.failover is not None or is_beginning:
         return
-    wanted = 1 + draft.spec.compute.replicas
+    # With a replica, the restart that ends a seal would be taken for a failure of the primary.
+    wanted = 1 + (draft.spec.compute.replicas if draft.has_clients else 0)
     present = len(stored.computes)
     lost = [
         (grant, why) for grant in stored.computes if grant.name != stored.primary and (why := _lost(draft, grant.name))

@@ -33,9 +33,15 @@ def check_places(root: Path, object_storage_url: str, spec: ClusterSpec) -> None
 
 
 def check_copy(directory: Directory, spec: ClusterSpec) -> None:
-    """Raises: NotReady if a copied directory would write among the backups of its original, whose UUID it has."""
-    if spec.backup is None or not is_copy(directory, directory.settings()):
+    """Raises: NotReady if a copied directory would share backups or a hold with its original, whose UUID it has."""
+    is_borrowing = any(directory.root.glob("objects/*/borrowed/*"))
+    if (spec.backup is None and not is_borrowing) or not is_copy(directory, directory.settings()):
         return
+    if spec.backup is None or is_borrowing:
+        raise NotReady(
+            f"{directory.root} was copied before it had all layers of the backup that it was restored from: copy it again "
+            "when `status` shows none left, or add --original-is-gone"
+        )
     before, url = read_manifest(directory).spec.backup, spec.backup.to.url
     if before is not None and before.to.url.rstrip("/") == url.rstrip("/"):
         raise NotReady(
