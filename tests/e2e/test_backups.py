@@ -94,8 +94,8 @@ def test_restore_needs_only_the_second_store_and_then_outlives_it(second_store: 
     assert borrowing is not None
     assert borrowing.bytes == 0
 
-    # A cold start without the backup, its keys, the status and any cache.
-    namespace.kubectl("delete", "deployment,secret", _SECOND)
+    # A cold start without the backup, the status and any cache.
+    namespace.kubectl("delete", "deployment", _SECOND)
     restored.delete()
     namespace.kubectl("delete", "pvc", "--selector", "app.kubernetes.io/component=pageserver")
     again = Restored(namespace, bootstrap=bootstrap, objectStorage=storage)

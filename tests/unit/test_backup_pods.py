@@ -112,6 +112,13 @@ def test_backup_with_only_a_role_does_not_go_to_the_first_stores_endpoint() -> N
     assert cast("Object", found["spec"])["serviceAccountName"] == "remote-role"
 
 
+def test_one_role_for_both_stores_serves_the_proof_too() -> None:
+    """Otherwise backups would succeed, and every proof would be denied."""
+    found = pods(demo(objectStorage=FIRST, backup={"to": {"url": "s3://remote/demo"}}))["demo-proof"]
+
+    assert cast("Object", found["spec"])["serviceAccountName"] == "near-role"
+
+
 def test_declaring_backups_changes_no_other_pod() -> None:
     """A changed pod would restart."""
     without, found = pods(demo(objectStorage=FIRST)), pods(demo(objectStorage=FIRST, backup=BACKUP))

@@ -242,3 +242,12 @@ def test_restore_without_a_terminal_only_shows_what_would_be_lost(cluster: Clust
     assert "kept for 2h: `kubectl lakebase restore demo --undo`" in shown
     assert "add --yes" in shown
     assert json.loads(annotations(cluster.objects[DEMO])[naming.ANNOTATION_REQUEST])["kind"] == "preview"
+
+
+def test_backup_is_refused_for_a_branch_and_without_a_place_for_it(cluster: Cluster) -> None:
+    """Neither leaves a request behind."""
+    cluster.add_branch("pr-1", READY)
+
+    assert "`backup` works only on a lakebase" in cluster.type("backup pr-1", 1)
+    assert "demo has no place for backups" in cluster.type("backup demo --prove", 1)
+    assert naming.ANNOTATION_REQUEST not in annotations(cluster.objects[DEMO])

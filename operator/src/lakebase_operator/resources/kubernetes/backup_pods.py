@@ -51,7 +51,7 @@ def proof_pod(
 ) -> Object:
     """Returns the pod of a proof. Arguments are those of `backup_pod`, and the part of the tables to check.
 
-    It has the computes' image, for their extensions and locales. It has nothing of the first store, so it cannot depend on that.
+    It has the computes' image, for their extensions and locales. It has neither the address nor the keys of the first store.
     """
     arguments = prove_arguments(backup, spec, cluster, part, f"{_SQL_DIRECTORY}/{_SQL_FILE}")
     arguments += [f"--postgres-bin={PodSite.postgres_bin_dir}", f"--vfs-library={PodSite.vfs_library}"]
@@ -63,7 +63,11 @@ def proof_pod(
         volumes.append({"name": "verify", "downwardAPI": {"items": [file]}})
         container["volumeMounts"] = [*SCRATCH_MOUNTS, {"name": "verify", "mountPath": _SQL_DIRECTORY, "readOnly": True}]
     meta = metadata(owner, naming.proof_job(owner.name), role=PROOF_JOB, annotations=notes)
-    return with_backup_storage(_pod(spec, meta, container, defaults, volumes), backup.to)
+    store = backup.to
+    if store.credentials is None and not store.service_account_name:
+        # The backup was then written with the role of the first store.
+        store = store.model_copy(update={"service_account_name": spec.object_storage.service_account_name})
+    return with_backup_storage(_pod(spec, meta, container, defaults, volumes), store)
 
 
 def _container(job: str, image: str, arguments: Sequence[str]) -> Object:
