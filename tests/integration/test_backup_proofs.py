@@ -64,7 +64,7 @@ class Site:
 
     def proof(self, *arguments: str, sql: str = "", is_privileged: bool = is_root()) -> Process:
         """Starts a proof."""
-        (self.directory / "verify.sql").write_text(sql)
+        (self.directory / "verify.sql").write_text(sql, encoding="utf-8-sig")
         for name in ("report", "log"):
             (self.directory / name).unlink(missing_ok=True)
         command = [
@@ -208,7 +208,7 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
 )
 def test_users_sql_fails_the_proof(site: Site, sql: str, message: str) -> None:
     """Null fails, too: a comparison with an aggregate is null if the table has lost all rows."""
-    assert site.failure(site.proof(sql=sql)) == f"lakebase: backup 1: your SQL: {message}"
+    assert site.failure(site.proof(sql=sql)) == f"lakebase: backup 1: your SQL: {message} (database shop)"
 
 
 def test_mistakes_are_named(site: Site) -> None:

@@ -298,7 +298,6 @@ class Moment:
     """The backup and the proof under way, and the last backup's warning."""
     borrowed_bytes: int = 0
     """What is left to copy from the backup that the lakebase was restored from."""
-    borrowing_problem: str = ""
 
 
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
@@ -328,7 +327,6 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         proof=proof and Proof(proof.number, proof.at_ms, proof.took_ms, proof.layers, proof.relations),
         backup_notes=_backup_notes(status.backup) if status.backup else (),
         borrowed_bytes=status.borrowing.bytes if status.borrowing else 0,
-        borrowing_problem=status.borrowing.problem if status.borrowing else "",
     )
 
 

@@ -114,7 +114,9 @@ fn examine(
     let checked = databases.check(proof.part, progress).context(&name)?;
     fail_on(&checked.findings).context(&name)?;
     if let Some(sql) = &proof.sql {
-        databases.verify(&proof.database, sql).context(format!("{name}: your SQL"))?;
+        // Editors on Windows may begin a file with a byte order mark.
+        let verified = databases.verify(&proof.database, sql.trim_start_matches('\u{feff}'));
+        verified.map_err(|error| format!("{name}: your SQL: {error} (database {})", proof.database))?;
     }
     let older = copies.check_older(proof.part)?;
     fail_on(&describe(&older.damaged, Some(&databases)))

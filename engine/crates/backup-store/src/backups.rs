@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::Path, str::FromStr};
 
 use pgtypes::ClusterId;
-use remote_storage::{ClusterDescription, PutNew, RemoteStorage, StoredCopy};
+use remote_storage::{ClusterDescription, CopyName, PutNew, RemoteStorage, StoredCopy};
 
 use crate::{
     error::{BackupError, Damage, ask},
@@ -112,11 +112,25 @@ impl Backups {
         self.put_empty(&self.key(MARKS, copy.name))
     }
 
+    /// The URLs of the copies that are marked as damaged.
+    ///
+    /// # Errors
+    /// The store fails.
+    pub fn marked(&self) -> Result<Vec<String>, BackupError> {
+        Ok(self.list::<CopyName>(MARKS)?.keys().map(|name| self.storage.url_of(&name.key(self.cluster))).collect())
+    }
+
     /// The record with the highest number; `None` before the first backup.
     pub(crate) fn newest(&self) -> Result<Option<Record>, BackupError> {
         for _ in 0..READS_MAX {
             let Some(number) = self.numbers()?.pop() else { return Ok(None) };
-            let record = self.read(number)?;
+            let record = self.read(number).map_err(|error| match error {
+                BackupError::Record { object, cause } => {
+                    let cause = format!("{cause}; restore and export can still take an older backup by its number");
+                    BackupError::Record { object, cause }
+                }
+                error => error,
+            })?;
             // A slow process may have written this number again after its removal. Then there is a higher one.
             if record.is_some() && self.numbers()?.pop() == Some(number) {
                 return Ok(record);

@@ -43,14 +43,21 @@ pub fn choose(backups: &[Summary], at: Moment) -> Result<Choice, BackupError> {
                     "{time} is after the newest commit that is backed up ({newest}): name no moment to get all that there is"
                 )));
             };
-            if let Some(branched) = backup.branched.filter(|branched| time < *branched) {
+            let earlier = backups.iter().rfind(|earlier| earlier.number < backup.number);
+            // If the earlier backup has another log although this one existed by then, an undo came between them.
+            let is_undone =
+                |earlier: &Summary| earlier.branched != backup.branched && backup.branched < Some(earlier.created);
+            let is_end = backup.newest_commit == Some(time);
+            if !is_end && (Some(time) < backup.branched || earlier.is_some_and(is_undone)) {
+                let other =
+                    earlier.map_or_else(String::new, |it| format!(", or take number {} without a moment", it.number));
                 return Err(BackupError::Refused(format!(
-                    "the restore in place at {branched} may have taken back the commits before {time}: restore an earlier backup by \
-                     its number, or add the number {} to get what that restore has left of this time",
+                    "a restore in place or an undo may have taken back the state of {time}: add the number {} to get what it has \
+                     left of that time{other}",
                     backup.number
                 )));
             }
-            Ok(Choice { number: backup.number, at: (backup.newest_commit != Some(time)).then_some(at) })
+            Ok(Choice { number: backup.number, at: (!is_end).then_some(at) })
         }
     }
 }
@@ -63,8 +70,8 @@ mod tests {
 
     #[test]
     fn moment_is_taken_from_a_backup_that_has_it_or_refused() {
-        // The last backup follows a restore in place to position 26, at the time 35.
-        let backups = [(1, 0, 10), (2, 5, 20), (3, 25, 30), (4, 25, 40)].map(|(number, oldest, end)| {
+        // Backup 4 follows a restore in place to position 26 at the time 35, and backup 5 its undo.
+        let backups = [(1, 0, 10), (2, 5, 20), (3, 25, 30), (4, 25, 40), (5, 25, 50)].map(|(number, oldest, end)| {
             let (created, branched) = (Time::of_postgres(end as i64), (number == 4).then(|| Time::of_postgres(35)));
             let (oldest_lsn, lsn) = (Lsn(oldest), Lsn(end));
             Summary { number, created, branched, oldest_lsn, lsn, newest_commit: Some(created), bytes: 0 }
@@ -79,6 +86,8 @@ mod tests {
             (Moment::Time(31), None),
             (Moment::Time(36), Some((4, false))),
             (Moment::Time(41), None),
+            (Moment::Time(50), Some((5, true))),
+            (Moment::Time(51), None),
         ] {
             let chosen = choose(&backups, at).ok().map(|choice| (choice.number, choice.at.is_none()));
             assert_eq!(number_and_is_whole, chosen, "{at:?}");

@@ -180,10 +180,12 @@ fn list(source: &Source, as_json: bool) -> CommandResult {
     for backups in Backups::open_all(&source.from, source.of)? {
         let (cluster, Record { name, kept, .. }) = (backups.cluster().to_string(), backups.record(None)?);
         let holds = backups.holds()?.into_iter().filter(|hold| hold.expires == 0);
+        let damaged = backups.marked()?;
         if as_json {
             let holds: Vec<_> =
                 holds.map(|hold| json!({"number": hold.backup, "by": hold.holder.to_string()})).collect();
-            lakebases.push(json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds}));
+            lakebases
+                .push(json!({"cluster": cluster, "name": name, "backups": kept, "holds": holds, "damaged": damaged}));
             continue;
         }
         println!("lakebase {cluster} {}", name.escape_debug());
@@ -191,6 +193,9 @@ fn list(source: &Source, as_json: bool) -> CommandResult {
         for backup_store::Summary { number, created, oldest_lsn, lsn, newest_commit, bytes, .. } in kept {
             let commit = newest_commit.map_or_else(|| "-".to_owned(), String::from);
             println!("{number:>6}  {created:.19}  {commit:27}  {:>12}  {oldest_lsn} to {lsn}", mebibytes(bytes));
+        }
+        for object in damaged {
+            println!("{object} was found damaged: the next backup tries to repair it");
         }
         for hold in holds {
             println!("backup {} is held for the restored lakebase {}", hold.backup, hold.holder);

@@ -49,7 +49,8 @@ def check_branch_change(before: BranchSpec, after: BranchSpec, *, is_prepared: b
 def _check_bootstrap(before: Bootstrap, after: Bootstrap, *, is_declared: bool) -> Iterator[str]:
     if (before.initdb is None) != (after.initdb is None) or (before.restore is None) != (after.restore is None):
         kind = "import" if before.import_ else "restore" if before.restore else "initdb"
-        yield f"spec.bootstrap: it is read once, when the lakebase is made: write {kind} as it was"
+        advice = "restore into a new lakebase" if after.restore else f"write {kind} as it was"
+        yield f"spec.bootstrap: it is read once, when the lakebase is made: {advice}"
         return
     known, wanted = dict(_fields(before)), dict(_fields(after))
     for path in sorted(known.keys() | wanted.keys()):

@@ -127,7 +127,8 @@ def _import(draft: Draft, job: ObservedJob | None) -> None:
         update = {"import_attempts": attempts + 1, "import_generation": observed.generation}
         draft.grant(identity=identity, bootstrap=state.model_copy(update=update))
     else:
-        draft.wait(f"bootstrap: the import failed {attempts} times: {job.message if job else 'see its log'}")
+        what = "import" if draft.spec.bootstrap.restore is None else "restore"
+        draft.wait(f"bootstrap: the {what} failed {attempts} times: {job.message if job else 'see its log'}")
 
 
 def _was_interrupted(job: ObservedJob | None) -> bool:

@@ -16,8 +16,6 @@ def backups(moment: Moment) -> list[Text]:
         parts.append(
             Text(f"restored from a backup, of which {size_text(moment.borrowed_bytes)} are yet to be copied", _BUSY)
         )
-    if moment.borrowing_problem:
-        parts.append(Text(moment.borrowing_problem, "red"))
     if moment.backup is not None:
         upcoming = f"; the next at {time_text(moment.backup.next_ms)}" if moment.backup.next_ms else ""
         parts.append(Text(backup_text(moment.backup) + upcoming))
