@@ -193,6 +193,29 @@ def test_an_old_report_under_a_reused_name_gives_no_commit_position() -> None:
     assert parse_lsn(world.host.status.commit_lsn) <= world.storage.data[world.storage.list.main].end
 
 
+def test_clients_are_not_switched_to_a_primary_that_cannot_commit_yet() -> None:
+    """Regression: after the restart that ends a seal, writes stood still for the rest of the old process's lease."""
+    world = ready()
+    ask_for_restore(world)
+    serving = reach(world, RestorePhase.START).primary
+
+    def without_lease(cluster: LakebaseCluster, observed: Observed) -> Plan:
+        others = {
+            name: replace(last, report=last.report and replace(last.report, lease_remaining_ms=0))
+            for name, last in observed.computes.items()
+            if name != serving
+        }
+        return plan(cluster, replace(observed, computes={**observed.computes, **others}))
+
+    world.planner = without_lease
+    rounds(world, 100)
+    assert world.host.status.primary == serving
+
+    world.planner = plan
+    world.settle()
+    assert world.host.status.primary != serving
+
+
 def test_the_time_for_an_undo_counts_from_the_switch() -> None:
     """Regression: a long phase `commit` used it up."""
     world = ready()

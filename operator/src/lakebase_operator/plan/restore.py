@@ -113,7 +113,11 @@ def _start(draft: Draft, restore: RestoreState) -> None:
     successor = restore.successor
     if successor is None or not successor.bootstrap.is_prepared or successor.failover is not None:
         return
-    if is_primary(_report(draft, successor.primary), successor.term) and has_lenders_members(successor, draft.stored):
+    report = _report(draft, successor.primary)
+    # A restarted primary gets its lease, and its commits, only when the lease of its earlier process has run out.
+    if report is None or report.lease_remaining_ms == 0:
+        return
+    if is_primary(report, successor.term) and has_lenders_members(successor, draft.stored):
         _next_phase(draft, restore, RestorePhase.COMMIT)
 
 
