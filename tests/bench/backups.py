@@ -16,6 +16,7 @@ import psycopg
 from bench.branches import LARGE_SCALE, SCALE, pgbench_dsn, pgbench_lakebase
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
+from lakebase_operator.platform.local.jobs import WHEN_IDLE
 from lakebase_testing.environment import environment, scratch
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number
@@ -64,7 +65,7 @@ def _back_up(lakebase: LocalLakebase, to: Path, *options: str) -> None:
     identity = lakebase.status().identity
     assert identity is not None
     source = [f"--object-storage={(lakebase.directory.root / 'objects').as_uri()}", f"--cluster={identity.cluster}"]
-    line = ["nice", "-n19", environment().lakebase, "backup", "create", *source, f"--to={to.as_uri()}", *options]
+    line = [*WHEN_IDLE, environment().lakebase, "backup", "create", *source, f"--to={to.as_uri()}", *options]
     subprocess.run(line, check=True, capture_output=True)
 
 

@@ -29,8 +29,13 @@ _log = logging.getLogger("lakebase.operator")
 _INITDB_SECONDS = 300
 # A large database is read, checked and uploaded.
 _JOB_SECONDS = 7 * 86_400
-# Backups and proofs share the machine with the primary.
+# A proof shares the machine with the primary, but its members have time limits.
 _NICE = ("nice", "-n", "19")
+# Linux may share the processors among sessions first, and then `nice` counts only within one. Where a setting is missing or
+# forbidden, the command runs without it.
+_LOWEST = '{ echo 19 >/proc/self/autogroup; chrt --idle --pid 0 $$; } 2>/dev/null; exec "$@"'
+WHEN_IDLE = ("setpriv", "--pdeathsig=KILL", "setsid", "sh", "-c", _LOWEST, "sh", *_NICE)
+"""Runs the command that follows with the processor time that the members leave, and ends it with its parent."""
 
 
 class Jobs:
@@ -82,7 +87,7 @@ class Jobs:
         job, settings = self._jobs[BACKUP_JOB], self._settings
         await self._make_scratch(job)
         arguments = create_arguments(step.backup, settings.name, step.cluster, settings.object_storage_url)
-        return await self._report_of(job, step.backup.to, arguments)
+        return await self._report_of(job, step.backup.to, WHEN_IDLE, arguments)
 
     async def _prove(self, cluster: LakebaseCluster, step: ProofJob) -> str:
         job, engine = self._jobs[PROOF_JOB], self._settings.engine
@@ -94,15 +99,17 @@ class Jobs:
         arguments += [f"--postgres-bin={engine.postgres_bin_dir}", f"--vfs-library={engine.vfs_library}"]
         if engine.postgres_user:
             arguments.append(f"--postgres-user={engine.postgres_user}")
-        return await self._report_of(job, step.backup.to, arguments)
+        return await self._report_of(job, step.backup.to, _NICE, arguments)
 
     async def _make_scratch(self, job: Job) -> None:
         await job.clear_scratch()
         make_way(job.scratch, for_others=bool(self._settings.engine.postgres_user))
 
-    async def _report_of(self, job: Job, storage: ObjectStorage, arguments: list[str]) -> str:
+    async def _report_of(
+        self, job: Job, storage: ObjectStorage, priority: tuple[str, ...], arguments: list[str]
+    ) -> str:
         report = job.scratch / "report.json"
-        await self._run_on(job, storage, [*_NICE, self._settings.engine.lakebase, *arguments, f"--report={report}"])
+        await self._run_on(job, storage, [*priority, self._settings.engine.lakebase, *arguments, f"--report={report}"])
         return report.read_text(errors="replace")
 
     async def _run_on(self, job: Job, storage: ObjectStorage, command: list[str]) -> None:
