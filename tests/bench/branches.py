@@ -6,7 +6,6 @@ import statistics
 import time
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
-from functools import cache
 from pathlib import Path
 
 import psycopg
@@ -34,17 +33,16 @@ _SETTLE_SECONDS = 15
 
 def measure() -> list[Row]:
     """The rows of the smaller database."""
-    return [_duration("R-branch-500MB", "0.5", _small_seconds())]
+    with pgbench_lakebase(SCALE) as lakebase:
+        return [_duration("R-branch-500MB", "0.5", [_branch_seconds(lakebase, n) for n in range(ROUNDS)])]
 
 
 def measure_large() -> list[Row]:
     """The duration of a branch of 5 GB, and its ratio to that of the smaller database."""
-    small = _small_seconds()
-    with pgbench_lakebase(LARGE_SCALE) as lakebase:
-        large = _branch_seconds(lakebase)
-    pairs = list(zip(large, small, strict=True))
+    with pgbench_lakebase(SCALE) as small, pgbench_lakebase(LARGE_SCALE) as large:
+        pairs = [(_branch_seconds(large, n), _branch_seconds(small, n)) for n in range(ROUNDS)]
     ratio = compare("R-branch-5GB-ratio", "a branch of 5 GB ÷ of 0.5 GB", "s", pairs, 1.2, "lower")
-    return [_duration("R-branch-5GB", "5", large), ratio]
+    return [_duration("R-branch-5GB", "5", [pair[0] for pair in pairs]), ratio]
 
 
 def measure_restore() -> list[Row]:
@@ -125,26 +123,17 @@ def pgbench_lakebase(scale: int) -> Generator[LocalLakebase]:
         yield lakebase
 
 
-@cache
-def _small_seconds() -> list[float]:
-    """Two parts need these durations; they are measured once."""
-    with pgbench_lakebase(SCALE) as lakebase:
-        return _branch_seconds(lakebase)
-
-
-def _branch_seconds(lakebase: LocalLakebase) -> list[float]:
-    """Times branches of now up to a row of the large table. The parent has just written, so it has to flush for each."""
-    seconds: list[float] = []
-    for n in range(ROUNDS):
-        pgbench(pgbench_dsn(lakebase), "--no-vacuum", "--transactions=200")
-        began_at = time.monotonic()
-        branch = lakebase.branch(f"b{n}")
-        with psycopg.connect(branch.dsn(), dbname="postgres") as connection:
-            assert number(connection, "select aid from pgbench_accounts where aid = 1234567") == 1234567
-            seconds.append(time.monotonic() - began_at)
-        branch.delete()
-        lakebase.wait_status("the branch to be removed", lambda status: not status.branches and not status.removing)
-    print(f"  branches: {', '.join(f'{each:.2f}' for each in seconds)} s", flush=True)
+def _branch_seconds(lakebase: LocalLakebase, n: int) -> float:
+    """Times a branch of now up to a row of the large table. The parent has just written, so it has to flush."""
+    pgbench(pgbench_dsn(lakebase), "--no-vacuum", "--transactions=200")
+    began_at = time.monotonic()
+    branch = lakebase.branch(f"b{n}")
+    with psycopg.connect(branch.dsn(), dbname="postgres") as connection:
+        assert number(connection, "select aid from pgbench_accounts where aid = 1234567") == 1234567
+        seconds = time.monotonic() - began_at
+    branch.delete()
+    lakebase.wait_status("the branch to be removed", lambda status: not status.branches and not status.removing)
+    print(f"  branch: {seconds:.2f} s", flush=True)
     return seconds
 
 

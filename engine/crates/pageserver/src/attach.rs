@@ -43,6 +43,10 @@ const PARENTS_PAUSE: Duration = Duration::from_millis(20);
 /// A longer wait for the parents is logged.
 const PARENTS_PATIENCE: Duration = Duration::from_secs(10);
 
+/// A new branch reads a few blocks of every layer to start. Fetching whole layers beside that would make the start grow with the
+/// database, so it waits this long.
+const FIRST_START: Duration = Duration::from_secs(2);
+
 /// Takes the shard over. Waits as long as object storage or the safekeepers do not answer.
 ///
 /// # Errors
@@ -87,6 +91,8 @@ pub async fn attach(
         Bounds { local_bytes: config.cache_bytes, kept_free: config.ingest.freeze_bytes, block_bytes },
         process.metrics.clone(),
     );
+    let is_new_branch = manifest.knows_branches && (manifest.generation.0, manifest.sequence) == (0, 1);
+    files.fetches_put_off.set(is_new_branch.then(|| driver::now().after(FIRST_START)));
     let mut map = LayerMap::new(config.range().keys(), manifest.horizon);
     let edit = Edit { remove: Vec::new(), add: manifest.layers.clone() };
     map.apply(&edit).map_err(|error| StartError::Manifest(error.to_string()))?;

@@ -124,6 +124,8 @@ pub struct LayerFiles {
     lost: RefCell<BTreeMap<LayerId, String>>,
     blocks: BlockCache,
     fetches: Cell<usize>,
+    /// Until then no large file is fetched in the background.
+    pub fetches_put_off: Cell<Option<pgtypes::Instant>>,
 }
 
 /// Keeps the local file of a layer from being evicted until it is dropped.
@@ -155,6 +157,7 @@ impl LayerFiles {
             lost: RefCell::default(),
             blocks: BlockCache::new(usize::try_from(bounds.block_bytes).unwrap_or(usize::MAX)),
             fetches: Cell::new(0),
+            fetches_put_off: Cell::new(None),
         })
     }
 
@@ -519,7 +522,9 @@ impl LayerFiles {
 
     /// Fetches a file in the background, unless it is already being fetched, or too many others are.
     fn fetch_later(self: &Rc<Self>, layer: LayerId) {
-        let fits = |bytes: u64| self.local_bytes_max == 0 || bytes <= self.local_bytes_max / 2;
+        let is_put_off = self.fetches_put_off.get().is_some_and(|until| driver::now() < until);
+        let limit = if self.local_bytes_max == 0 { u64::MAX } else { self.local_bytes_max / 2 };
+        let fits = |bytes: u64| bytes <= limit && (bytes <= SMALL_BYTES || !is_put_off);
         let begin = {
             let mut entries = self.entries.borrow_mut();
             let entry = entries.get_mut(&layer);

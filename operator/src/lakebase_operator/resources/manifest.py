@@ -53,6 +53,12 @@ class Manifest:
     reads_backup: bool = False
     """The page server needs the keys to the backup of `spec.bootstrap.restore`. `revision` changes with this, and with them."""
 
+    @property
+    def variables(self) -> dict[str, str]:
+        """What the member's environment needs on every platform."""
+        # glibc keeps the free top of each thread's arena, which is most of the memory of an idle branch's page server.
+        return {"MALLOC_ARENA_MAX": "1"} if self.branch and self.role is Role.PAGE_SERVER else {}
+
 
 def digest(*texts: str) -> str:
     """Returns a short hash of the texts."""

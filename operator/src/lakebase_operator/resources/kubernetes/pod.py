@@ -177,7 +177,7 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
         },
     }
     if of.storage is not None:
-        document = with_object_storage(document, of.storage)
+        document = with_object_storage(document, of.storage, manifest.variables)
     if of.backup is not None and manifest.reads_backup:
         # After a lost status this is asked for again, when the layers were copied and the Secrets deleted long ago.
         document = with_backup_storage(document, of.backup, is_optional=True)
