@@ -108,11 +108,11 @@ impl From<object_store::Error> for AttemptError {
         let text = with_cause(&error);
         // S3 answers a deletion with a code for each key, which `object_store` quotes without its element.
         let of_deletion = || Some(text.split_once("(code: ")?.1.split_once(')')?.0);
-        let code = element(&text, "Code").or_else(of_deletion);
+        let code = element(&text, "Code");
         if code.is_some_and(|code| NO_BUCKET.contains(&code)) {
             return AttemptError::Rejected(shortened(&text));
         }
-        if code.is_some_and(|code| DENIED.contains(&code)) {
+        if code.or_else(of_deletion).is_some_and(|code| DENIED.contains(&code)) {
             return AttemptError::Denied(shortened(&text));
         }
         match error {

@@ -263,11 +263,14 @@ fn files_transfer_while_small_objects_are_read() {
                 let bytes = noise(number as u64 + 1, size);
                 fs::write(&file, &bytes).unwrap();
                 let key = format!("files/{size}");
+                let retries = || storage.metrics().snapshot().iter().map(|counts| counts.retries).sum::<u64>();
+                let before = retries();
                 let uploads = futures_util::future::join_all((0..3).map(|_| storage.upload_new(&key, &file)));
                 let (uploads, small) = futures_util::join!(uploads, storage.get("small"));
                 small.unwrap();
                 let created = uploads.into_iter().filter(|put| *put.as_ref().unwrap() == PutNew::Created).count();
-                assert_eq!(1, created, "{url} {size}");
+                // After a failed attempt, an upload cannot tell its own object from another's with the same bytes.
+                assert!((1..=1 + retries() - before).contains(&(created as u64)), "{url} {size}: {created}");
                 assert_eq!(
                     PutNew::AlreadyThere { same: true },
                     storage.upload_new(&key, &file).await.unwrap(),
