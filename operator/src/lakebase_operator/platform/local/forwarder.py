@@ -18,10 +18,10 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 
-from lakebase_operator.platform.local import tcp
+from lakebase_operator.door import tcp
+from lakebase_operator.door.greeting import Refusal, cancel_request, unanswered
+from lakebase_operator.door.handover import EARLIER_BYTES_MAX, Offer
 from lakebase_operator.platform.local.files import adapter_of, publish, read_as, write_durably
-from lakebase_operator.platform.local.greeting import Refusal, cancel_request, unanswered
-from lakebase_operator.platform.local.handover import EARLIER_BYTES_MAX, Offer
 from lakebase_operator.platform.local.wake import wait_for, wake, waking
 from lakebase_operator.platform.probe import PROBE_USER
 

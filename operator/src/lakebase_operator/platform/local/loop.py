@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 
 from prometheus_client import CollectorRegistry, start_http_server
 
+from lakebase_operator.door.tcp import naming
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.model import Event
 from lakebase_operator.platform.local.background import spawn_supervisor
@@ -20,7 +21,6 @@ from lakebase_operator.platform.local.directory import LOOPBACK, METRICS, UI, Di
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.supervisor import running_supervisor
-from lakebase_operator.platform.local.tcp import naming
 from lakebase_operator.platform.local.teardown import remove_strays, tear_down
 from lakebase_operator.platform.local.wake import wait_for, waking
 from lakebase_operator.platform.open_files import raise_open_files_limit

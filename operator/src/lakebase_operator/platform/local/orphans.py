@@ -2,12 +2,12 @@
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.door.sockets import pinned_directory
 from lakebase_operator.platform.database import DeclarationFailed, ask
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.site import LocalSite
-from lakebase_operator.platform.local.sockets import pinned_directory
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.orphans import orphans, report
 

@@ -5,7 +5,7 @@ import socket
 import struct
 from pathlib import Path
 
-from lakebase_operator.platform.local.sockets import pinned
+from lakebase_operator.door.sockets import pinned
 
 _NAME = "\0lakebase/"
 _FIRST, _AGAIN = b"F", b"A"
