@@ -1,0 +1,83 @@
+"""What the operator and a door or a pooler say to each other, as JSON with these names. Both ignore keys that they do not know:
+a pooler keeps running while the operator is updated.
+"""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+PAUSE_ANSWER_MS = 2_000
+"""`POST /v1/pause` answers after this time at the latest. The pooler then goes on pausing."""
+PAUSE_LEASE_MS = 10_000
+"""A pause ends this long after its last request, so that a frozen operator does not stop the clients."""
+STATUS_WAIT_MS_MAX = 60_000
+"""A longer `wait_ms` of `GET /v1/status` is cut to this."""
+
+
+@dataclass(frozen=True)
+class Target:
+    """A PostgreSQL that connections are forwarded to."""
+
+    member: str
+    host: str
+    port: int
+    socket: str = ""
+    """The Unix socket for handovers, on one machine; empty if an operator of an earlier release wrote the target."""
+
+
+@dataclass(frozen=True)
+class Route:
+    """Where clients go. The body of `PUT /v1/route`."""
+
+    read_write: Target | None = None
+    read_only: tuple[Target, ...] = ()
+    is_fenced: bool = False
+    """Read-write clients are refused at once, instead of waiting for a primary."""
+    is_asleep: bool = False
+    """The operator has not begun to wake the lakebase."""
+    why: str = ""
+    """Why there is no primary. Clients that have not logged in get to read it."""
+
+
+@dataclass(frozen=True)
+class Pause:
+    """The body of `POST /v1/pause`."""
+
+    key: str
+    """Names the change that the pause is for."""
+
+
+class PoolerState(StrEnum):
+    """What PgBouncer does."""
+
+    STARTING = "starting"
+    SERVING = "serving"
+    PAUSING = "pausing"
+    """New transactions wait; some earlier ones are still open."""
+    PAUSED = "paused"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True)
+class PoolerReport:
+    """The state of a PgBouncer."""
+
+    state: PoolerState = PoolerState.STARTING
+    pause: str = ""
+    """The key of the pause in force; empty without one."""
+    problem: str = ""
+    """Why PgBouncer has failed, or runs with its earlier settings."""
+    clients: int = 0
+    """Connected clients, up to a second ago."""
+
+
+@dataclass(frozen=True)
+class DoorReport:
+    """The answer to every request."""
+
+    route: Route | None = None
+    """None until the operator has set a route, and for a pooler on one machine, which needs none."""
+    waiting: int = 0
+    """Clients that have begun to log in, and for whose port the route has no target."""
+    connections: int = 0
+    """Connections that are relayed, or about to be."""
+    pooler: PoolerReport | None = None
