@@ -19,7 +19,7 @@ LABEL_BRANCH = f"{API_GROUP}/branch"
 LABEL_BRANCH_OF = f"{API_GROUP}/branch-of"
 """On the objects of a Branch: the name of its LakebaseCluster."""
 LABEL_ROLE = "app.kubernetes.io/component"
-"""`safekeeper`, `pageserver` or `compute`; `import`, `export`, `backup`, `proof` or `removal` on the pods of those jobs."""
+"""A member's role, such as `compute`; `import`, `export`, `backup`, `proof` or `removal` on the pods of those jobs."""
 LABEL_POSTGRES = f"{API_GROUP}/postgres"
 """On a compute's pod: `primary` or `replica`. Informational only: Services do not select pods by this label."""
 LABEL_MEMBER = f"{API_GROUP}/member"
@@ -97,6 +97,21 @@ def shard_of(name: str) -> int:
 def compute(cluster: str, ordinal: int) -> str:
     """Returns a compute's name, `demo-0`, used for its agent, certificate and pod."""
     return _member(cluster, "", ordinal)
+
+
+def pooler(cluster: str, ordinal: int) -> str:
+    """Returns a pooler's name, `demo-pooler-0`, used for its process, certificate and pod."""
+    return _member(cluster, "pooler-", ordinal)
+
+
+def door(cluster: str, ordinal: int = 0) -> str:
+    """Returns a door's name, `demo-door-0`, used for its certificate and pod."""
+    return _member(cluster, "door-", ordinal)
+
+
+def pooler_service(cluster: str) -> str:
+    """Returns the name of the Service that leads to the poolers."""
+    return f"{check_cluster_name(cluster)}-pooler"
 
 
 def read_write(cluster: str) -> str:

@@ -13,10 +13,10 @@ from lakebase_operator.api.cluster import (
     LakebaseCluster,
     PageServers,
     Parameters,
-    Resources,
     Retention,
     Services,
 )
+from lakebase_operator.api.container import Resources
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
@@ -135,6 +135,8 @@ def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
             replicas=own.compute.replicas,
             resources=own.compute.resources or base.compute.resources,
             cache=base.compute.cache,
+            sleep_after=base.compute.sleep_after,
+            monitoring_roles=base.compute.monitoring_roles,
         ),
         "page_servers": PageServers(
             shards=own.page_servers.shards,
@@ -142,6 +144,7 @@ def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
             cache=base.page_servers.cache,
         ),
         "backup": None,
+        "pooler": None,
         "retention": Retention(),
         "services": own.services,
         "fenced": False,

@@ -17,6 +17,7 @@ from pydantic import (
 from pydantic.config import JsonDict
 
 from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.container import Resources
 from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN, POSTGRES_MAJOR
 from lakebase_operator.api.hba import check_hba
 from lakebase_operator.api.meta import ClusterMetadata
@@ -24,7 +25,8 @@ from lakebase_operator.api.model import ACCEPTED, Model, rules
 from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
 from lakebase_operator.api.object_storage import Endpoint, ObjectStorage, SecretReference, Url
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
-from lakebase_operator.api.quantities import SELF_MS, DurationMs, Processors, SizeBytes, size_in
+from lakebase_operator.api.pooler import Pooler
+from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in
 from lakebase_operator.api.status import ClusterStatus
 
 SHARDS_MAX = 256
@@ -36,6 +38,9 @@ PARAMETERS_MAX = 200
 """The API server needs a bound for a map whose entries it checks one by one. PostgreSQL 17 has 370 settings."""
 TEXTS_MAX = 100
 """Most lines in `hba`, and most statements in `postInitSQL`."""
+
+SLEEP_AFTER_MS_MIN = 5000
+_SLEEP_AFTER_ADVICE = "write at least 5s, or leave it out for never"
 
 UUID_PATTERN = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database": "''", "owner": "''"}
@@ -274,20 +279,6 @@ class Bootstrap(Model):
         return self
 
 
-class Quantities(Model):
-    """Processors and memory of a container. The local platform ignores them."""
-
-    cpu: Processors = ""
-    memory: SizeBytes = 0
-
-
-class Resources(Model):
-    """Resource requests and limits of the container, as in a pod."""
-
-    requests: Quantities = Quantities()
-    limits: Quantities = Quantities()
-
-
 class Volume(Model):
     """Size and storage class of a disk."""
 
@@ -351,6 +342,23 @@ class Compute(Model):
     resources: Resources = Resources()
     cache: Volume = Volume(size=10 << 30)
     """Local disk for pages that were read or written recently. It is deleted with its compute."""
+    sleep_after: DurationMs | None = Field(
+        default=None, json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE))
+    )
+    """The computes are removed when the database was unused for this long, such as `10min`. The next connection starts one, and
+    waits for it. Unset: never.
+    """
+    monitoring_roles: tuple[Annotated[str, Field(min_length=1, max_length=63)], ...] = Field(
+        default=(), max_length=TEXTS_MAX
+    )
+    """Roles whose sessions do not keep the lakebase awake. Their connections still wake it."""
+
+    @field_validator("sleep_after")
+    @classmethod
+    def _long_enough(cls, value: int | None) -> int | None:
+        if value is not None and value < SLEEP_AFTER_MS_MIN:
+            raise ValueError(_SLEEP_AFTER_ADVICE)
+        return value
 
     @field_validator("cache")
     @classmethod
@@ -510,6 +518,8 @@ class Services(Model):
 
     rw: Service = Service()
     ro: Service = Service()
+    pooler: Service = Service()
+    """Only with `spec.pooler`."""
 
 
 class DeletionPolicy(StrEnum):
@@ -560,6 +570,8 @@ class Overlay(Model):
     compute: PodPatch = Field(default_factory=dict)
     safekeepers: PodPatch = Field(default_factory=dict)
     page_servers: PodPatch = Field(default_factory=dict)
+    pooler: PodPatch = Field(default_factory=dict)
+    door: PodPatch = Field(default_factory=dict)
 
 
 class ClusterSpec(Model):
@@ -587,6 +599,7 @@ class ClusterSpec(Model):
         ),
     )
     compute: Compute = Compute()
+    pooler: Pooler | None = None
     safekeepers: Safekeepers = Safekeepers()
     page_servers: PageServers = PageServers()
     object_storage: ObjectStorage

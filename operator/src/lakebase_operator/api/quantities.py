@@ -39,8 +39,8 @@ _BYTES_ALONE_MIN = 1_000_000
 # Kubernetes writes a fractional number of bytes in thousandths (m): 1181116006400m for 1.1Gi.
 _SIZE = f"{_NUMBER}([KMGTPE]i|[kMGTPE]|{_EXPONENT})|[0-9]{{7,}}([0-9]{{3}}m)?"
 _UNIT = re.compile("[KMGTPE]i$|[kMGTPEmun]$")
-_DURATION = re.compile(r"([0-9]{1,12})(ms|s|min|h|d)")
-_DURATION_UNITS = {"ms": 1, "s": 1000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_DURATION = re.compile(r"([0-9]{1,12})(ms|s|min|m|h|d)")
+_DURATION_UNITS = {"ms": 1, "s": 1000, "min": 60_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 
 
 def parse_lsn(text: str) -> Lsn:

@@ -20,6 +20,7 @@ from lakebase_operator.api.branch_status import (
     RestoreKind,
     RestoreRecord,
 )
+from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
 from lakebase_operator.api.model import OperatorModel
 
 
@@ -174,6 +175,8 @@ class FailoverCause(StrEnum):
     FORCED = "Forced"
     FENCE_RELEASED = "FenceReleased"
     """`spec.fenced` changed from true to false."""
+    WAKE = "Wake"
+    """The lakebase was asleep."""
     TERM_UNKNOWN = "TermUnknown"
     """The safekeepers know a later term than the status, granted to a writer that is not a compute of this cluster."""
 
@@ -289,6 +292,8 @@ class MemberCounts(OperatorModel):
     safekeepers: str = "0/0"
     page_servers: str = "0/0"
     replicas: str = "0/0"
+    poolers: str | None = None
+    """Only with `spec.pooler`."""
 
 
 class Volumes(OperatorModel):
@@ -326,7 +331,7 @@ class Grants(OperatorModel):
     term: int = 0
     """The highest term granted. During a failover it is the failover's term."""
     fenced_term: int = 0
-    """The last term that was granted to no writer, because `spec.fenced` was true."""
+    """The last term that was granted to no writer, because `spec.fenced` was true or the lakebase fell asleep."""
     primary: str = ""
     """The compute that was granted the current term. During a failover it is the old primary."""
     unproven: tuple[str, ...] = ()
@@ -454,6 +459,9 @@ class ClusterStatus(Grants):
     """The last restores and undos, newest first."""
     kept: tuple[KeptState, ...] = ()
     """The states that an undo can return to, the most recently left first."""
+    sleep: SleepState | None = None
+    """Absent while the lakebase is awake; the condition `Asleep` then says why."""
+    pause: PauseState | None = None
 
     def holds(self, condition: str) -> bool:
         """Whether a condition is True."""
@@ -485,6 +493,16 @@ class ClusterStatus(Grants):
         if change is not None:
             change = change.model_copy(update={"joining": tuple(by_shard.get(it.shard, it) for it in change.joining)})
         return {"shards": tuple(by_shard.get(it.shard, it) for it in self.shards), "resharding": change}
+
+    @property
+    def is_asleep(self) -> bool:
+        """Whether the lakebase has no compute because it is unused. `is_fenced` is true then, too."""
+        return self.sleep is not None and self.sleep.phase is SleepPhase.ASLEEP
+
+    @property
+    def is_waking(self) -> bool:
+        """Whether the first compute after a sleep is yet to serve."""
+        return self.sleep is not None and self.sleep.phase is SleepPhase.WAKING
 
     @property
     def is_fenced(self) -> bool:

@@ -10,8 +10,8 @@ The planner relies on these rules, which each platform has to keep (`docs/design
 - Only WriteStatus changes the status, by compare-and-swap.
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
-  time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire, and
-  when backups and proofs are due.
+  time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
+  when backups and proofs are due, and the time limits of a pause and of falling asleep.
 """
 
 from collections.abc import Mapping
@@ -23,6 +23,7 @@ from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
 from lakebase_operator.plan.branch_model import BranchList, BranchStep, DeclaredBranch, FirstStart, FoundMoment, Host
+from lakebase_operator.plan.client_model import ActivityReport, DoorReport, DoorStep
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
@@ -45,6 +46,30 @@ def _no_members() -> Mapping[str, "ObservedMember"]:
 
 
 # ---- facts ----
+
+
+class ResizeState(StrEnum):
+    """How far a running member is from the declared processors and memory."""
+
+    NOT_ASKED = "not asked"
+    PENDING = "pending"
+    """The platform has accepted the new size, and the node has not applied it yet."""
+    REFUSED = "refused"
+    """The platform or the node cannot give this size to the running member."""
+
+
+@dataclass(frozen=True)
+class ObservedResize:
+    """A running compute's pod differs from the declared one in its resources alone."""
+
+    state: ResizeState
+    revision: str
+    """The member's `revision` once it has the declared resources."""
+    lowers_memory_limit: bool = False
+    pending_ms: int = 0
+    """How long the state has been PENDING."""
+    message: str = ""
+    """Why the resize is pending or refused, for people."""
 
 
 @dataclass(frozen=True)
@@ -96,6 +121,8 @@ class ObservedMember:
     """With `stays_small`: the platform's reason."""
     start_problem: str = ""
     """Why the process cannot start, for people: a port in use, a missing image. With `running`, the platform is still trying."""
+    resize: ObservedResize | None = None
+    """While this is set, `revision` matches no manifest, so an EnsureMember can restart the member instead."""
 
 
 @dataclass(frozen=True)
@@ -190,6 +217,11 @@ class Endpoints:
     """Only in observations: an endpoint is incomplete, differs from its declaration, or leads to the address of a compute that is
     gone, which another pod may get.
     """
+    door: str = ""
+    """The door that all endpoints without a compute lead to. Set only while `read_write` is empty, and never with a forwarder."""
+    is_asleep: bool = False
+    why: str = ""
+    """Both only with a forwarder, and as in a `Route`."""
 
 
 @dataclass(frozen=True)
@@ -275,6 +307,12 @@ class Observed:
     safekeepers: Mapping[str, LastReport[SafekeeperReport]] = field(default_factory=lambda: MappingProxyType({}))
     page_servers: Mapping[str, LastReport[PageServerReport]] = field(default_factory=lambda: MappingProxyType({}))
     computes: Mapping[str, LastReport[ComputeReport]] = field(default_factory=lambda: MappingProxyType({}))
+    doors: Mapping[str, LastReport[DoorReport]] = field(default_factory=lambda: MappingProxyType({}))
+    """The reports of doors and poolers."""
+    waiting_clients: int = 0
+    """The clients that wait at the forwarder, counted as in a `DoorReport`."""
+    activities: Mapping[str, LastReport[ActivityReport]] = field(default_factory=lambda: MappingProxyType({}))
+    """By compute, as often as `activity.py` asks for them."""
     loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))
     """By page server; empty without `spec.pageServers.autoscale`."""
     identity_hint: str = ""
@@ -356,6 +394,15 @@ class EnsureMember:
         Not a compute: restarting one competes with a failover, so only a plan may do it.
         """
         return self.manifest.role is not Role.COMPUTE
+
+
+@dataclass(frozen=True)
+class ResizeMember:
+    """Gives a running compute the declared resources without a restart. Later observations report a refusal."""
+
+    name: str
+    instance: str
+    """The process that the plan observed; another one is left alone."""
 
 
 @dataclass(frozen=True)
@@ -554,6 +601,7 @@ class RenewAuthority:
 Step = (
     WriteStatus
     | EnsureMember
+    | ResizeMember
     | RemoveMember
     | ImportJob
     | BackupJob
@@ -572,6 +620,7 @@ Step = (
     | PointEndpoints
     | RenewAuthority
     | BranchStep
+    | DoorStep
 )
 
 

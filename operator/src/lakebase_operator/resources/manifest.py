@@ -18,9 +18,15 @@ _BARE = re.compile(r"[A-Za-z0-9_-]+")
 _PLAIN = re.compile(r"[ !#-\[\]-~]*")
 """A text that needs no escapes: printable ASCII without quotation marks and backslashes."""
 
-STOP_SECONDS: Mapping[Role, int] = {Role.COMPUTE: 75, Role.PAGE_SERVER: 20, Role.SAFEKEEPER: 20}
+STOP_SECONDS: Mapping[Role, int] = {
+    Role.COMPUTE: 75,
+    Role.PAGE_SERVER: 20,
+    Role.SAFEKEEPER: 20,
+    Role.POOLER: 30,
+    Role.DOOR: 30,
+}
 """Seconds from the request to stop until a member is killed. An agent gives PostgreSQL a minute for its shutdown checkpoint;
-safekeepers and page servers stop within moments.
+safekeepers and page servers stop within moments. Poolers and doors wait for their clients.
 """
 
 DIGEST_CHARACTERS = 16
@@ -36,8 +42,8 @@ class Manifest:
     place: Place
     cluster: str
     """UUID of the lakebase, for the member's certificate."""
-    resource: Safekeeper | PageServerShard | Compute
-    """The member's read-only custom resource. The local platform ignores it."""
+    resource: Safekeeper | PageServerShard | Compute | None
+    """The member's read-only custom resource; None for poolers and doors. The local platform ignores it."""
     files: Mapping[str, str]
     """Contents of the member's files by name, all for one directory. The first is the configuration file."""
     labels: Mapping[str, str]

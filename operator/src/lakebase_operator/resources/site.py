@@ -12,6 +12,14 @@ class Role(StrEnum):
     SAFEKEEPER = "safekeeper"
     PAGE_SERVER = "pageserver"
     COMPUTE = "compute"
+    POOLER = "pooler"
+    DOOR = "door"
+
+
+ENGINE_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER, Role.COMPUTE)
+"""The members that run `lakebase`."""
+DOOR_ROLES = (Role.POOLER, Role.DOOR)
+"""The members that run `lakebase-operator door`. They have no state, no volume and no custom resource."""
 
 
 class Port(StrEnum):
@@ -23,12 +31,16 @@ class Port(StrEnum):
     POSTGRES = "postgres"
     ADMIN = "admin"
     METRICS = "metrics"
+    READ_ONLY = "read-only"
+    """A door's port for the clients of the read-only endpoints."""
 
 
 PORTS_OF: Mapping[Role, tuple[Port, ...]] = {
     Role.SAFEKEEPER: (Port.APPEND, Port.REPLICATION, Port.ADMIN, Port.METRICS),
     Role.PAGE_SERVER: (Port.PAGES, Port.ADMIN, Port.METRICS),
     Role.COMPUTE: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
+    Role.POOLER: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
+    Role.DOOR: (Port.POSTGRES, Port.READ_ONLY, Port.ADMIN, Port.METRICS),
 }
 
 
@@ -96,6 +108,14 @@ class Site(Protocol):
     @property
     def has_volumes(self) -> bool:
         """Whether members have disks of the declared sizes."""
+        ...
+
+    @property
+    def forwarder(self) -> str:
+        """`host:port` of the read-write endpoint, if the endpoints are themselves a door; else empty.
+
+        With a forwarder there is no member of the role `door`, and only one pooler, which connects through the forwarder.
+        """
         ...
 
     @property

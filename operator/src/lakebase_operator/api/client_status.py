@@ -1,0 +1,33 @@
+"""The parts of a status that are about clients: the sleep of an unused lakebase, and the pause of its poolers."""
+
+from enum import StrEnum
+
+from lakebase_operator.api.model import OperatorModel
+
+
+class SleepPhase(StrEnum):
+    """How far a lakebase is on its way into sleep, or out of it."""
+
+    CLOSING = "closing"
+    """The computes run, and the endpoints are being pointed at the door."""
+    CLOSED = "closed"
+    """New clients arrive at the door. The computes are asked once more whether they are idle."""
+    ASLEEP = "asleep"
+    """The term belongs to no writer, and the computes are removed."""
+    WAKING = "waking"
+    """One compute starts and becomes the primary."""
+
+
+class SleepState(OperatorModel):
+    """The sleep of a lakebase."""
+
+    phase: SleepPhase
+    since_ms: int
+    """When the phase began, as Unix time in milliseconds."""
+
+
+class PauseState(OperatorModel):
+    """The poolers hold new transactions, because the primary is about to change or restart."""
+
+    started_ms: int
+    """Unix time in milliseconds."""

@@ -1,0 +1,111 @@
+"""The planner's types for what stands between clients and computes: poolers, doors, and the activity that prevents sleep."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+
+@dataclass(frozen=True)
+class Route:
+    """The computes that a door leads to, by name. Without a compute, the door holds its clients."""
+
+    read_write: str = ""
+    read_only: tuple[str, ...] = ()
+    is_fenced: bool = False
+    is_asleep: bool = False
+    """New clients wait, but open connections are not reset: if there is one, the lakebase stays awake."""
+    why: str = ""
+    """Why there is no primary, for a client whose time is up."""
+
+
+class PoolerState(StrEnum):
+    """What PgBouncer is doing."""
+
+    STARTING = "starting"
+    SERVING = "serving"
+    PAUSING = "pausing"
+    """New transactions wait, and some earlier ones are still open."""
+    PAUSED = "paused"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True)
+class PoolerReport:
+    """A pooler's report on its PgBouncer."""
+
+    state: PoolerState
+    pause: str = ""
+    """The key of the last PausePooler, while the pause lasts."""
+    problem: str = ""
+    clients: int = 0
+
+
+@dataclass(frozen=True)
+class DoorReport:
+    """`GET /v1/status` of a door or a pooler."""
+
+    route: Route | None = None
+    """None if no route was set, or if one of its computes has another address by now."""
+    waiting: int = 0
+    """Clients that have sent a first byte, and wait for a compute."""
+    connections: int = 0
+    """Connections that are being relayed."""
+    pooler: PoolerReport | None = None
+
+
+@dataclass(frozen=True)
+class Sessions:
+    """Open sessions of one role, kind and application."""
+
+    role: str
+    kind: str
+    """`client`, `replication`, `subscription`, `vacuum` or `job`."""
+    application: str = ""
+    count: int = 1
+
+
+@dataclass(frozen=True)
+class RecentUse:
+    """The time since a session of a role last got an answer. The role is empty if it is unknown."""
+
+    role: str
+    idle_ms: int
+
+
+@dataclass(frozen=True)
+class ActivityReport:
+    """`GET /v1/activity` of a compute agent. The sessions of the agent and of the operator are left out."""
+
+    running_ms: int
+    """Time since PostgreSQL started."""
+    sessions: tuple[Sessions, ...] = ()
+    recent: tuple[RecentUse, ...] = ()
+    subscriptions: int = 0
+    scheduled_jobs: int = 0
+    needs_vacuum: tuple[str, ...] = ()
+    """Databases whose transaction ids are near autovacuum's freeze limit."""
+
+
+@dataclass(frozen=True)
+class SetRoute:
+    """`PUT /v1/route` on one door or pooler, with the computes' present addresses. Not planned where there is a forwarder."""
+
+    member: str
+    route: Route
+
+
+@dataclass(frozen=True)
+class PausePooler:
+    """`POST /v1/pause` on one pooler. Another key during a pause extends that pause."""
+
+    member: str
+    key: str
+
+
+@dataclass(frozen=True)
+class ResumePooler:
+    """`POST /v1/resume` on one pooler."""
+
+    member: str
+
+
+DoorStep = SetRoute | PausePooler | ResumePooler
