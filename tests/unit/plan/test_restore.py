@@ -15,7 +15,12 @@ from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, ReshardPhase, RestorePhase
 from lakebase_operator.plan.cluster import plan
+from lakebase_operator.plan.computes import highest_commit_lsn_seen
+from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
+from lakebase_operator.plan.quorum import observe_log
+from lakebase_operator.plan.states import own_view
+from lakebase_operator.resources.site import Role
 
 
 def ask_for_restore(world: BranchWorld) -> Request:
@@ -191,6 +196,34 @@ def test_an_old_report_under_a_reused_name_gives_no_commit_position() -> None:
     rounds(world, 2, operator=1)
     assert world.members.by_name["demo-0"].branch == world.storage.list.main
     assert parse_lsn(world.host.status.commit_lsn) <= world.storage.data[world.storage.list.main].end
+
+
+@pytest.mark.parametrize("role", [Role.COMPUTE, Role.PAGE_SERVER])
+def test_a_removed_member_of_the_left_state_gives_no_commit_position(role: Role) -> None:
+    """Regression: a pod outlived the ConfigMap with its labels. Its position came into the status, and no replica reached it."""
+    world = ready()
+    world.tick(200)
+    seen: list[tuple[LakebaseCluster, Observed]] = []
+
+    def noting(cluster: LakebaseCluster, observed: Observed) -> Plan:
+        seen.append((cluster, observed))
+        return plan(cluster, observed)
+
+    world.planner = noting
+    restore(world)
+    (_, before), (cluster, after) = seen[0], seen[-1]
+    name = next(name for name, member in sorted(before.members.items()) if member.role is role)
+    reports = "computes" if role is Role.COMPUTE else "page_servers"
+    last, far = getattr(before, reports)[name], Lsn(1 << 40)
+    ending = replace(
+        after,
+        members={**after.members, "ending": replace(before.members[name], name="ending", labels={})},
+        **{reports: {**getattr(after, reports), "ending": replace(last, report=replace(last.report, commit_lsn=far))}},
+    )
+    draft = Draft(cluster, own_view(ending), ending)
+    log = observe_log(draft.observed, draft.stored.identity, draft.stored.membership)
+    assert 0 < highest_commit_lsn_seen(draft, log) < far
+    assert "ending" in draft.observed.members, "its removal goes on"
 
 
 def test_clients_are_not_switched_to_a_primary_that_cannot_commit_yet() -> None:

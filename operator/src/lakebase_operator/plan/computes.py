@@ -126,7 +126,7 @@ def highest_commit_lsn_seen(draft: Draft, log: Log) -> Lsn:
         logs = safekeeper.report.logs if safekeeper.report else ()
         found += [log.commit_lsn for log in logs if log.identity == draft.stored.identity and log.term >= term]
     # A status that was lost does not tell the states apart yet, and the log of another state may be longer.
-    own = ("", draft.stored.identity.branch if draft.stored.identity else "")
+    own = ("", draft.stored.identity.branch) if draft.stored.identity else ()
     answers = [
         last.report
         for name, last in observed.computes.items()

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from lakebase_operator.api.status import ClusterStatus, Grants
+from lakebase_operator.naming import page_server
 from lakebase_operator.plan.model import (
     Applied,
     Certificates,
@@ -22,6 +23,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.resources.site import Role
 
 Value = TypeVar("Value")
+_OF_ONE_STATE = (Role.COMPUTE, Role.PAGE_SERVER)
 
 
 def has_states(observed: Observed) -> bool:
@@ -33,9 +35,9 @@ def has_states(observed: Observed) -> bool:
 
 
 def state_of(observed: Observed, name: str) -> str:
-    """The UUID of the state that a compute or page server was started for; empty for a safekeeper or an unknown member."""
+    """The UUID of the state that a compute or page server was started for; empty for any other or an unknown member."""
     member = observed.members.get(name)
-    return "" if member is None or member.role is Role.SAFEKEEPER else member.labels.get("branch", "")
+    return member.labels.get("branch", "") if member is not None and member.role in _OF_ONE_STATE else ""
 
 
 def own_view(observed: Observed) -> Observed:
@@ -49,9 +51,19 @@ def own_view(observed: Observed) -> Observed:
         observed = replace(observed, store=StoreAnswer.UNKNOWN, description=None)
     if not has_states(observed):
         return observed
-    view = _only(observed, lambda name: state_of(observed, name) in ("", identity.branch))
+    named = {grant.name for grant in status.computes}
+    named |= {page_server(observed.name, shard.shard) for shard in status.owned_shards}
+
+    def is_own(name: str) -> bool:
+        # On Kubernetes a removed member loses its labels before its process ends, and may be of any state.
+        state = state_of(observed, name)
+        return state == identity.branch if state else name in named
+
+    own = ("", identity.branch)
     return replace(
-        view, outcomes=tuple(it for it in observed.outcomes if _state_of_step(observed, it) in ("", identity.branch))
+        _only(observed, is_own),
+        members={name: member for name, member in observed.members.items() if state_of(observed, name) in own},
+        outcomes=tuple(applied for applied in observed.outcomes if _state_of_step(observed, applied) in own),
     )
 
 
@@ -98,7 +110,7 @@ def _state_of_step(observed: Observed, applied: Applied) -> str:
     step = applied.step
     match step:
         case EnsureMember(manifest):
-            return "" if manifest.role is Role.SAFEKEEPER else manifest.labels["branch"]
+            return manifest.labels["branch"] if manifest.role in _OF_ONE_STATE else ""
         case RemoveMember(name):
             return state_of(observed, name)
         case _ if (identity := getattr(step, "identity", None)) is not None:
