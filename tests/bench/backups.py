@@ -16,14 +16,14 @@ import psycopg
 from bench.branches import LARGE_SCALE, SCALE, pgbench_dsn, pgbench_lakebase
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
-from lakebase_operator.platform.local.jobs import WHEN_IDLE
+from lakebase_operator.platform.local.jobs import BACKUP_RATE_MIB, WHEN_IDLE
 from lakebase_testing.environment import environment, scratch
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number
 
 ROUNDS = 5
-COMMIT_ROUNDS = 16
-COMMIT_SECONDS = 3
+COMMIT_ROUNDS = 12
+COMMIT_SECONDS = 8
 
 
 def measure() -> Iterator[Row]:
@@ -41,9 +41,10 @@ def measure() -> Iterator[Row]:
         print(lakebase.command("backup").stdout)
         yield fact("K-incremental", "a backup after a minute of TPC-B", "s", time.monotonic() - began_at)
         pairs = [_copy_rates(lakebase) for _ in range(ROUNDS)]
-        yield compare("K-first", "a first backup ÷ `cp` and `sync` of the same objects", "MB/s", pairs, None, "higher")
+        what = "a first backup without a limit ÷ `cp` and `sync` of the same objects"
+        yield compare("K-first", what, "MB/s", pairs, None, "higher")
         pairs = [_commit_rates(lakebase, is_backup_first=n % 2 == 0) for n in range(COMMIT_ROUNDS)]
-        what = "TPC-B while a first backup runs ÷ without"
+        what = f"TPC-B while a first backup runs, at the default of {BACKUP_RATE_MIB} MiB/s ÷ without"
         yield compare("K-commits", what, "tps", pairs, 0.95, "higher", statistics.fmean)
 
 
@@ -90,7 +91,8 @@ def _commit_rates(lakebase: LocalLakebase, *, is_backup_first: bool) -> tuple[fl
 
     def copy_again_and_again() -> None:
         while not ended.is_set():
-            _back_up(lakebase, lakebase.root / "beside", "--renew-after-days=0", "--keep-last=1")
+            options = ["--renew-after-days=0", "--keep-last=1", f"--max-rate-mib={BACKUP_RATE_MIB}"]
+            _back_up(lakebase, lakebase.root / "beside", *options)
 
     without = None if is_backup_first else _commit_rate(lakebase, COMMIT_SECONDS)
     with ThreadPoolExecutor(1) as thread:
@@ -115,7 +117,7 @@ def _backup_alone(scale: int) -> Generator[Path]:
     try:
         with pgbench_lakebase(scale) as lakebase:
             _commit_rate(lakebase, 5)
-            lakebase.change(backup={"to": {"url": directory.as_uri()}, "prove": "never"})
+            lakebase.change(backup={"to": {"url": directory.as_uri()}, "prove": "never", "maxRateMib": 10_000})
             lakebase.up()
             lakebase.command("backup")
         yield directory

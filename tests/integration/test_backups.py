@@ -5,6 +5,7 @@ import os
 import random
 import shutil
 import subprocess
+import time
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
@@ -317,3 +318,12 @@ def test_damage_and_mistakes_are_named_and_harm_no_backup(tmp_path: Path) -> Non
     assert f"{layer} is damaged" in lakebase(*create, "--renew-after-days=0", "--keep-last=1", status=1)
     assert (kept(backups), missing_and_unnamed(backups)[0]) == ([3], set())
     cluster.remove()
+
+
+def test_a_backup_is_no_faster_than_its_limit(original: Original, tmp_path: Path) -> None:
+    """The limit leaves the disk to commits. It spaces the starts of layers, so the last layer is free."""
+    began_at = time.monotonic()
+    original.back_up(tmp_path.as_uri(), "--max-rate-mib=2")
+    seconds = time.monotonic() - began_at
+    sizes = [path.stat().st_size for path in copies(tmp_path / original.cluster.id)]
+    assert seconds >= (sum(sizes) - max(sizes)) / (2 << 20) > 0.5

@@ -5,6 +5,7 @@
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
+    num::NonZeroU64,
     path::PathBuf,
     sync::{
         OnceLock,
@@ -22,6 +23,7 @@ use crate::{
     error::{BackupError, ask},
     keep::Keep,
     layer_copy::{Download, for_each_copy},
+    pace::Pace,
     record::{Record, Time},
     snapshot::Snapshot,
 };
@@ -45,6 +47,8 @@ pub struct Create {
     pub keep: Keep,
     /// A layer whose copy is older is copied again, which gives it a new lock in a bucket with Object Lock.
     pub renew_after: Option<Duration>,
+    /// The highest mean rate of the copy.
+    pub bytes_per_second_max: Option<NonZeroU64>,
     pub scratch: PathBuf,
 }
 
@@ -60,6 +64,7 @@ struct Run<'a> {
     backups: &'a Backups,
     create: &'a Create,
     progress: &'a dyn Progress,
+    pace: Option<Pace>,
     began: Time,
     copied_bytes: AtomicU64,
 }
@@ -73,7 +78,8 @@ impl Backups {
         if ask(&create.source, |source| Borrowed::get(source, self.cluster))?.is_some() {
             return Err(BackupError::Borrowing(self.cluster));
         }
-        let run = Run { backups: self, create, progress, began: Time::now(), copied_bytes: AtomicU64::new(0) };
+        let pace = create.bytes_per_second_max.map(Pace::new);
+        let run = Run { backups: self, create, progress, pace, began: Time::now(), copied_bytes: AtomicU64::new(0) };
         let copied_bytes = || run.copied_bytes.load(Ordering::Relaxed);
         let (mut rounds, mut idle_rounds) = (1, 0);
         loop {
@@ -161,6 +167,9 @@ impl Run<'_> {
 
     fn copy(&self, copy: &StoredCopy) -> Result<(), BackupError> {
         let (Backups { storage, cluster }, Create { source, scratch, .. }) = (self.backups, self.create);
+        if let Some(pace) = &self.pace {
+            pace.wait(copy.bytes, self.progress)?;
+        }
         let download = Download::fetch(source, &copy.name.layer_key(*cluster), copy, scratch)?;
         download.check()?;
         let key = copy.name.key(*cluster);

@@ -14,6 +14,7 @@ mod error;
 mod holds;
 mod keep;
 mod layer_copy;
+mod pace;
 mod prune;
 mod record;
 mod restore;

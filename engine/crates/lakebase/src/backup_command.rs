@@ -1,6 +1,7 @@
 //! The commands `lakebase backup create`, `list` and `prune`, and the options that all commands on backups share.
 
 use std::{
+    num::NonZeroU64,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -79,6 +80,9 @@ pub(crate) struct CreateArguments {
     /// Copy layers again whose copy is this old, so that Object Lock protects them again; 0 copies all
     #[arg(long, value_name = "N")]
     renew_after_days: Option<u16>,
+    /// Copy at most N MiB each second, on average
+    #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..))]
+    max_rate_mib: Option<u32>,
     /// Remove nothing: for keys that may not delete
     #[arg(long)]
     no_prune: bool,
@@ -140,6 +144,7 @@ fn create(arguments: &CreateArguments) -> CommandResult {
         name: arguments.name.clone(),
         keep: keep(arguments),
         renew_after: arguments.renew_after_days.map(|days| Duration::from_hours(24 * u64::from(days))),
+        bytes_per_second_max: arguments.max_rate_mib.and_then(|rate| NonZeroU64::new(u64::from(rate) << 20)),
         scratch: scratch.clone(),
     };
     let Created { record, copied_bytes } = with_progress(&arguments.progress, {

@@ -26,6 +26,8 @@ from lakebase_operator.resources.initdb import OPTIONS
 
 _log = logging.getLogger("lakebase.operator")
 
+BACKUP_RATE_MIB = 40
+"""The default limit of a backup, per second. At full speed it takes a tenth of the commits on the same disk."""
 _INITDB_SECONDS = 300
 # A large database is read, checked and uploaded.
 _JOB_SECONDS = 7 * 86_400
@@ -86,7 +88,9 @@ class Jobs:
     async def _back_up(self, step: BackupJob) -> str:
         job, settings = self._jobs[BACKUP_JOB], self._settings
         await self._make_scratch(job)
-        arguments = create_arguments(step.backup, settings.name, step.cluster, settings.object_storage_url)
+        arguments = create_arguments(
+            step.backup, settings.name, step.cluster, settings.object_storage_url, BACKUP_RATE_MIB
+        )
         return await self._report_of(job, step.backup.to, WHEN_IDLE, arguments)
 
     async def _prove(self, cluster: LakebaseCluster, step: ProofJob) -> str:
