@@ -5,15 +5,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use compute_postgres::session::{Row, Session, SessionError, number, text};
 use transfer::Progress;
 use wal::RelFileLocator;
 
-use crate::{
-    Context, Failure, Part,
-    logins::Candidates,
-    session::{Row, Session, SessionError, number, text},
-    temporary::Temporary,
-};
+use crate::{Context, Failure, Part, logins::Candidates, temporary::Temporary};
 
 /// Lower OIDs are those of catalogs (`FirstNormalObjectId`).
 const FIRST_USER_OID: u64 = 16384;
@@ -163,7 +159,7 @@ impl<'a> Databases<'a> {
             }
             let fault = match session.query(statement) {
                 Ok(rows) => rows.first().map(|[fault]| text(fault)).filter(|fault| !fault.is_empty()),
-                Err(SessionError::Refused(message)) => Some(message),
+                Err(SessionError::Refused { message, .. }) => Some(message),
                 Err(error) => return Err(error).context(name),
             };
             checked.findings.extend(fault.map(|fault| format!("{name}: {fault}")));

@@ -12,7 +12,6 @@ mod findings;
 mod logins;
 mod part;
 mod processes;
-mod session;
 mod temporary;
 
 use std::{fmt::Display, path::PathBuf, time::Duration};

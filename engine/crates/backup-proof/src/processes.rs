@@ -11,7 +11,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{Context, Failure, POLL_INTERVAL, session::text};
+use compute_postgres::session::text;
+
+use crate::{Context, Failure, POLL_INTERVAL};
 
 /// The running program, even if its file was replaced by a newer one.
 const OWN_PROGRAM: &str = "/proc/self/exe";

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use compute_postgres::session::{Session, SessionError, text};
 use identity::{Role, Tls};
 use layers::{HashRange, ShardGeneration, ShardId, Striping};
 use pageclient::{ClientConfig, ShardAddress};
@@ -28,7 +29,6 @@ use crate::{
     findings::printable,
     logins::{self, Candidates},
     processes::{Keys, Process},
-    session::{Session, SessionError, text},
 };
 
 /// A step of the start that takes longer fails the proof. The page server reads the index of every layer first.

@@ -14,7 +14,9 @@
 //! 2. Shared memory: `area.rs` (WAL positions and the lease), `block_map.rs` (which blocks are on the local disk).
 //! 3. Settings: `settings.rs`, `standby_settings.rs`, `program.rs`.
 //! 4. Files: `data_dir.rs`, then `recovery.rs` and `restore.rs` (PGDATA from a base backup).
+//! 5. SQL: `session.rs`, then `local_standby.rs` and `activity.rs`.
 
+mod activity;
 mod area;
 mod base;
 mod block_map;
@@ -30,6 +32,7 @@ mod process_tree;
 pub mod program;
 pub mod recovery;
 pub mod restore;
+pub mod session;
 pub mod settings;
 mod shared_memory;
 mod stamp;
@@ -40,6 +43,7 @@ mod user;
 mod write_back;
 
 pub use crate::{
+    activity::{Activity, ActivityReader},
     area::SharedArea,
     base::{Base, BaseError, inspect_base, segment_path},
     block_map::{Futex, SharedBlocks},

@@ -323,6 +323,11 @@ impl Config {
     pub fn socket_dir(&self) -> PathBuf {
         self.postgres.socket_dir.clone().unwrap_or_else(|| self.data_dir.join("run"))
     }
+
+    /// PostgreSQL's Unix socket.
+    pub fn socket(&self) -> PathBuf {
+        self.socket_dir().join(format!(".s.PGSQL.{}", self.postgres.port))
+    }
 }
 
 /// The path without links and `..`, as far as it exists.

@@ -31,7 +31,8 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use compute_cache::{CacheView, PagesThread};
 use compute_postgres::{
-    BaseError, DataDir, DataDirError, User, choose_isolation, find_user, inspect_base, isolation_name, program,
+    ActivityReader, BaseError, DataDir, DataDirError, User, choose_isolation, find_user, inspect_base, isolation_name,
+    program,
 };
 use compute_proposer::{Greeting, ProposerThread, ProposerView, SessionContext};
 use identity::{Role, Tls};
@@ -189,8 +190,9 @@ pub fn run(config: Config) -> Result<(), Error> {
     };
     let proposer = ProposerThread::start(context, Arc::new(move || from_signals(Event::Signal)))
         .map_err(io_error("start the proposer's thread"))?;
-    let routes =
-        routes::routes(config.log_id(), status.clone(), Arc::new(move |request| from_routes(Event::Request(request))));
+    let activity = ActivityReader { socket: config.socket(), role: config.postgres.replication_role.clone() };
+    let ask = Arc::new(move |request| from_routes(Event::Request(request)));
+    let routes = routes::routes(config.log_id(), status.clone(), activity, ask);
     let tls_of_agent = tls.clone();
     let admin_server = admin::serve(&config.listen.admin, tls, routes).map_err(io_error("listen.admin"))?;
     let metrics_server = admin::serve_metrics(&config.listen.metrics, registry).map_err(io_error("listen.metrics"))?;

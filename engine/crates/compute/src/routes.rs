@@ -1,6 +1,6 @@
 //! The admin HTTP routes of the agent.
 
-use std::sync::Arc;
+use std::{sync::Arc, thread};
 
 use admin::{ApiError, Unread};
 use axum::{
@@ -10,6 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post, put},
 };
+use compute_postgres::{Activity, ActivityReader};
 use consensus::Grant;
 use driver::oneshot;
 use identity::{Call, Caller};
@@ -18,7 +19,7 @@ use serde::Deserialize;
 
 use crate::{
     shard_map::{ShardMap, ShardMapRefused},
-    status::Status,
+    status::{self, Status},
 };
 
 /// Why the agent refuses a grant.
@@ -101,18 +102,20 @@ pub enum Request {
 struct Shared {
     log: LogId,
     status: Status,
+    activity: ActivityReader,
     ask: Arc<dyn Fn(Request) + Send + Sync>,
 }
 
 /// Creates all routes. `ask` passes a request to the agent, and must not block.
-pub fn routes(log: LogId, status: Status, ask: Arc<dyn Fn(Request) + Send + Sync>) -> Router {
+pub fn routes(log: LogId, status: Status, activity: ActivityReader, ask: Arc<dyn Fn(Request) + Send + Sync>) -> Router {
     Router::new()
         .route("/v1/status", get(show_status))
+        .route("/v1/activity", get(show_activity))
         .route("/v1/grant", post(take_grant))
         .route("/v1/demote", post(demote))
         .route("/v1/shards", put(replace_shards))
         .route("/v1/stop", post(stop))
-        .with_state(Shared { log, status, ask })
+        .with_state(Shared { log, status, activity, ask })
 }
 
 async fn show_status(
@@ -121,6 +124,25 @@ async fn show_status(
 ) -> Result<Json<serde_json::Value>, ApiError> {
     caller.authorize(Call::ComputeStatus, shared.log)?;
     Ok(Json(shared.status.to_json()))
+}
+
+async fn show_activity(
+    State(shared): State<Shared>,
+    Extension(caller): Extension<Caller>,
+) -> Result<Json<Activity>, ApiError> {
+    caller.authorize(Call::ComputeStatus, shared.log)?;
+    let is_running = shared.status.fields().state == status::State::Running;
+    let area = shared.status.area().filter(|_| is_running);
+    let area = area.ok_or_else(|| ApiError::new(StatusCode::CONFLICT, "not_running", "PostgreSQL does not run"))?;
+    let (reply, answer) = oneshot::channel();
+    // On a thread: a slow PostgreSQL must not delay the status, by which the operator detects failures.
+    let read = move || {
+        let _caller_gone = reply.send(shared.activity.read(&area.answers));
+    };
+    let spawned = thread::Builder::new().name("activity".to_owned()).spawn(read);
+    spawned.map_err(|error| ApiError::unavailable(format!("start a thread: {error}")))?;
+    let activity = answer.await.map_err(|_| ApiError::unavailable("the agent is stopping"))?;
+    activity.map(Json).map_err(|error| ApiError::unavailable(format!("read the activity: {error}")))
 }
 
 #[derive(Debug, Deserialize)]

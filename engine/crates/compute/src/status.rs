@@ -7,6 +7,7 @@ use std::{
 };
 
 use compute_cache::CacheView;
+use compute_postgres::SharedArea;
 use compute_proposer::{MemberView, ProposerView};
 use pgtypes::{Ballot, Lsn};
 use serde::Serialize;
@@ -230,6 +231,11 @@ impl Status {
         &self.cache
     }
 
+    /// The shared area of the present or the last PostgreSQL.
+    pub fn area(&self) -> Option<SharedArea> {
+        self.metrics.area.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     /// Locks the changing part of the status, to read or change it.
     pub fn fields(&self) -> MutexGuard<'_, StatusFields> {
         self.fields.lock().unwrap_or_else(PoisonError::into_inner)
@@ -265,7 +271,7 @@ impl Status {
     /// The positions up to which the present PostgreSQL has received and replayed WAL; `None` unless one runs with the page
     /// service.
     fn replay(&self) -> Option<(Lsn, Lsn)> {
-        let area = self.metrics.area.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
+        let area = self.area()?;
         let blocks = self.cache.blocks()?;
         let replayed = Lsn(blocks.map().commit_lsn());
         // Until WAL arrives, report the position where replay begins as the received position.

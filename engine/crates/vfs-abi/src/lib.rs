@@ -10,6 +10,7 @@
 #![no_std]
 #![forbid(unsafe_code)]
 
+pub mod answers;
 pub mod blocks;
 pub mod handover;
 
@@ -147,6 +148,8 @@ pub struct Area {
     failure_sequence: AtomicU64,
     /// Why the last failed read of a relation failed: ASCII, padded with zeros. Set by the agent.
     failure: [AtomicU8; FAILURE_BYTES_MAX],
+    /// Set by the library.
+    pub answers: answers::Answers,
 }
 
 const _: () = assert!(core::mem::size_of::<Area>() <= AREA_BYTES);
@@ -374,6 +377,7 @@ mod tests {
             reserved_counters: [0; 6],
             failure_sequence: AtomicU64::new(0),
             failure: [const { AtomicU8::new(0) }; FAILURE_BYTES_MAX],
+            answers: answers::Answers::default(),
         }
     }
 
@@ -408,7 +412,8 @@ mod tests {
             (264, offset_of!(Area, lease_waits)),
             (320, offset_of!(Area, failure_sequence)),
             (328, offset_of!(Area, failure)),
-            (1352, size_of::<Area>()),
+            (1352, offset_of!(Area, answers)),
+            (3400, size_of::<Area>()),
         ];
         for (expected, actual) in offsets {
             assert_eq!(expected, actual);

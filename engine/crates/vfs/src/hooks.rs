@@ -620,11 +620,13 @@ unsafe extern "C" fn connect(fd: c_int, address: *const sockaddr, length: sockle
 #[unsafe(no_mangle)]
 unsafe extern "C" fn send(fd: c_int, buffer: *const c_void, count: size_t, flags: c_int) -> ssize_t {
     if let Some(server) = server::get()
-        && server.area.is_writer()
         && fd_table::get(fd) != Entry::Outbound
     {
-        // SAFETY: the caller's arguments.
-        return unsafe { lease::send(server, fd, buffer, count, flags) }.unwrap_or_else(fail);
+        server.note_answer();
+        if server.area.is_writer() {
+            // SAFETY: the caller's arguments.
+            return unsafe { lease::send(server, fd, buffer, count, flags) }.unwrap_or_else(fail);
+        }
     }
     // SAFETY: the caller's arguments.
     unsafe { real::send(fd, buffer, count, flags) }

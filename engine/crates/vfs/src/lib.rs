@@ -12,10 +12,12 @@
 //!
 //! Where to read next: `hooks.rs` (the calls), `wal.rs` (publish and wait), `lease.rs` and `timely.rs` (send), `relation.rs`
 //! (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file), `handover.rs` (clients' connections),
-//! `backend.rs` and `running_transactions.rs` (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `trust.rs` (start).
+//! `backend.rs`, `running_transactions.rs` and `activity.rs` (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's
+//! errors), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
 
+mod activity;
 pub mod backend;
 mod detail;
 #[cfg(not(test))]

@@ -2,6 +2,7 @@
 #![allow(unsafe_code, reason = "calls the C library")]
 
 use crate::{
+    activity::Session,
     backend,
     detail::Errors,
     fd_table::WalFile,
@@ -48,6 +49,8 @@ pub struct Server {
     pub backend_type: &'static AtomicI32,
     /// Adds the reason of a failed call to PostgreSQL's errors.
     pub errors: Errors,
+    /// The session of this process, if it has one.
+    pub session: Session,
 }
 
 /// `B_WAL_RECEIVER` (miscadmin.h).
@@ -100,6 +103,11 @@ impl Server {
     /// Whether this process replays WAL.
     pub fn is_startup(&self) -> bool {
         self.backend_type.load(Relaxed) == backend::STARTUP
+    }
+
+    /// Tells the agent that the client of this process gets an answer.
+    pub fn note_answer(&self) {
+        self.session.note_answer(self.backend_type.load(Relaxed), &self.area.answers);
     }
 
     /// Wakes the agent after a WAL write.

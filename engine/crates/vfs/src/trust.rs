@@ -2,6 +2,7 @@
 #![allow(unsafe_code, reason = "maps shared memory and calls the C library")]
 
 use crate::{
+    activity::Session,
     backend::Backend,
     detail::Errors,
     fd_table::{self, Entry},
@@ -108,7 +109,8 @@ pub fn establish() -> Result<Server, Refusal> {
         )
     };
 
-    let errors = Errors::find(|name| symbol(name).ok_or_else(|| Refusal::NotPostgres(name_of(name))))?;
+    let required = |name| symbol(name).ok_or_else(|| Refusal::NotPostgres(name_of(name)));
+    let (errors, session) = (Errors::find(required)?, Session::find(required)?);
 
     let area = variable(ENV_AREA)?;
     let pgdata = variable(ENV_PGDATA)?;
@@ -123,7 +125,7 @@ pub fn establish() -> Result<Server, Refusal> {
             let map = map_blocks(&variable(ENV_BLOCKS)?)?;
             let doorbell = descriptor(ENV_BLOCKS_DOORBELL)?;
             fd_table::set(doorbell, Entry::Own);
-            let backend = Backend::find(|name| symbol(name).ok_or_else(|| Refusal::NotPostgres(name_of(name))))?;
+            let backend = Backend::find(required)?;
             Some(Relations { map, doorbell, backend, pinned_below: area.segment_bytes.load(Relaxed) })
         }
     };
@@ -154,6 +156,7 @@ pub fn establish() -> Result<Server, Refusal> {
         wal_segment_size,
         backend_type,
         errors,
+        session,
     };
     // Check this after setting the death signal: an agent that died earlier is found here.
     if !server.agent_lives() {

@@ -67,9 +67,8 @@ impl Agent {
         if needed == sender.sent || now < sender.not_before || !self.status.proposer().has_quorum() {
             return;
         }
-        let postgres = &self.settings.config.postgres;
-        let socket = self.settings.config.socket_dir().join(format!(".s.PGSQL.{}", postgres.port));
-        let standby = LocalStandby { socket, role: postgres.replication_role.clone() };
+        let config = &self.settings.config;
+        let standby = LocalStandby { socket: config.socket(), role: config.postgres.replication_role.clone() };
         let (sent, (reply, answer)) = (sender.sent, sync_channel(1));
         let tell = move || {
             // If the agent has ended, the result no longer matters.

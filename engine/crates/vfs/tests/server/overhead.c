@@ -14,6 +14,9 @@
 bool enableFsync = true;
 int wal_segment_size = 1 << 20;
 int MyBackendType = 1;
+int Mode = 2;
+char *application_name = "";
+unsigned GetAuthenticatedUserId(void) { return 10; }
 int max_standby_streaming_delay = 30000;
 int max_standby_archive_delay = 30000;
 volatile uint32_t CritSectionCount = 0;

@@ -1,15 +1,16 @@
 //! A session with PostgreSQL on a Unix socket that asks for no password: the simple query protocol, and nothing else.
 //!
-//! Names, statements and values are bytes, since each database has an encoding of its own. Knows nothing about backups.
+//! Names, statements and values are bytes, since each database has an encoding of its own.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
     os::unix::net::UnixStream,
     path::Path,
+    time::{Duration, Instant},
 };
 
-use crate::POLL_INTERVAL;
-
+/// How often the [`Watch`] is called while PostgreSQL is silent.
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// A longer message, such as a row, ends the session.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 const PROTOCOL_VERSION: u32 = 3 << 16;
@@ -17,37 +18,39 @@ const PROTOCOL_VERSION: u32 = 3 << 16;
 const BOOLEAN: u32 = 16;
 
 /// Called before each read, also while PostgreSQL is silent; returns a reason to stop waiting, if there is one.
-pub(crate) type Watch<'a> = Box<dyn Fn() -> Option<String> + 'a>;
+pub type Watch<'a> = Box<dyn Fn() -> Option<String> + 'a>;
 
-pub(crate) struct Session<'a> {
+pub struct Session<'a> {
     stream: UnixStream,
     watch: Watch<'a>,
 }
 
 /// A column of a result.
 #[derive(PartialEq, Eq, Debug)]
-pub(crate) struct Column {
-    pub(crate) name: String,
-    pub(crate) is_boolean: bool,
+pub struct Column {
+    pub name: String,
+    pub is_boolean: bool,
 }
 
 /// A row of a result.
-pub(crate) struct Row<'a> {
+pub struct Row<'a> {
     /// Number of the statement that returned the row, from 1.
-    pub(crate) statement: u32,
-    pub(crate) columns: &'a [Column],
+    pub statement: u32,
+    pub columns: &'a [Column],
     /// As text; `None` for null.
-    pub(crate) values: Vec<Option<&'a [u8]>>,
+    pub values: Vec<Option<&'a [u8]>>,
 }
 
 /// Why a login or a statement failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum SessionError {
+pub enum SessionError {
     #[error("connection to PostgreSQL: {0}")]
     Io(#[from] io::Error),
     /// PostgreSQL's message. The session can go on.
-    #[error("{0}")]
-    Refused(String),
+    #[error("{message}")]
+    Refused { sql_state: String, message: String },
+    #[error("PostgreSQL asks for a password")]
+    Password,
     /// PostgreSQL's last message, or the reason of the [`Watch`].
     #[error("{0}")]
     Ended(String),
@@ -59,7 +62,10 @@ pub(crate) enum SessionError {
 
 impl<'a> Session<'a> {
     /// Logs in. `parameters` are `user`, `database`, and settings, which override those of the role and the database.
-    pub(crate) fn open(socket: &Path, parameters: &[(&str, &[u8])], watch: Watch<'a>) -> Result<Self, SessionError> {
+    ///
+    /// # Errors
+    /// See [`SessionError`].
+    pub fn open(socket: &Path, parameters: &[(&str, &[u8])], watch: Watch<'a>) -> Result<Self, SessionError> {
         let mut session = Session { stream: UnixStream::connect(socket)?, watch };
         session.stream.set_read_timeout(Some(POLL_INTERVAL))?;
         let mut startup = PROTOCOL_VERSION.to_be_bytes().to_vec();
@@ -72,21 +78,36 @@ impl<'a> Session<'a> {
     }
 
     /// Returns the rows of a query with `N` columns. A null is returned as empty.
-    pub(crate) fn query<const N: usize>(&mut self, sql: impl AsRef<[u8]>) -> Result<Vec<[Vec<u8>; N]>, SessionError> {
+    ///
+    /// # Errors
+    /// See [`SessionError`].
+    pub fn query<const N: usize>(&mut self, sql: impl AsRef<[u8]>) -> Result<Vec<[Vec<u8>; N]>, SessionError> {
         let mut rows: Vec<Vec<Vec<u8>>> = Vec::new();
         self.run(sql, |row| rows.push(row.values.iter().map(|value| value.unwrap_or_default().to_vec()).collect()))?;
         rows.into_iter().map(|row| row.try_into().map_err(|_| SessionError::Unexpected)).collect()
     }
 
     /// Runs each statement that a query returns, like `\gexec` of psql.
-    pub(crate) fn run_generated(&mut self, sql: &str) -> Result<(), SessionError> {
+    ///
+    /// # Errors
+    /// See [`SessionError`].
+    pub fn run_generated(&mut self, sql: &str) -> Result<(), SessionError> {
         self.query(sql)?.into_iter().try_for_each(|[statement]| self.run(statement, |_| {}))
     }
 
     /// Runs statements, and hands over their rows one by one.
-    pub(crate) fn run(&mut self, sql: impl AsRef<[u8]>, on_row: impl FnMut(Row<'_>)) -> Result<(), SessionError> {
+    ///
+    /// # Errors
+    /// See [`SessionError`].
+    pub fn run(&mut self, sql: impl AsRef<[u8]>, on_row: impl FnMut(Row<'_>)) -> Result<(), SessionError> {
         self.send(b"Q", sql.as_ref())?;
         self.read_results(on_row)
+    }
+
+    /// Sends whole messages into the stream that the last command has begun, and ends it. Returns when they are handled.
+    pub(crate) fn finish_stream(&mut self, messages: &[u8]) -> Result<(), SessionError> {
+        self.stream.write_all(&[messages, b"c\0\0\0\x04"].concat())?;
+        self.read_results(|_| {})
     }
 
     /// Sends a message whose body ends with a zero byte, which is added here.
@@ -95,13 +116,13 @@ impl<'a> Session<'a> {
         self.stream.write_all(&[kind, &length.to_be_bytes(), body, b"\0"].concat())
     }
 
-    /// Reads until PostgreSQL is ready for the next query.
+    /// Reads until PostgreSQL is ready for the next query, or begins a replication stream.
     fn read_results(&mut self, mut on_row: impl FnMut(Row<'_>)) -> Result<(), SessionError> {
         let (mut statement, mut columns, mut result) = (1, Vec::new(), Ok(()));
         loop {
             let (kind, body) = self.receive()?;
             match kind {
-                b'Z' => return result,
+                b'Z' | b'W' => return result,
                 b'T' => columns = parse_columns(&body).ok_or(SessionError::Unexpected)?,
                 b'D' => {
                     let values = parse_values(&body).ok_or(SessionError::Unexpected)?;
@@ -109,12 +130,13 @@ impl<'a> Session<'a> {
                 }
                 b'C' => statement += 1,
                 b'E' if error_field(&body, b'V') == "ERROR" => {
-                    result = Err(SessionError::Refused(error_field(&body, b'M')));
+                    let (sql_state, message) = (error_field(&body, b'C'), error_field(&body, b'M'));
+                    result = Err(SessionError::Refused { sql_state, message });
                 }
                 b'E' => return Err(SessionError::Ended(error_field(&body, b'M'))),
                 // In these two cases PostgreSQL would wait for input: of COPY, or a password.
-                b'G' => self.send(b"f", b"a proof has no input")?,
-                b'R' if body != [0; 4] => return Err(SessionError::Unexpected),
+                b'G' => self.send(b"f", b"this session has no input")?,
+                b'R' if body != [0; 4] => return Err(SessionError::Password),
                 _ => {}
             }
         }
@@ -149,13 +171,22 @@ impl<'a> Session<'a> {
     }
 }
 
+/// A [`Watch`] that ends a session `limit` from now.
+pub(crate) fn within(limit: Duration) -> Watch<'static> {
+    let began = Instant::now();
+    Box::new(move || (began.elapsed() > limit).then(|| format!("PostgreSQL has not answered within {limit:?}")))
+}
+
 /// A value as text for people.
-pub(crate) fn text(value: &[u8]) -> String {
+pub fn text(value: &[u8]) -> String {
     String::from_utf8_lossy(value).into_owned()
 }
 
 /// A value of an integer column.
-pub(crate) fn number(value: &[u8]) -> Result<u64, SessionError> {
+///
+/// # Errors
+/// The value is no number, or negative.
+pub fn number(value: &[u8]) -> Result<u64, SessionError> {
     text(value).parse().map_err(|_| SessionError::Unexpected)
 }
 
@@ -199,6 +230,7 @@ mod tests {
         let row = b"\0\x02\0\0\0\x01f\xff\xff\xff\xff";
         assert_eq!(Some(vec![Some(&b"f"[..]), None]), parse_values(row));
         assert!((0..row.len()).all(|length| parse_values(&row[..length]).is_none()));
+        assert_eq!("42704", error_field(b"SERROR\0C42704\0Mno slot\0\0", b'C'));
         let columns = b"\0\x01ok\0\0\0\0\0\0\0\0\0\0\x10\0\x01\xff\xff\xff\xff\0\0";
         assert_eq!(Some(vec![Column { name: "ok".to_owned(), is_boolean: true }]), parse_columns(columns));
         assert!((0..columns.len()).all(|length| parse_columns(&columns[..length]).is_none()));
