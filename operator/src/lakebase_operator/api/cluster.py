@@ -27,6 +27,7 @@ from lakebase_operator.api.object_storage import Endpoint, ObjectStorage, Secret
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in
+from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, check_against_bootstrap
 from lakebase_operator.api.status import ClusterStatus
 
 SHARDS_MAX = 256
@@ -598,6 +599,10 @@ class ClusterSpec(Model):
             ),
         ),
     )
+    roles: DeclaredRoles = ()
+    """PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore."""
+    databases: DeclaredDatabases = ()
+    """Databases besides that of `bootstrap`, which may have an entry, too."""
     compute: Compute = Compute()
     pooler: Pooler | None = None
     safekeepers: Safekeepers = Safekeepers()
@@ -617,6 +622,17 @@ class ClusterSpec(Model):
     """
     deletion_policy: DeletionPolicy = DeletionPolicy.RETAIN
     overlay: Overlay = Overlay()
+
+    @field_validator("roles", "databases")
+    @classmethod
+    def _keeps_the_login(
+        cls, value: DeclaredRoles | DeclaredDatabases, info: ValidationInfo
+    ) -> DeclaredRoles | DeclaredDatabases:
+        bootstrap: Bootstrap | None = info.data.get("bootstrap")
+        if bootstrap is not None and bootstrap.login is not None:
+            for entry in value:
+                check_against_bootstrap(entry, *bootstrap.login)
+        return value
 
     @field_validator("backup")
     @classmethod

@@ -22,6 +22,7 @@ from lakebase_operator.api.branch_status import (
 )
 from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
 from lakebase_operator.api.model import OperatorModel
+from lakebase_operator.api.roles import EntryRecord
 
 
 class Identity(OperatorModel):
@@ -358,6 +359,8 @@ class Grants(OperatorModel):
     """The committed WAL position when this status was last written. A new position alone causes no write."""
     failovers: tuple[FailoverRecord, ...] = ()
     """The last five changes of the writer, newest first."""
+    entries: tuple[EntryRecord, ...] | None = None
+    """Only with `spec.roles`, `spec.databases` or `spec.pooler`."""
 
 
 class RestorePhase(StrEnum):

@@ -7,7 +7,7 @@ A *recipe* is a function that adds its decisions to the `Draft`. The order:
 2. Correct the safekeepers' addresses in the log's configuration (`addresses.py`).
 3. The writer: fence it (`fence.py`), continue a change (`failover.py`), or begin one (`writer.py`).
 4. Failed disks, owners of shards, membership, the number of computes, the number of shards (`resharding.py`).
-5. A restore (`restore.py`); then bootstrap.
+5. A restore (`restore.py`); then bootstrap, and declared roles and databases (`roles.py`).
 6. Start and restart members (`rollout.py`).
 7. Shard maps, endpoints, the certificate authority; then branches (`branches.py`).
 8. During a restore: the same for its successor, as far as that applies.
@@ -42,6 +42,7 @@ from lakebase_operator.plan.preparation import note_prepared
 from lakebase_operator.plan.quorum import Log, observe_log
 from lakebase_operator.plan.resharding import note_declared_shards, reshard
 from lakebase_operator.plan.restore import drive_restore, has_name_conflict
+from lakebase_operator.plan.roles import keep_roles
 from lakebase_operator.plan.rollout import roll_out, scale_computes
 from lakebase_operator.plan.shard_maps import adopt_stored_map
 from lakebase_operator.plan.shards import push_shard_map, reconcile_shards
@@ -81,7 +82,7 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
         find_identity(draft)
     else:
         _follow(draft, adopt_main, drop_outdated_restore, adopt, adopt_stored_map, _keep_log, drive_restore)
-        _follow(draft, bootstrap, note_borrowing, roll_out, note_prepared, _route, keep_branches)
+        _follow(draft, bootstrap, keep_roles, note_borrowing, roll_out, note_prepared, _route, keep_branches)
         steps_of_successor = _plan_successor(draft)
         _follow(draft, keep_backups)
     note_history(draft)
@@ -111,7 +112,7 @@ def _plan_successor(draft: Draft) -> tuple[Step, ...]:
     # A fence that is declared now applies to the successor once it serves.
     cluster = draft.cluster.model_copy(update={"spec": draft.spec.model_copy(update={"fenced": False})})
     inner = Draft(cluster, successor_view(draft.whole, restore.successor), draft.whole, is_successor=True)
-    _follow(inner, adopt, adopt_stored_map, _keep_log, bootstrap, roll_out, note_prepared, _route)
+    _follow(inner, adopt, adopt_stored_map, _keep_log, bootstrap, keep_roles, roll_out, note_prepared, _route)
     steps = check(inner.observed, inner.finish()).steps
     changed = restore.model_copy(update={"successor": Grants.model_construct(None, **grants_in(inner.status))})
     (draft.grant if inner.granted else draft.note)(restore=changed)

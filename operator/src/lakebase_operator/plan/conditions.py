@@ -45,6 +45,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.quorum import NOBODY, Log, all_members, observe_log
 from lakebase_operator.plan.reports import CallProblem, LastReport, PageServerReport, StorageTrouble
 from lakebase_operator.plan.resharding import failure, wanted_count
+from lakebase_operator.plan.roles import roles_conditions
 
 QUICK_ENDS_MAX = 3
 """A member that crashed at startup this many times in a row is reported as unable to start."""
@@ -81,6 +82,7 @@ def describe(draft: Draft) -> None:
         _fenced(draft, log),
         _paused(draft),
         *backup_conditions(draft),
+        *roles_conditions(draft),
     ]
     by_type = {condition.type: condition for condition in conditions}
     by_type["Ready"] = _ready(draft, by_type)

@@ -10,6 +10,7 @@ from lakebase_operator.api.status import ReshardCause, Volumes
 from lakebase_operator.plan.computes import current_report, is_primary, is_replica
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.resharding import wanted_count
+from lakebase_operator.plan.roles import pending_entries
 from lakebase_operator.resources.compute import reloadable_settings
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role
@@ -100,6 +101,8 @@ def _missing(draft: Draft) -> dict[str, str]:
         found["page servers"] = f"{wanted} page servers are declared, and {present} serve"
     elif change is not None and change.cause is ReshardCause.DECLARED:
         found["page servers"] = "page servers that are not declared are yet to be removed"
+    if not draft.spec.fenced and pending_entries(draft):
+        found["roles"] = "declared roles or databases are yet to be applied"
     if draft.observed.lacks_login:
         found["users"] = "a declared user is yet to get its password"
     return found

@@ -11,7 +11,7 @@ The planner relies on these rules, which each platform has to keep (`docs/design
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
   time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
-  when backups and proofs are due, and the time limits of a pause and of falling asleep.
+  when backups, proofs and failed roles are due, and the time limits of a pause and of falling asleep.
 """
 
 from collections.abc import Mapping
@@ -33,6 +33,7 @@ from lakebase_operator.plan.reports import (
     StorageTrouble,
     StoredShardMap,
 )
+from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.shard_map import ShardAddress
 from lakebase_operator.resources.site import Role, Site
@@ -325,6 +326,8 @@ class Observed:
     jobs: Mapping[str, ObservedJob] = field(default_factory=lambda: MappingProxyType({}))
     lacks_login: bool = False
     """The password of the declared user or of the superuser is not stored where clients read it."""
+    password_versions: Mapping[str, str] | None = None
+    """The version of each Secret or file that has a password for `roles.py`, by name; None until they are known."""
     sorted_otherwise: tuple[str, ...] | None = None
     """Databases whose indexes were built with another collation version; None until the present primary has been checked."""
     endpoints: Endpoints = Endpoints()
@@ -617,6 +620,7 @@ Step = (
     | ChangeShardMap
     | ForgetShard
     | DeclareDatabase
+    | DeclareRoles
     | PointEndpoints
     | RenewAuthority
     | BranchStep
@@ -669,7 +673,7 @@ class Outcome:
     word: str = ""
     """The stable error code of a refusal (`fenced`, `stale_term`, ...)."""
     message: str = ""
-    answer: FenceReply | DemoteReply | FoundMoment | BranchList | None = None
+    answer: FenceReply | DemoteReply | FoundMoment | BranchList | RolesReply | None = None
 
 
 @dataclass(frozen=True)

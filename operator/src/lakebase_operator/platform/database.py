@@ -169,7 +169,7 @@ def admit(where: str, database: str, role: str) -> None:
     Raises: DeclarationFailed.
     """
     try:
-        with _connect(where, database) as connection:
+        with session(where, database) as connection:
             is_there = connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [role]).fetchone() is not None
             verb = sql.SQL("ALTER" if is_there else "CREATE")
             connection.execute(sql.SQL("{} ROLE {} SUPERUSER LOGIN").format(verb, sql.Identifier(role)))
@@ -185,7 +185,7 @@ def ask(where: str, database: str, statements: str) -> str:
     Raises: DeclarationFailed.
     """
     try:
-        with _connect(where, database) as connection:
+        with session(where, database) as connection:
             cursor = connection.execute(statements.encode())
             while cursor.nextset():
                 pass
@@ -200,7 +200,8 @@ def shield() -> str:
     return _options(_OPERATOR_SETTINGS)
 
 
-def _connect(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS) -> _Connection:
+def session(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS) -> _Connection:
+    """Opens a session of the operator, without a transaction. Raises: psycopg.Error."""
     # A server that lost power never closes the connection. Keepalives detect that within 15 s, in time to try the next primary.
     with_keepalives = make_conninfo(
         where, keepalives_idle=5, keepalives_interval=3, keepalives_count=3, tcp_user_timeout=15_000
@@ -225,7 +226,7 @@ def _connect_to(
     On one machine, a branch's superuser can replace its socket by a link to the parent's. The branch's statements, such as a
     TRUNCATE, would then run there.
     """
-    connection = _connect(where, database, settings)
+    connection = session(where, database, settings)
     try:
         query = "SELECT system_identifier FROM pg_catalog.pg_control_system()"
         # PostgreSQL shows the unsigned identifier as a signed number.
@@ -253,7 +254,7 @@ def _present_passwords(previous: str) -> dict[str, str | None] | None:
     if not previous:
         return None
     try:
-        with _connect(previous, "postgres") as connection:
+        with session(previous, "postgres") as connection:
             return first_start.read_passwords(connection)
     except psycopg.Error as error:
         _log.warning("restore: only the declared users get their present passwords: %s", str(error).strip())

@@ -1,0 +1,76 @@
+"""The statements for a declared database with its schemas and extensions. Nothing is dropped with CASCADE or FORCE."""
+
+from collections.abc import Callable
+
+from psycopg.sql import SQL, Identifier
+
+from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
+from lakebase_operator.platform.statements import Connection
+
+_COPY_TIMEOUT = "30min"
+"""CREATE DATABASE copies its template, which may take longer than the operator's other statements are given."""
+
+
+def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connection], connection: Connection) -> None:
+    """Creates, alters or drops a database; idempotent. connect: opens a session in a database. Raises: psycopg.Error."""
+    name = Identifier(database.name)
+    if database.ensure is Ensure.ABSENT:
+        connection.execute(SQL("DROP DATABASE IF EXISTS {}").format(name))
+        return
+    assert database.owner is not None, "the model demands an owner of a database that is present"
+    if connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [database.name]).fetchone() is None:
+        _create(connection, database)
+    connection.execute(SQL("ALTER DATABASE {} OWNER TO {}").format(name, Identifier(database.owner)))
+    connection.execute(SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(name, database.connection_limit))
+    if database.schemas or database.extensions:
+        with connect(database.name) as inside:
+            _ensure_contents(inside, database, database.owner)
+
+
+def _create(connection: Connection, database: DeclaredDatabase) -> None:
+    template = database.template or ("template0" if database.encoding or database.locale else None)
+    options = (
+        (SQL("OWNER {}"), database.owner),
+        (SQL("TEMPLATE {}"), template),
+        (SQL("ENCODING {}"), database.encoding),
+        (SQL("LOCALE {}"), database.locale),
+    )
+    given = SQL(" ").join(option.format(value) for option, value in options if value is not None)
+    connection.execute(SQL("SET statement_timeout = {}").format(_COPY_TIMEOUT))
+    connection.execute(SQL("CREATE DATABASE {} {}").format(Identifier(database.name), given))
+    connection.execute("RESET statement_timeout")
+
+
+def _ensure_contents(connection: Connection, database: DeclaredDatabase, owner: str) -> None:
+    for schema in database.schemas:
+        if schema.ensure is Ensure.PRESENT:
+            statement = SQL("CREATE SCHEMA IF NOT EXISTS {0}; ALTER SCHEMA {0} OWNER TO {1}")
+            connection.execute(statement.format(Identifier(schema.name), Identifier(schema.owner or owner)))
+    for extension in database.extensions:
+        if extension.ensure is Ensure.PRESENT:
+            _ensure_extension(connection, extension)
+    for kind, entries in ((SQL("EXTENSION"), database.extensions), (SQL("SCHEMA"), database.schemas)):
+        for entry in reversed(entries):
+            if entry.ensure is Ensure.ABSENT:
+                connection.execute(SQL("DROP {} IF EXISTS {}").format(kind, Identifier(entry.name)))
+
+
+def _ensure_extension(connection: Connection, extension: DeclaredExtension) -> None:
+    name, schema, version = Identifier(extension.name), extension.schema_, extension.version
+    query = (
+        "SELECT nspname, extversion FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace WHERE extname = %s"
+    )
+    present = connection.execute(query, [extension.name]).fetchone()
+    if present is None:
+        demands = "SELECT 1 FROM pg_available_extension_versions WHERE name = %s AND schema IS NOT NULL"
+        # The session's search path would put the extension into pg_catalog.
+        if schema is None and connection.execute(demands, [extension.name]).fetchone() is None:
+            schema = "public"
+        options = ((SQL("SCHEMA {}"), schema), (SQL("VERSION {}"), version))
+        given = SQL(" ").join(option.format(Identifier(value)) for option, value in options if value is not None)
+        connection.execute(SQL("CREATE EXTENSION {} {}").format(name, given))
+        return
+    if schema is not None and schema != present[0]:
+        connection.execute(SQL("ALTER EXTENSION {} SET SCHEMA {}").format(name, Identifier(schema)))
+    if version is not None and version != present[1]:
+        connection.execute(SQL("ALTER EXTENSION {} UPDATE TO {}").format(name, version))

@@ -1,0 +1,102 @@
+"""Carries out DeclareRoles: reads the passwords, and applies the entries in an order that their dependencies permit.
+
+The statements are in `declared_roles.py` and `declared_databases.py`.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+
+import psycopg
+from psycopg.conninfo import make_conninfo
+
+from lakebase_operator.api.pooler import LOOKUP_DATABASE
+from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
+from lakebase_operator.plan.roles_model import Entry, PoolerRole, RolesReply, label, secret_of
+from lakebase_operator.platform import declared_databases, declared_roles
+from lakebase_operator.platform.database import DeclarationFailed, session
+from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.verifiers import NoPassword
+
+ReadPassword = Callable[[str, str], Awaitable[str | None]]
+"""Takes the names of a Secret and of its role. Returns None if the role needs no password here. Raises: NoPassword."""
+_Change = Callable[[Connection], None]
+
+_LAKEBASES_MAX = 16
+"""Most lakebases whose entries are applied at once; others queue."""
+# Statements may wait for users' locks. They must not occupy asyncio's threads, which a failover needs.
+_THREADS = ThreadPoolExecutor(_LAKEBASES_MAX, thread_name_prefix="roles")
+
+
+async def declare_entries(where: str, entries: Sequence[Entry], read: ReadPassword) -> RolesReply:
+    """Applies all entries, and answers with the first problem of each.
+
+    where: libpq's connection string of a superuser, without the database.
+
+    Raises: DeclarationFailed if the server takes no connection, or is no primary.
+    """
+    passwords: dict[str, str | None] = {}
+    unread: dict[str, str] = {}
+    for entry in entries:
+        try:
+            if secret := secret_of(entry):
+                passwords[entry.name] = await read(secret, entry.name)
+        except NoPassword as error:
+            # The rest of the entry still applies: `login: false` must not depend on a Secret.
+            unread[label(entry)] = str(error)
+    where = make_conninfo(where, target_session_attrs="primary")
+    problems = await asyncio.get_running_loop().run_in_executor(_THREADS, _apply, where, entries, passwords)
+    return RolesReply(problems | unread)
+
+
+def _apply(where: str, entries: Sequence[Entry], passwords: Mapping[str, str | None]) -> dict[str, str]:
+    problems: dict[str, str] = {}
+    connection = _connect(where)
+    try:
+        for entry, change in _changes(where, entries, passwords):
+            try:
+                change(connection)
+            except psycopg.Error as error:
+                problems.setdefault(label(entry), _text(error))
+                # Some errors end the session. If the whole server has gone, this raises, and the entry is not blamed.
+                connection.close()
+                connection = _connect(where)
+    finally:
+        connection.close()
+    return problems
+
+
+def _changes(
+    where: str, entries: Sequence[Entry], passwords: Mapping[str, str | None]
+) -> Iterator[tuple[Entry, _Change]]:
+    """Roles come before their members and their databases, and go after them."""
+    present = [entry for entry in entries if entry.ensure is Ensure.PRESENT]
+    absent = [entry for entry in entries if entry.ensure is Ensure.ABSENT]
+    roles = [entry for entry in present if isinstance(entry, DeclaredRole)]
+    if (pooler := PoolerRole()) in present:
+        yield pooler, partial(declared_roles.ensure_pooler, passwords)
+    yield from ((role, partial(declared_roles.ensure_role, role, passwords)) for role in roles)
+    yield from ((role, partial(declared_roles.revoke_undeclared, role)) for role in roles)
+    yield from ((role, partial(declared_roles.grant, role, group)) for role in roles for group in role.in_roles)
+    for entry in (*present, *absent):
+        if isinstance(entry, DeclaredDatabase):
+            yield entry, partial(declared_databases.ensure_database, entry, partial(session, where))
+    for entry in absent:
+        if isinstance(entry, DeclaredRole):
+            yield entry, partial(declared_roles.drop_role, entry.name)
+        elif isinstance(entry, PoolerRole):
+            yield entry, declared_roles.drop_pooler
+
+
+def _connect(where: str) -> Connection:
+    try:
+        return session(where, LOOKUP_DATABASE)
+    except psycopg.Error as error:
+        raise DeclarationFailed(_text(error)) from error
+
+
+def _text(error: psycopg.Error) -> str:
+    """PostgreSQL's message in one line, without the statement, which may have a verifier."""
+    message, detail = error.diag.message_primary or str(error), error.diag.message_detail
+    return " ".join((f"{message} ({', '.join(detail.splitlines())})" if detail else message).split())

@@ -1,0 +1,117 @@
+"""The statements for a declared role, and for the poolers' role. All are idempotent, and raise `psycopg.Error`."""
+
+from collections.abc import Mapping
+
+from psycopg.sql import SQL, Identifier
+
+from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION, POOLER_ROLE
+from lakebase_operator.api.roles import DeclaredRole
+from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.verifiers import set_password
+
+_MEMBERSHIPS = """
+SELECT pg_get_userbyid(roleid), pg_get_userbyid(member), pg_get_userbyid(grantor)
+FROM pg_auth_members, pg_roles AS own WHERE own.rolname = %s AND
+"""
+_LOOKUP_SCHEMA = LOOKUP_FUNCTION.partition(".")[0]
+_POOLER_NAMES = {
+    "role": Identifier(POOLER_ROLE),
+    "schema": Identifier(_LOOKUP_SCHEMA),
+    "function": Identifier(*LOOKUP_FUNCTION.split(".")),
+    "database": Identifier(LOOKUP_DATABASE),
+}
+# The test of `session_user` also keeps out roles that get at the function by default privileges.
+_LOOKUP = """
+CREATE SCHEMA IF NOT EXISTS {schema};
+CREATE OR REPLACE FUNCTION {function}(text) RETURNS TABLE (name text, verifier text)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $body$
+  SELECT rolname::text, rolpassword FROM pg_authid
+  WHERE rolname = $1::name AND rolname::text = $1 AND session_user = {name} AND rolname NOT IN ({name}, 'lakebase_operator')
+    AND rolcanlogin AND rolpassword IS NOT NULL AND coalesce(rolvaliduntil > now(), true)
+$body$;
+REVOKE ALL ON FUNCTION {function}(text) FROM PUBLIC;
+GRANT EXECUTE ON FUNCTION {function}(text) TO {role};
+GRANT USAGE ON SCHEMA {schema} TO {role};
+GRANT CONNECT ON DATABASE {database} TO {role};
+ALTER ROLE {role} RESET ALL;
+ALTER ROLE {role} IN DATABASE {database} RESET ALL;
+"""
+
+
+def ensure_role(role: DeclaredRole, passwords: Mapping[str, str | None], connection: Connection) -> None:
+    """Creates or alters a role. passwords: by role; a role that is not among them keeps its password."""
+    attributes = (
+        (SQL("LOGIN"), role.login),
+        (SQL("SUPERUSER"), role.superuser),
+        (SQL("CREATEDB"), role.createdb),
+        (SQL("CREATEROLE"), role.createrole),
+        (SQL("INHERIT"), role.inherit),
+        (SQL("REPLICATION"), role.replication),
+        (SQL("BYPASSRLS"), role.bypassrls),
+    )
+    words = SQL(" ").join(word if is_set else SQL("NO") + word for word, is_set in attributes)
+    name = Identifier(role.name)
+    with connection.transaction():
+        if not _exists(connection, role.name):
+            connection.execute(SQL("CREATE ROLE {}").format(name))
+        connection.execute(SQL("ALTER ROLE {} {} CONNECTION LIMIT {}").format(name, words, role.connection_limit))
+        # No statement sets the time back to null, and some drivers cannot read `infinity`: write it only where needed.
+        expires = "SELECT 1 FROM pg_roles WHERE rolname = %s AND rolvaliduntil IS NOT NULL"
+        if role.valid_until or connection.execute(expires, [role.name]).fetchone():
+            connection.execute(SQL("ALTER ROLE {} VALID UNTIL {}").format(name, role.valid_until or "infinity"))
+        connection.execute(SQL("COMMENT ON ROLE {} IS {}").format(name, role.comment))
+        if role.disable_password or role.name in passwords:
+            set_password(connection, role.name, passwords.get(role.name))
+
+
+def revoke_undeclared(role: DeclaredRole, connection: Connection) -> None:
+    """Revokes the role's other memberships. Those with ADMIN stay: by them, a role manages the roles that it has created."""
+    for row in connection.execute(_MEMBERSHIPS + "member = own.oid AND NOT admin_option", [role.name]).fetchall():
+        if row[0] not in role.in_roles:
+            _revoke(connection, row)
+
+
+def grant(role: DeclaredRole, group: str, connection: Connection) -> None:
+    """Makes the role a member of a group."""
+    # Since PostgreSQL 16 the role's attribute is only the default for new memberships.
+    statement = SQL("GRANT {} TO {} WITH INHERIT {}")
+    connection.execute(statement.format(Identifier(group), Identifier(role.name), role.inherit))
+
+
+def drop_role(name: str, connection: Connection) -> None:
+    """Drops a role. PostgreSQL refuses while the role owns anything, or has privileges."""
+    connection.execute(SQL("DROP ROLE IF EXISTS {}").format(Identifier(name)))
+
+
+def ensure_pooler(passwords: Mapping[str, str | None], connection: Connection) -> None:
+    """Creates the poolers' role and their function. connection: to `LOOKUP_DATABASE`."""
+    role = DeclaredRole.model_construct(name=POOLER_ROLE, login=True, comment="Looks up passwords for the poolers.")
+    with connection.transaction():
+        # The default removes a password that a user gave to a role of this name.
+        ensure_role(role, {POOLER_ROLE: passwords.get(POOLER_ROLE)}, connection)
+        # A user with CREATEROLE who made the role first could set its password, and then read all verifiers.
+        for row in connection.execute(_MEMBERSHIPS + "own.oid IN (member, roleid)", [POOLER_ROLE]).fetchall():
+            _revoke(connection, row)
+        foreign = "SELECT 1 FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = %s AND NOT rolsuper"
+        if connection.execute(foreign, [_LOOKUP_SCHEMA]).fetchone():
+            connection.execute(SQL("DROP SCHEMA {schema}").format(**_POOLER_NAMES))
+        connection.execute(SQL(_LOOKUP).format(name=POOLER_ROLE, **_POOLER_NAMES))
+
+
+def drop_pooler(connection: Connection) -> None:
+    """Drops the poolers' role and their function. connection: to `LOOKUP_DATABASE`."""
+    with connection.transaction():
+        connection.execute(SQL("DROP FUNCTION IF EXISTS {function}(text)").format(**_POOLER_NAMES))
+        connection.execute(SQL("DROP SCHEMA IF EXISTS {schema}").format(**_POOLER_NAMES))
+        if _exists(connection, POOLER_ROLE):
+            connection.execute(SQL("REVOKE ALL ON DATABASE {database} FROM {role}").format(**_POOLER_NAMES))
+            drop_role(POOLER_ROLE, connection)
+
+
+def _exists(connection: Connection, role: str) -> bool:
+    return connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [role]).fetchone() is not None
+
+
+def _revoke(connection: Connection, membership: tuple[object, ...]) -> None:
+    names = (Identifier(str(name)) for name in membership)
+    connection.execute(SQL("REVOKE {} FROM {} GRANTED BY {} CASCADE").format(*names))

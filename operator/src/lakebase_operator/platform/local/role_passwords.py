@@ -1,0 +1,53 @@
+"""The passwords of declared roles and of the pooler on one machine: a file in place of each Secret."""
+
+import asyncio
+from pathlib import Path
+
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.pooler import POOLER_ROLE
+from lakebase_operator.plan.roles_model import secret_of
+from lakebase_operator.platform.local.files import write_durably
+from lakebase_operator.platform.login import draw_password
+from lakebase_operator.platform.verifiers import PASSWORD_BYTES_MAX, NoPassword, read_password
+
+
+class RolePasswords:
+    """The files in `secrets/roles`, each with one line. A missing file is created with a random password."""
+
+    def __init__(self, secrets: Path) -> None:
+        self._directory = secrets / "roles"
+        self.pooler_file = self._directory / POOLER_ROLE
+        # During a restore two states read the passwords, and must not draw one each.
+        self._reading = asyncio.Lock()
+
+    def versions(self, spec: ClusterSpec) -> dict[str, str]:
+        """Returns `Observed.password_versions`."""
+        names = (*map(secret_of, spec.roles), POOLER_ROLE if spec.pooler is not None else "")
+        return {name: _version(self._directory / name) for name in names if name}
+
+    async def read(self, name: str, role: str) -> str:
+        """Returns the password in a file. Raises: NoPassword."""
+        del role  # A file does not say whose password it has.
+        try:
+            async with self._reading:
+                return await asyncio.to_thread(self._read, self._directory / name)
+        except OSError as error:
+            raise NoPassword(f"{self._directory / name}: {error.strerror}") from error
+
+    def _read(self, file: Path) -> str:
+        if not file.exists() and not file.is_symlink():
+            self._directory.mkdir(mode=0o700, exist_ok=True)
+            write_durably(file, f"{draw_password()}\n", mode=0o600)
+        if not file.is_file():
+            raise NoPassword(f"{file} must be a regular file, or a link to one")
+        with file.open("rb") as opened:
+            return read_password(opened.read(2 * PASSWORD_BYTES_MAX).rstrip(b"\r\n"), str(file))
+
+
+def _version(file: Path) -> str:
+    try:
+        found = file.stat()
+    except OSError:
+        # `read` creates the file, or reports the error.
+        return ""
+    return f"{found.st_ino}/{found.st_ctime_ns}"

@@ -1,0 +1,55 @@
+"""Turns a password into what PostgreSQL stores of it: a SCRAM verifier (RFC 5802, RFC 5803)."""
+
+import base64
+import hashlib
+import hmac
+import re
+import unicodedata
+
+from psycopg import sql
+
+from lakebase_operator.platform.statements import Connection
+
+PASSWORD_BYTES_MAX = 1024
+_ITERATIONS_MAX = 1_000_000
+"""A role can store a verifier of its own. One with more iterations is replaced unchecked, as the check could take minutes."""
+_SALT = r"(?:[A-Za-z0-9+/]{4})+(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"
+_KEY = r"[A-Za-z0-9+/]{43}="
+_VERIFIER = re.compile(rf"SCRAM-SHA-256\$([1-9][0-9]{{0,8}}):({_SALT})\$({_KEY}):({_KEY})")
+
+
+class NoPassword(Exception):
+    """A declared password cannot be used. The text says why and what to do, and has no part of the password."""
+
+
+def read_password(content: bytes, source: str) -> str:
+    """Returns the password in a Secret's value or a file. source: names it for people. Raises: NoPassword."""
+    password = content.decode(errors="replace")
+    if not 0 < len(content) <= PASSWORD_BYTES_MAX or "\0" in password or password.encode() != content:
+        raise NoPassword(f"{source} must have 1 to {PASSWORD_BYTES_MAX} bytes of text in UTF-8")
+    return password
+
+
+def set_password(connection: Connection, role: str, password: str | None) -> None:
+    """Gives a role a password or a ready verifier; None removes the password.
+
+    A verifier that fits stays: PgBouncer logs in with keys that it has from its clients, and a new salt would invalidate them.
+    """
+    verifier = password
+    if password is not None and _VERIFIER.fullmatch(password) is None:
+        row = connection.execute("SELECT rolpassword FROM pg_authid WHERE rolname = %s", [role]).fetchone()
+        if row is not None and _fits(str(row[0]), password):
+            return
+        verifier = connection.pgconn.encrypt_password(password.encode(), role.encode(), b"scram-sha-256").decode()
+    connection.execute(sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(role), verifier))
+
+
+def _fits(verifier: str, password: str) -> bool:
+    found = _VERIFIER.fullmatch(verifier)
+    if found is None or int(found[1]) > _ITERATIONS_MAX:
+        return False
+    salt, stored_key, server_key = (base64.b64decode(part) for part in found.groups()[1:])
+    # SASLprep does more than this to a few rare characters. Passwords with those get a new verifier each time.
+    salted = hashlib.pbkdf2_hmac("sha256", unicodedata.normalize("NFKC", password).encode(), salt, int(found[1]))
+    keys = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    return hmac.compare_digest(keys + hmac.digest(salted, b"Server Key", "sha256"), stored_key + server_key)
