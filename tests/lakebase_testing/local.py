@@ -90,7 +90,7 @@ class LocalLakebase:
             self._wrapper = as_ordinary_user()
             self.environment |= {"HOME": str(self.root), "USER": name, "LOGNAME": name}
         self._up = up
-        self._dsns: dict[bool, str] = {}
+        self._dsns: dict[tuple[str, ...], str] = {}
         if places is not None:
             self.directory.root.mkdir()
             (self.directory.root / "places.json").write_text(json.dumps(places))
@@ -170,6 +170,11 @@ class LocalLakebase:
         spec = cast("dict[str, object]", self.manifest["spec"])
         spec.update(sections)
         self.write_manifest()
+
+    def change_compute(self, **keys: object) -> None:
+        """Sets keys of `spec.compute`, and keeps the others."""
+        spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
+        self.change(compute=spec["compute"] | keys)
 
     def spawn(
         self, *arguments: str, output: int | None = subprocess.PIPE, stdin: int = subprocess.DEVNULL
@@ -259,11 +264,12 @@ class LocalLakebase:
 
     # --- What a client sees ----------------------------------------------------------------------------------------------
 
-    def dsn(self, *, read_only: bool = False) -> str:
+    def dsn(self, *, read_only: bool = False, pooler: bool = False) -> str:
         """The connection string of the declared user. It is cached, since port and password stay as long as the data."""
-        if read_only not in self._dsns:
-            self._dsns[read_only] = self.command("dsn", *(["--read-only"] if read_only else [])).stdout.strip()
-        return self._dsns[read_only]
+        options = (*(["--read-only"] if read_only else []), *(["--pooler"] if pooler else []))
+        if options not in self._dsns:
+            self._dsns[options] = self.command("dsn", *options).stdout.strip()
+        return self._dsns[options]
 
     def connect(self, *, read_only: bool = False) -> Connection:
         """Opens a connection in autocommit mode through an endpoint."""
@@ -326,6 +332,14 @@ class LocalLakebase:
     def wait_ready(self, timeout_seconds: float = PATIENCE_SECONDS) -> ClusterStatus:
         """Waits until the phase is Ready."""
         return self.wait_status("the phase Ready", lambda status: status.phase == "Ready", timeout_seconds)
+
+    def wait_asleep(self) -> ClusterStatus:
+        """Waits until the lakebase sleeps, and its computes are gone."""
+        return self.wait_status("sleep", lambda status: status.is_asleep and not self.computes())
+
+    def computes(self) -> list[str]:
+        """The names of the computes that have files, whether or not they run."""
+        return sorted(path.name for path in self.directory.members.glob(f"{NAME}-[0-9]*"))
 
     def wait_failover(self, after_term: int, timeout_seconds: float = PATIENCE_SECONDS) -> FailoverRecord:
         """Waits until a change of the writer to a later term is done; returns its record."""

@@ -29,6 +29,10 @@ class Nowhere:
         """Raises: CallFailed."""
         raise CallFailed(CallProblem.REFUSED, f"{role} {name}")
 
+    def postgres(self, compute: str) -> NoReturn:
+        """Raises: CallFailed."""
+        raise CallFailed(CallProblem.REFUSED, compute)
+
     def credentials(self) -> None:
         """There are no client credentials."""
 

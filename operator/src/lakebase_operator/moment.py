@@ -20,6 +20,7 @@ from lakebase_operator.api.status import (
     RestoreState,
 )
 from lakebase_operator.api.status import Condition as StoredCondition
+from lakebase_operator.plan.client_model import DoorReport
 from lakebase_operator.plan.detection import cannot_start
 from lakebase_operator.plan.model import Observed, ObservedMember
 from lakebase_operator.plan.reports import (
@@ -31,7 +32,7 @@ from lakebase_operator.plan.reports import (
     SafekeeperReport,
     Standing,
 )
-from lakebase_operator.resources.site import Role
+from lakebase_operator.resources.site import DOOR_ROLES, Role
 
 Report = TypeVar("Report")
 
@@ -50,10 +51,12 @@ ENDED_PHASES = frozenset({BranchState.EXPIRED.value, BranchState.REFUSED.value})
 STATE_CHARACTERS = 8
 """People see and type this much of the UUID of a kept state."""
 
+_ASLEEP = "Asleep"
+"""The condition that is healthy with either value, and so is shown as a note."""
 _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 """The steps of a failover, in order."""
 _STANDINGS: Mapping[Standing | None, str] = {Standing.JOINING: "joins", Standing.LEAVING: "leaves"}
-_ORDER = {Role.COMPUTE: 0, Role.SAFEKEEPER: 1, Role.PAGE_SERVER: 2}
+_ORDER = {Role.COMPUTE: 0, Role.SAFEKEEPER: 1, Role.PAGE_SERVER: 2, Role.POOLER: 3, Role.DOOR: 4}
 
 
 @dataclass(frozen=True)
@@ -63,7 +66,7 @@ class Member:
     name: str
     kind: Role
     role: str
-    """`primary`, `replica`, `safekeeper` or `page server`; `old primary` and `new primary` while the writer changes."""
+    """`primary`, `replica`, `safekeeper`, `page server`, `pooler` or `door`; `old primary` and `new primary` in a failover."""
     clients: str = ""
     """The endpoint that routes to this member: `read-write` or `read-only`."""
     end: str = ""
@@ -275,6 +278,10 @@ class Moment:
     """What is not done yet, and what it waits for."""
     shards_note: str = ""
     """Why the number of page servers does or does not follow the load or the manifest."""
+    poolers: str = ""
+    """As `safekeepers`; empty without a pooler."""
+    sleep_note: str = ""
+    """That the lakebase is asleep, or why it is awake; empty if it never sleeps."""
     change: Change | None = None
     """The failover under way, if any."""
     changes: tuple[Change, ...] = ()
@@ -312,7 +319,9 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         safekeepers=status.members.safekeepers,
         page_servers=status.members.page_servers,
         replicas=status.members.replicas,
-        conditions=tuple(_condition(condition) for condition in status.conditions),
+        conditions=tuple(_condition(condition) for condition in status.conditions if condition.type != _ASLEEP),
+        poolers=status.members.poolers or "",
+        sleep_note=next((_sleep_note(each) for each in status.conditions if each.type == _ASLEEP), ""),
         waiting=status.waiting,
         shards_note=status.shards_note,
         change=None if status.failover is None else _under_way(status.failover, now_ms),
@@ -448,6 +457,10 @@ def _condition(condition: StoredCondition) -> Condition:
     return Condition(condition.type, condition.status, condition.reason, condition.message, is_good, is_alarm)
 
 
+def _sleep_note(condition: StoredCondition) -> str:
+    return f"{'asleep' if condition.status == 'True' else 'awake'}: {condition.message or condition.reason}"
+
+
 def _under_way(state: FailoverState, now_ms: int) -> Change:
     phase, milliseconds = state.phase.value, {"detect": state.detect_ms, **state.milliseconds}
     if now_ms:
@@ -490,7 +503,7 @@ def _own_log(status: ClusterStatus, report: SafekeeperReport | None) -> LogRepor
 
 def _other_state(status: ClusterStatus, member: ObservedMember | None) -> str:
     """Returns `Member.of_state`."""
-    if member is None or member.role is Role.SAFEKEEPER or status.identity is None:
+    if member is None or member.role in (Role.SAFEKEEPER, *DOOR_ROLES) or status.identity is None:
         return ""
     branch = member.labels.get("branch", status.identity.branch)
     if branch == status.identity.branch:
@@ -531,6 +544,8 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
             return _safekeeper(replace(row, role="safekeeper"), last, _own_log(status, last.report), commit)
         case Role.PAGE_SERVER:
             return _page_server(replace(row, role="page server"), observed.page_servers.get(name, LastReport()), commit)
+        case Role.POOLER | Role.DOOR:
+            return _door(replace(row, role=member.role.value), observed.doors.get(name, LastReport()))
 
 
 def _role(status: ClusterStatus, name: str) -> str:
@@ -586,6 +601,16 @@ def _page_server(row: Member, last: LastReport[PageServerReport], commit: int) -
         lag_bytes=max(0, commit - report.ingested_lsn),
         note="; ".join(report.troubles) or row.note,
     )
+
+
+def _door(row: Member, last: LastReport[DoorReport]) -> Member:
+    report, row = last.report, replace(row, silence=_silence(last))
+    if report is None:
+        return row
+    pooler = report.pooler
+    if pooler is None:
+        return replace(row, state=f"{report.waiting} waiting, {report.connections} relayed")
+    return replace(row, state=f"{pooler.state.value}, {pooler.clients} connected", note=pooler.problem or row.note)
 
 
 def _silence(last: LastReport[Report]) -> str:

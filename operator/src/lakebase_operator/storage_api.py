@@ -1,4 +1,4 @@
-"""Clients of the engine's admin ports: safekeepers, page servers, compute agents.
+"""Clients of the members' admin ports: safekeepers, page servers, compute agents, doors and poolers.
 
 HTTP with mutual TLS. Answers are parsed into typed reports here. Each call has one overall timeout. Retrying is left to the
 caller, except that a GET or PUT is resent once if its pooled connection was closed. Knows nothing about where members run. The
@@ -17,10 +17,12 @@ import aiohttp
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, ValidationError
 from pydantic_core import from_json
 
+from lakebase_operator.api import door as wire
 from lakebase_operator.api.moments import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import Configuration, ConfigurationMember, Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch, SetMain
+from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions
 from lakebase_operator.plan.model import ChangeShardMap, CreateLog, DemoteReply, FenceReply, ShardAddress
 from lakebase_operator.plan.reports import (
     CallProblem,
@@ -40,6 +42,8 @@ from lakebase_operator.platform.shard_map_json import ShardMapJson
 CALL_SECONDS = 2.0
 # Timeout of calls that wait for a disk or for processes to exit.
 LONG_CALL_SECONDS = 30.0
+# Timeout of a pause, which a pooler answers after 2 s at the latest, and of a report that needs an SQL session.
+_SLOW_CALL_SECONDS = 5.0
 # Connections to one member: more than a plan has slow calls for it, so that a poll never waits behind them.
 _CONNECTIONS_MAX = 10
 # Members close a connection after 30 idle seconds. With aiohttp's 15 s, an operator of 300 lakebases would reconnect to every
@@ -267,6 +271,10 @@ class ComputeAgent(AdminClient):
         """`GET /v1/status`. Raises: CallFailed."""
         return (await self._call("GET", "/v1/status", _ComputeStatus)).parsed()
 
+    async def activity(self) -> ActivityReport:
+        """`GET /v1/activity`. Raises: CallFailed."""
+        return (await self._call("GET", "/v1/activity", _Activity, seconds=_SLOW_CALL_SECONDS)).parsed()
+
     async def grant(self, term: int, writer: str, predecessor_ended: bool) -> None:
         """`POST /v1/grant`. Raises: CallFailed."""
         body = {"term": term, "writer": writer, "predecessor_ended": predecessor_ended}
@@ -284,6 +292,29 @@ class ComputeAgent(AdminClient):
             for s in shards
         ]
         await self._call("PUT", "/v1/shards", _Ignored, {"version": version, "shards": entries})
+
+
+class Door(AdminClient):
+    """The admin port of a door or a pooler."""
+
+    role = "client"
+
+    async def status(self, wait_ms: int = 0) -> wire.DoorReport:
+        """`GET /v1/status`. wait_ms: how long the door holds back the answer while no client waits. Raises: CallFailed."""
+        path = f"/v1/status?wait_ms={wait_ms}" if wait_ms else "/v1/status"
+        return (await self._call("GET", path, _DoorStatus, seconds=CALL_SECONDS + wait_ms / 1000)).parsed()
+
+    async def set_route(self, route: wire.Route) -> None:
+        """`PUT /v1/route`. Raises: CallFailed."""
+        await self._call("PUT", "/v1/route", _Ignored, asdict(route))
+
+    async def pause(self, key: str) -> None:
+        """`POST /v1/pause`; the next status says whether all transactions have ended. Raises: CallFailed."""
+        await self._call("POST", "/v1/pause", _Ignored, asdict(wire.Pause(key)), _SLOW_CALL_SECONDS)
+
+    async def resume(self) -> None:
+        """`POST /v1/resume`. Raises: CallFailed."""
+        await self._call("POST", "/v1/resume", _Ignored)
 
 
 def _log(identity: Identity) -> str:
@@ -570,6 +601,41 @@ class _BranchList(_Wire):
 
     def parsed(self) -> BranchList:
         return BranchList(self.version, self.main, tuple(each.parsed() for each in self.branches), self.removed)
+
+
+class _Route(_Wire):
+    read_write: wire.Target | None
+    read_only: tuple[wire.Target, ...] = Field(fail_fast=True)
+    is_fenced: bool
+    is_asleep: bool
+    why: str
+
+    def parsed(self) -> wire.Route:
+        return wire.Route(self.read_write, self.read_only, self.is_fenced, self.is_asleep, self.why)
+
+
+class _DoorStatus(_Wire):
+    route: _Route | None
+    waiting: int
+    connections: int
+    pooler: wire.PoolerReport | None
+
+    def parsed(self) -> wire.DoorReport:
+        return wire.DoorReport(self.route and self.route.parsed(), self.waiting, self.connections, self.pooler)
+
+
+class _Activity(_Wire):
+    running_ms: int
+    sessions: tuple[Sessions, ...] = Field(fail_fast=True)
+    recent: tuple[RecentUse, ...] = Field(fail_fast=True)
+    subscriptions: int
+    scheduled_jobs: int
+    needs_vacuum: tuple[str, ...] = Field(fail_fast=True)
+
+    def parsed(self) -> ActivityReport:
+        return ActivityReport(
+            self.running_ms, self.sessions, self.recent, self.subscriptions, self.scheduled_jobs, self.needs_vacuum
+        )
 
 
 class _MappedShard(_Wire):

@@ -19,7 +19,7 @@ BRANCHES = {
     "kubernetes/apply_errors.py": 3,
     "kubernetes/apply_members.py": 40,
     "kubernetes/apply_objects.py": 10,
-    "local/apply.py": 30,
+    "local/apply.py": 31,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses
 what happens to a member belongs in `plan/`, as a step or a field of one."""

@@ -138,7 +138,7 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
         if found is None:
             raise CommandFailed(f"branch {name} was deleted meanwhile")
         status = found.status
-        if status is not None and status.phase == "Ready":
+        if status is not None and status.phase in ("Ready", "Asleep"):
             return status
         if status is not None and found.is_over:
             raise CommandFailed(over(name, status))

@@ -17,6 +17,7 @@ from lakebase_operator.plan.branch_model import (
     SetMain,
     ShareLayers,
 )
+from lakebase_operator.plan.client_model import DoorStep, PausePooler, ResumePooler, SetRoute
 from lakebase_operator.plan.model import (
     ChangeShardMap,
     CreateLog,
@@ -33,13 +34,15 @@ from lakebase_operator.plan.model import (
     SetMembership,
 )
 from lakebase_operator.plan.reports import CallProblem
+from lakebase_operator.plan.roles_model import RolesReply
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import DeclarationFailed
+from lakebase_operator.platform.doors import set_route
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.statements import StatementFailed
 
-Answer = FenceReply | DemoteReply | FoundMoment | BranchList | None
+Answer = FenceReply | DemoteReply | FoundMoment | BranchList | RolesReply | None
 Call = (
     CreateLog
     | Fence
@@ -51,6 +54,7 @@ Call = (
     | ForgetShard
     | FlushLayers
     | BranchStep
+    | DoorStep
 )
 
 
@@ -93,6 +97,12 @@ async def call(clients: Clients, step: Call) -> Answer:
             return await clients.page_server(member).remove_branch(branch)
         case SetMain(member):
             return await clients.page_server(member).set_main(step)
+        case SetRoute(member, route):
+            await set_route(clients, member, route)
+        case PausePooler(member, key):
+            await clients.door(member).pause(key)
+        case ResumePooler(member):
+            await clients.door(member).resume()
     return None
 
 

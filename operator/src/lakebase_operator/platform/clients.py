@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.resources.site import Role
-from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, PageServer, Safekeeper
+from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, Door, PageServer, Safekeeper
 
 AnyClient = TypeVar("AnyClient", bound=AdminClient)
 
@@ -29,6 +29,10 @@ class AddressBook(Protocol):
 
     def admin(self, name: str, role: Role) -> AdminAddress:
         """Returns a member's admin address. Raises: CallFailed if the address is unknown or the member cannot answer."""
+        ...
+
+    def postgres(self, compute: str) -> tuple[str, int]:
+        """Returns the host and port at which a door reaches a compute's PostgreSQL. Raises: CallFailed if it has none."""
         ...
 
     def credentials(self) -> Credentials | None:
@@ -57,7 +61,16 @@ class Clients:
         """Returns the client of an agent. Raises: CallFailed while there is no certificate."""
         return self._client(name, Role.COMPUTE, ComputeAgent)
 
-    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent:
+    def door(self, name: str) -> Door:
+        """Returns the client of a door or a pooler. Raises: CallFailed while there is no certificate."""
+        # Both have the same admin port.
+        return self._client(name, Role.POOLER, Door)
+
+    def postgres(self, compute: str) -> tuple[str, int]:
+        """Returns the host and port of a compute's PostgreSQL. Raises: CallFailed if it has none."""
+        return self._address_book.postgres(compute)
+
+    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door:
         """Returns the client of any member. Raises: CallFailed while there is no certificate."""
         match role:
             case Role.SAFEKEEPER:
@@ -66,6 +79,8 @@ class Clients:
                 return self.page_server(name)
             case Role.COMPUTE:
                 return self.compute(name)
+            case Role.POOLER | Role.DOOR:
+                return self.door(name)
 
     def keep_only(self, members: Container[str]) -> None:
         """Closes the clients of members that are gone. Page servers' names are never reused, so those would pile up."""

@@ -13,15 +13,18 @@ from typing import Generic, TypeVar
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.activity import activity_age_ms_max
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.branches import ENDED
 from lakebase_operator.plan.load import track
 from lakebase_operator.plan.model import ClusterDescription, Observed, ShardLoad, StoreAnswer, Stored
 from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTrouble
+from lakebase_operator.platform.activity_poll import ActivityPoll
 from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
+from lakebase_operator.platform.doors import KNOCK_WAIT_MS, Knocks, door_report
 from lakebase_operator.platform.poll import Poll
-from lakebase_operator.resources.site import Role, Site
+from lakebase_operator.resources.site import DOOR_ROLES, Role, Site
 
 Report = TypeVar("Report")
 
@@ -163,6 +166,11 @@ class MemberPoller:
         self._safekeepers = _RolePolls(lambda name: _later(lambda: clients.safekeeper(name).status(self._only_log)))
         self._page_servers = _RolePolls(lambda name: _later(lambda: clients.page_server(name).status()))
         self._computes = _RolePolls(lambda name: _later(lambda: clients.compute(name).status()))
+        self._doors = _RolePolls(lambda name: door_report(clients, name))
+        self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
+        self.on_knock: Callable[[], None] = lambda: None
+        """Called when a client begins to wait at a door or a pooler of a sleeping lakebase."""
+        self._knocks = Knocks(lambda name: door_report(clients, name, KNOCK_WAIT_MS), self._knocked)
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
         self._began_at = 0.0
@@ -204,6 +212,7 @@ class MemberPoller:
             }
         self._clients.keep_only(roles)
         self._begin(roles, began_at)
+        self._begin_for_clients(cluster, status, roles)
         self._requests |= self._store.begin(
             cluster,
             _subject_of(status, host, hint),
@@ -225,7 +234,13 @@ class MemberPoller:
         self._loads = track(self._loads, page_servers, elapsed_ms) if cluster.spec.page_servers.autoscale else {}
         if host is None:
             self._branch_list.begin(cluster.metadata.name, status, page_servers, began_at)
+        doors = self._doors.last_report(began_at)
+        # A forwarder wakes the operator itself. A door where a client waits already would answer at once, round after round.
+        is_watched = status.sleep is not None and not status.is_waking and not site.forwarder
+        self._knocks.watch(name for name, last in doors.items() if is_watched and not (last.now and last.now.waiting))
         return Observed(
+            doors=doors,
+            activities=self._activities.last_report(began_at),
             host=host,
             declared_branches=declared,
             branch_list=self._branch_list.answer,
@@ -259,9 +274,9 @@ class MemberPoller:
 
     async def close(self) -> None:
         """Cancels all requests in flight."""
-        for poll in (self._safekeepers, self._page_servers, self._computes, self._endpoint):
+        for poll in (self._safekeepers, self._page_servers, self._computes, self._doors, self._endpoint):
             await poll.close()
-        for poll in (self._store, self._successor_store, self._branch_list):
+        for poll in (self._store, self._successor_store, self._branch_list, self._activities, self._knocks):
             await poll.close()
 
     def _begin(self, roles: Mapping[str, Role], began_at: float) -> None:
@@ -275,6 +290,21 @@ class MemberPoller:
             **self._computes.begin(of(Role.COMPUTE)),
             **self._begin_probe(began_at),
         }
+
+    def _begin_for_clients(self, cluster: LakebaseCluster, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
+        """Polls doors, poolers and the computes' activity."""
+        doors = self._doors.begin(name for name, role in roles.items() if role in DOOR_ROLES)
+        if status.failover is not None:
+            # A change of the writer waits only briefly for a door, and not at all for a silent one.
+            doors = {request: True for request, is_silent in doors.items() if not is_silent}
+        age_ms_max = activity_age_ms_max(cluster.spec, status)
+        computes = [grant.name for grant in status.computes if grant.name in roles]
+        # Only the last look before sleep needs its answers in this observation.
+        activities = dict.fromkeys(self._activities.begin(computes, age_ms_max, self._began_at), age_ms_max != 0)
+        self._requests |= doors | activities
+
+    def _knocked(self) -> None:
+        self.on_knock()
 
     async def _wait(self) -> None:
         """Waits until all requests are answered or have run out of time."""

@@ -8,13 +8,11 @@ import asyncio
 import contextlib
 import struct
 
+from lakebase_operator.door.greeting import PROBE
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 
 PROBE_SECONDS = 1.0
-_PROTOCOL_3_0 = 196608
-# No role has this name, but PostgreSQL reveals that only after the password exchange.
-PROBE_USER = "lakebase_probe"
 _CANNOT_CONNECT_NOW = "57P03"
 _MESSAGE_BYTES_MAX = 4096
 
@@ -28,8 +26,7 @@ async def probe(host: str, port: int) -> bool:
     try:
         async with asyncio.timeout(PROBE_SECONDS):
             reader, writer = await asyncio.open_connection(host, port)
-            parameters = f"user\0{PROBE_USER}\0database\0postgres\0\0".encode()
-            writer.write(struct.pack("!II", len(parameters) + 8, _PROTOCOL_3_0) + parameters)
+            writer.write(PROBE)
             kind = await reader.readexactly(1)
             length = struct.unpack("!I", await reader.readexactly(4))[0]
             message = await reader.readexactly(max(0, min(length - 4, _MESSAGE_BYTES_MAX)))

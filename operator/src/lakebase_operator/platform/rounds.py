@@ -16,6 +16,7 @@ from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.plan import pace
 from lakebase_operator.plan.branch_model import BranchStep
+from lakebase_operator.plan.client_model import DoorStep, SetRoute
 from lakebase_operator.plan.model import (
     Applied,
     BackupJob,
@@ -34,6 +35,7 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.reports import ComputeReport, LastReport
+from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import Platform, StatusUnreadable
 
 _log = logging.getLogger("lakebase.operator")
@@ -43,7 +45,7 @@ Planner = Callable[[LakebaseCluster, Observed], Plan]
 # Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
 _Slow = ChangeShardMap | BranchStep | FlushLayers
 # Steps that no round waits for. The successor of a demoted primary is elected while the old primary's processes exit.
-_Unawaited = _Slow | Demote | BackupJob | ProofJob | RemoveJob
+_Unawaited = _Slow | Demote | DeclareRoles | DoorStep | BackupJob | ProofJob | RemoveJob
 
 # The pause between rounds or glances. A wake-up, such as a process exit or a request, cuts it short.
 ROUND_SECONDS = 0.15
@@ -259,4 +261,9 @@ class Rounds:
 
 def _is_same(step: Step, other: Step) -> bool:
     """Whether `step` must wait for `other`. Two concurrent declarations would give a user two different passwords."""
+    if isinstance(step, SetRoute) and isinstance(other, SetRoute):
+        # An older route that arrived last would reset the connections to the new primary.
+        return step.member == other.member
+    if isinstance(step, DeclareRoles) and isinstance(other, DeclareRoles):
+        return step.member == other.member
     return step == other or (isinstance(step, DeclareDatabase) and isinstance(other, DeclareDatabase))

@@ -308,7 +308,7 @@ function showLakebases(state) {
   const { lakebases, shown } = state;
   byId("choice").hidden = lakebases.length < 2;
   if (lakebases.length < 2) return;
-  const troubled = lakebases.filter((known) => !["Ready", "Expired"].includes(known.phase)).length;
+  const troubled = lakebases.filter((known) => !["Ready", "Asleep", "Expired"].includes(known.phase)).length;
   text(byId("known"), troubled ? `${troubled} of ${lakebases.length} not ready` : `${lakebases.length} lakebases`);
   const select = byId("lakebases");
   keyed(select, lakebases, (known) => known.name, (known) => new Option("", known.name), (option, known) => {
@@ -330,7 +330,7 @@ function show(state) {
   if (state.shown !== drawn) {
     // A different lakebase: start over, so that differences are not highlighted as changes.
     [drawn, before, measured] = [state.shown, null, []];
-    for (const id of ["compute", "safekeeper", "pageserver", "changes", "commit"]) byId(id).replaceChildren();
+    for (const id of ["compute", "safekeeper", "pageserver", "doors", "changes", "commit"]) byId(id).replaceChildren();
   }
   // Pin the choice, so that the page stays on this lakebase when other lakebases are created or deleted.
   chosen = state.shown;
@@ -338,7 +338,7 @@ function show(state) {
   text(byId("name"), state.shown);
   const phase = byId("phase");
   text(phase, lakebase.phase || "not begun");
-  phase.className = `badge ${lakebase.phase === "Ready" ? "good" : "busy"}`;
+  phase.className = `badge ${["Ready", "Asleep"].includes(lakebase.phase) ? "good" : "busy"}`;
   if (before && before.primary !== lakebase.primary) restartAnimation(byId("primary"), "fresh");
   text(byId("primary"), lakebase.primary || "–");
   text(byId("term"), String(lakebase.term));
@@ -352,6 +352,12 @@ function show(state) {
     const members = lakebase.members.filter((member) => member.kind === kind);
     keyed(byId(kind), members, (member) => member.name, makeMember, showMember);
   }
+  const doors = lakebase.members.filter((member) => ["pooler", "door"].includes(member.kind));
+  byId("doors-table").hidden = doors.length === 0;
+  keyed(byId("doors"), doors, (member) => member.name, makeMember, showMember);
+  text(byId("poolers"), lakebase.poolers);
+  text(byId("sleep-note"), lakebase.sleep_note);
+  byId("sleep-note").hidden = !lakebase.sleep_note;
   const makeCondition = () => element("li", "", element("span"), element("span", "", element("span"), " ", element("span")));
   keyed(byId("conditions"), lakebase.conditions, (known) => known.type, makeCondition, showCondition);
   const found = notes(lakebase);

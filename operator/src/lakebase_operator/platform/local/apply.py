@@ -12,6 +12,7 @@ import uuid
 from pathlib import Path
 
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.door import Target
 from lakebase_operator.plan.model import (
     BackupJob,
     DeclareDatabase,
@@ -24,22 +25,26 @@ from lakebase_operator.plan.model import (
     RemoveJob,
     RemoveMember,
     RenewAuthority,
+    ResizeMember,
     Step,
     WriteStatus,
 )
+from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform.calls import Answer, call, outcome_of
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, declare
+from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.backup_store import member_variables
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, MemberNote, Settings
 from lakebase_operator.platform.local.documents import write_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
-from lakebase_operator.platform.local.forwarder import Target
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember, boot_id
 from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.pooler import as_pooler
+from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.store import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
@@ -47,7 +52,9 @@ from lakebase_operator.resources.manifest import STOP_SECONDS, Manifest
 from lakebase_operator.resources.site import Port, Role
 
 # At a shutdown, each role stops before the roles that it depends on.
-_STOP_ORDER = {Role.COMPUTE: 10, Role.PAGE_SERVER: 20, Role.SAFEKEEPER: 30}
+_STOP_ORDER = {Role.POOLER: 0, Role.COMPUTE: 10, Role.PAGE_SERVER: 20, Role.SAFEKEEPER: 30}
+# The engine knows no poolers, and gives a client no rights.
+_CERTIFICATE_ROLES = {Role.POOLER: "client"}
 
 
 class Applier:
@@ -69,6 +76,7 @@ class Applier:
         self._clients = clients
         self._jobs = jobs
         self._passwords = Passwords(directory.secrets)
+        self._role_passwords = RolePasswords(directory.secrets)
 
     async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome."""
@@ -88,10 +96,12 @@ class Applier:
                 await self._jobs.remove(name)
             case DeclareDatabase():
                 await self._declare(cluster, step)
+            case DeclareRoles(member, entries=entries):
+                return await declare_entries(self._site.superuser_at(member), entries, self._role_passwords.read)
             case PointEndpoints(endpoints):
                 await asyncio.to_thread(self._point, cluster, endpoints)
-            case RenewAuthority():
-                # `RenewAuthority` is never planned on this platform: a local lakebase keeps its certificate authority.
+            case RenewAuthority() | ResizeMember():
+                # Never planned on this platform: a local lakebase keeps its certificate authority, and its members have no size.
                 pass
             case _:
                 return await call(self._clients, step)
@@ -107,7 +117,7 @@ class Applier:
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)
-        await self._authority.ensure(manifest.cluster, role.value, name, manifest.branch)
+        await self._authority.ensure(manifest.cluster, _CERTIFICATE_ROLES.get(role, role.value), name, manifest.branch)
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
         program = [self._settings.engine.lakebase, role.value, "--config", os.fspath(directory / _main_file(manifest))]
@@ -127,7 +137,7 @@ class Applier:
             environment=manifest.variables | member_variables(cluster.spec, manifest),
             has_backup_keys=manifest.reads_backup,
         )
-        await asyncio.to_thread(supervisor.want, member)
+        await asyncio.to_thread(supervisor.want, as_pooler(self._directory, member) if role is Role.POOLER else member)
         # The volume comes last, because it lets the member start: a new, empty one must not be used with the old configuration.
         await asyncio.to_thread(self._make_volume, name, role)
 
@@ -142,9 +152,9 @@ class Applier:
         note.write(directory)
 
     def _postgres_group(self, role: Role) -> int | None:
-        """Returns the group ID of PostgreSQL's user, if a member of this role runs PostgreSQL as another user."""
+        """Returns the group ID of PostgreSQL's user, if a member of this role runs PostgreSQL or PgBouncer as another user."""
         user = self._settings.engine.postgres_user
-        return pwd.getpwnam(user).pw_gid if user and role is Role.COMPUTE else None
+        return pwd.getpwnam(user).pw_gid if user and role in (Role.COMPUTE, Role.POOLER) else None
 
     def _make_volume(self, name: str, role: Role) -> None:
         """Creates an empty volume if the member has none. The identity file is written last, and marks the volume complete."""
@@ -204,7 +214,9 @@ class Applier:
 
         read_write = [target(endpoints.read_write)] if endpoints.read_write else []
         read_only = [target(name) for name in endpoints.read_only]
-        self._directory.targets.set(read_write, read_only, is_fenced=cluster.spec.fenced)
+        self._directory.targets.set(
+            read_write, read_only, is_fenced=cluster.spec.fenced, is_asleep=endpoints.is_asleep, why=endpoints.why
+        )
 
 
 def _runs_another_revision(manifest: Manifest, state: MemberState | None) -> bool:

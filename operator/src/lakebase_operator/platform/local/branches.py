@@ -22,7 +22,7 @@ from pathlib import Path
 from lakebase_operator.api.branch import BRANCHES_MAX, Branch
 from lakebase_operator.api.changes import check_branch_change
 from lakebase_operator.api.manifest import ManifestError, parse_branch
-from lakebase_operator.naming import check_cluster_name
+from lakebase_operator.naming import check_cluster_name, pooler_service
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.documents import read_status
@@ -127,6 +127,8 @@ def create_branch(host: Directory, manifest: Branch) -> StoredBranch:
     directory = host.of_branch(name)
     if name == settings.name:
         raise NotReady(f"{name} is the name of the lakebase itself: choose another name for the branch")
+    if name == pooler_service(settings.name):
+        raise NotReady(f"{name} is kept for the pooler of the lakebase: choose another name for the branch")
     if (excess := directory.socket_excess(name)) > 0:
         raise NotReady(
             f"{host.root} is {excess} bytes too long for the Unix sockets of a branch {name}: choose a name of at most "

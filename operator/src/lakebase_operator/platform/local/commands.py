@@ -38,7 +38,7 @@ from lakebase_operator.platform.local.branch_commands import run_backup, run_bra
 from lakebase_operator.platform.local.branches import all_branches, existing_branch, is_deleted
 from lakebase_operator.platform.local.copies import check_settled
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory, MemberNote
-from lakebase_operator.platform.local.documents import read_manifest, read_status, write_request
+from lakebase_operator.platform.local.documents import read_manifest, read_primary, read_status, write_request
 from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.endpoints import forward
 from lakebase_operator.platform.local.engine import NotReady
@@ -48,6 +48,7 @@ from lakebase_operator.platform.local.interrupts import unwrapped
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.picture import failovers
+from lakebase_operator.platform.local.pooler import pooler_port
 from lakebase_operator.platform.local.reshard import change_shards
 from lakebase_operator.platform.local.stopped import is_stopped, stopped
 from lakebase_operator.platform.local.store import StoreDamaged
@@ -126,10 +127,13 @@ def add_verbs(local: argparse.ArgumentParser) -> None:
     status.add_argument("--json", action="store_true", help="the stored status as JSON, as a LakebaseCluster has it")
     status.add_argument("--watch", action="store_true", help="refresh until Ctrl-C")
     verb("ui", _ui, "print the address of the page that the operator serves with `up --ui`")
-    dsn = verb("dsn", _dsn, "print a connection URI for psql and drivers")
+    dsn = verb("dsn", _dsn, "print a connection URI for psql and drivers").add_mutually_exclusive_group()
     dsn.add_argument("--read-only", action="store_true", help="use the endpoint of the read replicas")
+    dsn.add_argument("--pooler", action="store_true", help="use the pooler")
     psql = verb("psql", _psql, "open psql as the declared user; other arguments, and all after --, go to psql")
-    psql.add_argument("--read-only", action="store_true", help="on a read replica")
+    way = psql.add_mutually_exclusive_group()
+    way.add_argument("--read-only", action="store_true", help="on a read replica")
+    way.add_argument("--pooler", action="store_true", help="through the pooler")
     psql.set_defaults(passed_on=[])
     branch = verb("branch", _branch, branch_command.HELP)
     branch_command.add_arguments(branch)
@@ -314,7 +318,7 @@ def _ui(arguments: argparse.Namespace) -> int:
 
 def _dsn(arguments: argparse.Namespace) -> int:
     directory = _serving(arguments)
-    port = directory.endpoint(READ_ONLY if arguments.read_only else READ_WRITE)
+    port, endpoint = _client_ports(directory, arguments)
     if read_manifest(directory).spec.bootstrap.login is None:
         # An imported database brings its own users and passwords.
         print(f"postgresql://{LOOPBACK}:{port}/")
@@ -326,7 +330,7 @@ def _dsn(arguments: argparse.Namespace) -> int:
     print(login.at(port).uri)
     if is_stopped(directory):
         print(f"{invocation.program()}: nothing runs: start it with {directory.up}", file=sys.stderr)
-    elif refused := passwords.refused(port):
+    elif refused := passwords.refused(endpoint):
         print(f"{invocation.program()}: {refused}", file=sys.stderr)
     return 0
 
@@ -335,13 +339,19 @@ def _psql(arguments: argparse.Namespace) -> int:
     from lakebase_operator.platform.local.psql import become_psql
 
     directory = _serving(arguments)
-    port = directory.endpoint(READ_ONLY if arguments.read_only else READ_WRITE)
+    port, endpoint = _client_ports(directory, arguments)
     has_login = read_manifest(directory).spec.bootstrap.login is not None
     login = _login(directory) if has_login else None
     # psql would only say that the password is wrong, not where it is kept.
-    if login is not None and not is_stopped(directory) and (refused := Passwords(directory.secrets).refused(port)):
+    if login is not None and not is_stopped(directory) and (refused := Passwords(directory.secrets).refused(endpoint)):
         print(f"{invocation.program()}: {refused}", file=sys.stderr, flush=True)
     become_psql(directory, port, login, arguments.passed_on)
+
+
+def _client_ports(directory: Directory, arguments: argparse.Namespace) -> tuple[int, int]:
+    """Returns the client's port, and the one at which its password is tried: a try at the pooler would wake the lakebase."""
+    endpoint = directory.endpoint(READ_ONLY if arguments.read_only else READ_WRITE)
+    return pooler_port(directory) if arguments.pooler else endpoint, endpoint
 
 
 def _login(directory: Directory) -> Login:
@@ -390,10 +400,7 @@ def _member(directory: Directory, selector: str) -> str:
     if not known:
         raise NotReady(f"there are no members yet: {directory.status_command} shows what it waits for")
     if selector == "primary":
-        stored = read_status(directory)
-        if stored is None or not stored.status.primary:
-            raise NotReady("there is no primary at present")
-        return stored.status.primary
+        return read_primary(directory)
     if selector == "random":
         return random.SystemRandom().choice(known)
     if selector not in known:

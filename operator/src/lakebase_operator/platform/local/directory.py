@@ -82,6 +82,8 @@ class Settings:
     """The directory's path when the lakebase was last started."""
     mark: str = ""
     """The directory's fingerprint (`marks.py`), which differs in a copy."""
+    pgbouncer: str = ""
+    """The path of the program; empty without a pooler."""
 
 
 class Directory:

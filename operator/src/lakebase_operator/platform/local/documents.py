@@ -8,6 +8,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, Stored
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged, adapter_of, read_json
 from lakebase_operator.platform.local.store import StoreDamaged
 
@@ -55,6 +56,16 @@ def write_status(directory: Directory, expected_version: str | None, status: Clu
     """
     content = status.model_dump(mode="json", by_alias=True)
     directory.status.replace(0 if expected_version is None else int(expected_version), content)
+
+
+def read_primary(directory: Directory) -> str:
+    """Returns the primary's name. Raises: NotReady if there is none; StatusUnreadable."""
+    stored = read_status(directory)
+    if stored is not None and stored.status.is_asleep:
+        raise NotReady(f"there is no primary during sleep: `{directory.command('psql')} -c ''` wakes one")
+    if stored is None or not stored.status.primary:
+        raise NotReady("there is no primary at present")
+    return stored.status.primary
 
 
 def read_request(directory: Directory) -> Request | None:

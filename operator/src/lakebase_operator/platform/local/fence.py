@@ -43,6 +43,8 @@ def confirmation(status: ClusterStatus, generation: int, *, release: bool) -> st
     # A refused generation counts too: fencing applies even if the rest of the manifest is invalid.
     if max(status.observed_generation, status.refused_generation) < generation:
         return ""
+    if release and status.sleep is not None and not status.primary:
+        return "" if status.holds("Fenced") else "released: the lakebase is asleep, and a connection wakes it"
     if release:
         return f"{status.primary} is the primary in term {status.term}" if status.holds("Available") else ""
     return f"fenced in term {status.term}: nobody writes until --release" if status.holds("Fenced") else ""

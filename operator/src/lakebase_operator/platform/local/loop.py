@@ -40,7 +40,7 @@ _RETRY_SECONDS = 5.0
 # For the pace of rounds, a ready branch counts as this many lakebases: the operator shares its processors with the databases.
 # With 50 branches, each is glanced at every 0.8 s and observed every 25 s. The end of a process still starts a round at once.
 _READY_WEIGHT = 10
-_CALM_PHASES = ("Ready", "Expired", "Refused")
+_CALM_PHASES = ("Ready", "Asleep", "Expired", "Refused")
 
 
 class Operator:

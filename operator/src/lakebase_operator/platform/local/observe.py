@@ -17,13 +17,15 @@ from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import clusters_in, read_description
 from lakebase_operator.platform.local.certificates import Authority
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, MemberNote, Settings
+from lakebase_operator.platform.local.directory import LOOPBACK, Directory, MemberNote, Settings
 from lakebase_operator.platform.local.documents import read_request, read_status
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
+from lakebase_operator.platform.local.forwarder import Targets
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember, boot_id, boot_seconds
 from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
 from lakebase_operator.platform.member_poller import Description, MemberPoller
@@ -53,8 +55,8 @@ class Observer:
         self._authority = authority
         self._jobs = jobs
         self._family = family
-        self._read_write_port = 0
         self._passwords = Passwords(directory.secrets)
+        self._role_passwords = RolePasswords(directory.secrets)
         self.poller = MemberPoller(clients, self._probe, self._describe, _STORE_SECONDS)
         self._sort_order = SortOrder(site.superuser_at)
         self._ends: dict[str, tuple[str, str]] = {}
@@ -83,14 +85,17 @@ class Observer:
             host=host,
             declared=declared,
         )
+        forwarded = self._forwarded()
         return replace(
             polled,
             members=self._members(roles),
             sorted_otherwise=self._sort_order.seen(polled),
             certificates=self._authority.seen(roles),
             jobs={} if branch else self._jobs.seen(),
+            password_versions=None if branch else self._role_passwords.versions(cluster.spec),
             lacks_login=self._passwords.lacks(cluster.spec),
-            endpoints=self._endpoints(),
+            endpoints=_endpoints(forwarded),
+            waiting_clients=forwarded.waiting,
             request=request,
         )
 
@@ -159,20 +164,14 @@ class Observer:
 
     # --- Endpoints -----------------------------------------------------------------------------------------------------
 
-    def _endpoints(self) -> Endpoints:
-        forwarded = self._directory.targets.forwarded()
-        if forwarded is None:
-            return Endpoints()
-        first = forwarded.read_write[0].member if forwarded.read_write else ""
-        return Endpoints(first, tuple(target.member for target in forwarded.read_only))
+    def _forwarded(self) -> Targets:
+        return self._directory.targets.forwarded() or Targets()
 
     async def _probe(self) -> bool:
-        if not self._endpoints().read_write:
+        if not self._forwarded().read_write:
             # The forwarder would say the same only after 50 ms, which each round of a start or a restore would wait for.
             raise CallFailed(CallProblem.OTHER, "the read-write endpoint leads to no compute")
-        # Read once: the file has the ports of all branches.
-        self._read_write_port = self._read_write_port or self._directory.endpoint(READ_WRITE)
-        return await probe(LOOPBACK, self._read_write_port)
+        return await probe(LOOPBACK, self._site.read_write_port)
 
     # --- Object storage --------------------------------------------------------------------------------------------------
 
@@ -188,3 +187,9 @@ class Observer:
         del cluster
         url = self._settings.object_storage_url
         return await read_description(self._settings.engine.lakebase, url, identity, is_known=is_known, branch=branch)
+
+
+def _endpoints(forwarded: Targets) -> Endpoints:
+    first = forwarded.read_write[0].member if forwarded.read_write else ""
+    read_only = tuple(target.member for target in forwarded.read_only)
+    return Endpoints(first, read_only, is_asleep=forwarded.is_asleep, why=forwarded.why)

@@ -5,7 +5,7 @@ from psycopg.conninfo import make_conninfo
 from lakebase_operator.door.sockets import pinned_directory
 from lakebase_operator.platform.database import DeclarationFailed, ask
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_status
+from lakebase_operator.platform.local.documents import read_primary
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -19,10 +19,7 @@ def show_orphans(directory: Directory, *, remove: bool) -> str:
     """
     if running_supervisor(directory.supervisor) is None:
         raise NotReady(f"nothing runs: start it with {directory.up}")
-    stored = read_status(directory)
-    if stored is None or not stored.status.primary:
-        raise NotReady("there is no primary at present")
-    site, primary = LocalSite(directory, directory.settings()), stored.status.primary
+    site, primary = LocalSite(directory, directory.settings()), read_primary(directory)
     try:
         with pinned_directory(site.socket_of(primary)) as host:
             where = make_conninfo(site.superuser_at(primary), host=host)

@@ -39,6 +39,8 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
     parts += [Text(f"waiting  {line}", style=_BUSY) for line in moment.waiting[:_WAITING_MAX]]
     if len(moment.waiting) > _WAITING_MAX:
         parts.append(Text(f"waiting  for {len(moment.waiting) - _WAITING_MAX} more", style=_BUSY))
+    if moment.sleep_note:
+        parts.append(Text(moment.sleep_note, style="dim"))
     if moment.shards_note:
         parts.append(Text(f"page servers: {moment.shards_note}", style="dim"))
     if moment.change is not None:
@@ -55,13 +57,13 @@ def _headline(moment: Moment) -> Text:
     text = Text.assemble(
         (f"{'lakebase' if moment.origin is None else 'branch'} {moment.name}", "bold"),
         "  ",
-        (moment.phase or "not begun", _GOOD if moment.phase == "Ready" else _BUSY),
+        (moment.phase or "not begun", _GOOD if moment.phase in ("Ready", "Asleep") else _BUSY),
         f"  primary {moment.primary or '-'}  term {moment.term}",
     )
     if moment.commit_lsn:
         text.append(f"  committed to {moment.commit_lsn}")
     counts = f"safekeepers {moment.safekeepers}  page servers {moment.page_servers}  replicas {moment.replicas}"
-    return text.append(f"  {counts}")
+    return text.append(f"  {counts}  poolers {moment.poolers}" if moment.poolers else f"  {counts}")
 
 
 def _members(members: tuple[Member, ...], ports: Mapping[str, int]) -> Table:

@@ -62,5 +62,6 @@ def members(status: ClusterStatus) -> str:
         "safekeepers": status.members.safekeepers,
         "page servers": status.members.page_servers,
         "replicas": status.members.replicas,
+        "poolers": status.members.poolers,
     }
-    return ", ".join(f"{kind} {count}" for kind, count in counts.items() if not count.endswith("/0"))
+    return ", ".join(f"{kind} {count}" for kind, count in counts.items() if count and not count.endswith("/0"))

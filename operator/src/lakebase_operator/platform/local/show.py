@@ -68,7 +68,12 @@ async def show(directory: Directory, *, watch: bool) -> int:
 
 def _ports(observed: Observed) -> dict[str, int]:
     """Returns the main service port of each member."""
-    wanted = {Role.COMPUTE: Port.POSTGRES, Role.SAFEKEEPER: Port.APPEND, Role.PAGE_SERVER: Port.PAGES}
+    wanted = {
+        Role.COMPUTE: Port.POSTGRES,
+        Role.SAFEKEEPER: Port.APPEND,
+        Role.PAGE_SERVER: Port.PAGES,
+        Role.POOLER: Port.POSTGRES,
+    }
     return {
         name: observed.site.place(name, member.role).ports[wanted[member.role]]
         for name, member in observed.members.items()

@@ -3,18 +3,19 @@
 import getpass
 import os
 from collections.abc import Mapping
+from functools import cached_property
 from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.naming import page_server, safekeeper
+from lakebase_operator.naming import page_server, pooler, safekeeper
 from lakebase_operator.platform.clients import AdminAddress
 from lakebase_operator.platform.local.backup_store import backup_directories
 from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.confinement import Confinement
-from lakebase_operator.platform.local.directory import Directory, Settings, owner_of
+from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, owner_of
 from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_operator.storage_api import Credentials
@@ -78,6 +79,16 @@ class LocalSite:
         """The URL given to `up`, or else a subdirectory of the lakebase."""
         return self._settings.object_storage_url
 
+    @property
+    def forwarder(self) -> str:
+        """The address of the read-write endpoint."""
+        return f"{LOOPBACK}:{self.read_write_port}"
+
+    @cached_property
+    def read_write_port(self) -> int:
+        """The port of the read-write endpoint. Read once: the file has the ports of all branches."""
+        return self._directory.endpoint(READ_WRITE)
+
     def place(self, name: str, role: Role) -> Place:
         """Returns a member's addresses and paths. Its ports are chosen on the first call."""
         known = self._places.get(name)
@@ -139,13 +150,16 @@ class LocalSite:
                 (self._directory.certificates / f"{name}.{suffix}").unlink(missing_ok=True)
 
     def _keeps_place(self, name: str, status: ClusterStatus) -> bool:
-        """Whether a member is still granted, or something may lead to its ports: an endpoint, or a log's membership."""
+        """Whether a member is still granted, or something may lead to its ports: an endpoint, a log's membership, or
+        the applications that know the pooler's address.
+        """
         owner, targets = owner_of(name), self._directory.targets.wanted()
         if status.phase in (BranchState.EXPIRED, BranchState.REFUSED):
             return False
         states = [status, *([status.restore.successor] if status.restore and status.restore.successor else [])]
         shards = [*status.owned_shards, *(grant for state in states for grant in state.shards)]
         return name.startswith(safekeeper(owner, 0)[:-1]) or name in (
+            pooler(self._settings.name, 0),
             *(grant.name for state in states for grant in state.computes),
             *(page_server(owner, grant.shard) for grant in shards),
             *(target.member for target in (*targets.read_write, *targets.read_only)),
@@ -172,6 +186,11 @@ class Loopback:
     def admin(self, name: str, role: Role) -> AdminAddress:
         """Returns a member's admin address, whether or not the member runs."""
         return AdminAddress(self._site.place(name, role).address(Port.ADMIN))
+
+    def postgres(self, compute: str) -> tuple[str, int]:
+        """Returns the host and port of a compute's PostgreSQL."""
+        place = self._site.place(compute, Role.COMPUTE)
+        return place.host, place.ports[Port.POSTGRES]
 
     def credentials(self) -> Credentials | None:
         """The operator's certificate."""

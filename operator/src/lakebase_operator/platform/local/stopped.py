@@ -6,7 +6,7 @@ from lakebase_operator.platform.local.down import left_behind
 from lakebase_operator.platform.local.supervisor import running_supervisor
 
 PHASE = "Down"
-_GONE = ("Ready", "Available", "WriteQuorum", "PageService")
+_GONE = ("Ready", "Available", "WriteQuorum", "PageService", "Pooler")
 """Conditions that are False while nothing runs, whatever the stored status says."""
 
 
@@ -22,7 +22,7 @@ def stopped(directory: Directory, status: ClusterStatus) -> ClusterStatus:
         Condition(type=known.type, status="False", reason=PHASE, message=why) if known.type in _GONE else known
         for known in status.conditions
     )
-    wanted = {name: f"0/{count.partition('/')[2]}" for name, count in status.members}
+    wanted = {name: f"0/{count.partition('/')[2]}" for name, count in status.members if count}
     changes = {
         "phase": PHASE,
         "conditions": conditions,

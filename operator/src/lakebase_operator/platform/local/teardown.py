@@ -8,6 +8,7 @@ import shutil
 import signal
 from collections.abc import Collection
 
+from lakebase_operator.naming import pooler_service
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.branches import announce, branch_names, is_deleted, locked
 from lakebase_operator.platform.local.directory import Directory, owner_of, owner_of_port
@@ -48,7 +49,8 @@ def remove_strays(host: Directory, name: str, busy: Collection[str]) -> None:
     name: the lakebase's; busy: branches whose rounds have not stopped yet. Raises: as `tear_down`.
     """
     with locked(host):
-        known = {"", name, *busy, *branch_names(host)}
+        # The pooler has the name that the compute of a branch NAME-pooler would have.
+        known = {"", name, pooler_service(name), *busy, *branch_names(host)}
         owners = {*map(owner_of, host.supervisor.names()), *map(owner_of_port, host.ports.all())}
         for stray in map(host.of_branch, owners - known):
             if _end_members(stray):

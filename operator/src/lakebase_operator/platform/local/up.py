@@ -36,6 +36,7 @@ from lakebase_operator.platform.local.directory import (
     READ_WRITE,
     UI,
     Directory,
+    MemberNote,
     Settings,
     is_free,
 )
@@ -48,12 +49,14 @@ from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.manifests import Wish, read_wish
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.pooler import as_pooler, pgbouncer_for, pooler_port
 from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
 from lakebase_operator.platform.local.progress import Progress
 from lakebase_operator.platform.local.stopped import is_stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.probe import probe
+from lakebase_operator.resources.site import Role
 from lakebase_operator.ui.answers import PATH
 
 _UI_OPTION = "--ui"
@@ -140,7 +143,7 @@ def _settings(directory: Directory, declared: LakebaseCluster, engine: Engine, o
             raise NotReady(f"this lakebase keeps its pages in {known.object_storage_url}; it cannot be moved to {url}")
     elif object_storage is None and any(sign in url for sign in "@?#"):
         raise NotReady(f"{directory.root}: no place for pages, since it has '@', '?' or '#': choose another --dir")
-    return Settings(declared.metadata.name, engine, url)
+    return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer_for(directory, declared))
 
 
 def _check_reachable(root: Path, engine: Engine) -> None:
@@ -244,7 +247,10 @@ def _use_engine(directory: Directory, engine: Engine) -> None:
         return
     files = directory.supervisor
     for name, member in files.wanted_members().items():
-        if name not in (OPERATOR, FORWARDER):
+        note = MemberNote.read(directory.member(name))
+        if note is not None and note.role is Role.POOLER:
+            files.want(as_pooler(directory, member))
+        elif name not in (OPERATOR, FORWARDER):
             # `Applier._ensure` puts the command together.
             *wrapper, _, role, option, file = member.command
             files.want(replace(member, command=[*wrapper, engine.lakebase, role, option, file]))
@@ -291,7 +297,7 @@ def ui_address(directory: Directory) -> str:
 def _wait_available(directory: Directory, generation: int, timeout_seconds: float, progress: Progress) -> None:
     """Waits, showing progress, until the lakebase is available and the manifest is in force.
 
-    A fenced lakebase counts as available. For a paused lakebase, the rest of the manifest is not waited for.
+    A fenced or sleeping lakebase counts as available. For a paused lakebase, the rest of the manifest is not waited for.
     """
     deadline = time.monotonic() + timeout_seconds
     before = daemon_starts(directory)
@@ -303,7 +309,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         status = stored.status if stored is not None else ClusterStatus()
         # The status may predate a kill of all processes, so the endpoint is probed too.
         is_current = status.observed_generation >= generation and daemons_run(directory)
-        is_usable = status.holds("Fenced") or (_is_available(status) and _is_reachable(directory))
+        is_usable = status.holds("Fenced") or (_is_available(status) and _is_reachable(directory, status))
         missing = () if status.holds("Fenced") or status.holds("Paused") else _missing(directory, status)
         if is_current and is_usable and not missing and _has_page(directory):
             return
@@ -340,8 +346,13 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
 
 def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
     """Returns what is declared and not in force yet."""
-    lacks_login = Passwords(directory.secrets).lacks(read_manifest(directory).spec)
-    return (*(status.not_in_force or ()), *(("the login of a declared user",) if lacks_login else ()))
+    spec, missing = read_manifest(directory).spec, list(status.not_in_force or ())
+    if Passwords(directory.secrets).lacks(spec):
+        missing.append("the login of a declared user")
+    # The status may be from before `down`, so the port is tried too.
+    if spec.pooler is not None and not (status.holds("Pooler") and _is_listening(pooler_port(directory))):
+        missing.append("a pooler that serves")
+    return tuple(missing)
 
 
 def _is_available(status: ClusterStatus) -> bool:
@@ -349,8 +360,10 @@ def _is_available(status: ClusterStatus) -> bool:
     return status.holds("Available") and status.bootstrap.declared
 
 
-def _is_reachable(directory: Directory) -> bool:
+def _is_reachable(directory: Directory, status: ClusterStatus) -> bool:
     port = directory.ports.choose([READ_WRITE])[0]
+    if status.is_asleep:
+        return _is_listening(port)
     try:
         return asyncio.run(probe(LOOPBACK, port))
     except CallFailed:
@@ -359,10 +372,13 @@ def _is_reachable(directory: Directory) -> bool:
 
 def _has_page(directory: Directory) -> bool:
     """Whether the web page's port accepts connections; True if no page is wanted."""
-    if not ui_address(directory):
-        return True
+    return not ui_address(directory) or _is_listening(directory.ports.choose([UI])[0])
+
+
+def _is_listening(port: int) -> bool:
+    """Whether a port accepts connections. Sends nothing, and so wakes no lakebase."""
     with socket.socket() as probe:
-        return probe.connect_ex((LOOPBACK, directory.ports.choose([UI])[0])) == 0
+        return probe.connect_ex((LOOPBACK, port)) == 0
 
 
 def _daemon_states(directory: Directory) -> dict[str, MemberState | None]:
@@ -487,13 +503,16 @@ def print_how_to_connect(directory: Directory) -> None:
         return
     primary = stored.status.primary if stored is not None else "?"
     option = "" if directory.root == Path(".lakebase").resolve() else f" --dir {quote(str(directory.root))}"
-    print(f"  available: {primary} is primary")
+    is_asleep = stored is not None and stored.status.is_asleep
+    print("  available: asleep until a client connects" if is_asleep else f"  available: {primary} is primary")
     for condition in stored.status.conditions if stored is not None else ():
         if (condition.type, condition.status) == ("Degraded", "True"):
             print(f"  {condition.reason}: {condition.message}")
     if stored is not None and stored.status.holds("Paused"):
         print("  paused: other changes of the manifest are carried out when spec.paused is false")
     print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')
+    if stored is not None and stored.status.holds("Pooler"):
+        print(f"  through the pooler: {invocation.command()} dsn --pooler{option}")
     port = directory.ports.all().get(READ_WRITE)
     if port is not None and (refused := Passwords(directory.secrets).refused(port)):
         print(f"  {refused}")

@@ -1,0 +1,100 @@
+"""The operator's side of doors and poolers: routes by name become addresses, and a waiting client starts a round at once."""
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
+
+from lakebase_operator.api import door as wire
+from lakebase_operator.plan.client_model import DoorReport, PoolerReport, PoolerState, Route
+from lakebase_operator.plan.reports import CallProblem
+from lakebase_operator.platform import CallFailed
+from lakebase_operator.platform.clients import Clients
+
+# How long a door holds back its answer while no client waits. A request that the network has lost is noticed after this time.
+KNOCK_WAIT_MS = 10_000
+# The least time from one such request to the next, for a door that fails or answers at once.
+_KNOCK_SECONDS_MIN = 0.5
+
+
+async def door_report(clients: Clients, name: str, wait_ms: int = 0) -> DoorReport:
+    """Asks a door or a pooler for its status. wait_ms: how long it may wait for a client first. Raises: CallFailed."""
+    status = await clients.door(name).status(wait_ms)
+    pooler = status.pooler
+    return DoorReport(
+        route=status.route and _named(clients, status.route),
+        waiting=status.waiting,
+        connections=status.connections,
+        pooler=pooler and PoolerReport(PoolerState(pooler.state), pooler.pause, pooler.problem, pooler.clients),
+    )
+
+
+async def set_route(clients: Clients, name: str, route: Route) -> None:
+    """Gives a door or a pooler its route.
+
+    Raises: CallFailed, also if a compute has no address. The rest is set then: a lost replica must not hold up a new primary.
+    """
+    addressed = _addressed(clients, route)
+    await clients.door(name).set_route(addressed)
+    if _named(clients, addressed) != route:
+        raise CallFailed(CallProblem.OTHER, f"{name}: a compute of its route has no address")
+
+
+class Knocks:
+    """Keeps a request open at each door of a sleeping lakebase, which the door answers as soon as a client waits."""
+
+    def __init__(self, ask: Callable[[str], Awaitable[DoorReport]], on_knock: Callable[[], None]) -> None:
+        self._ask = ask
+        self._on_knock = on_knock
+        self._watches: dict[str, asyncio.Task[None]] = {}
+
+    def watch(self, names: Iterable[str]) -> None:
+        """Watches these doors, and no others. A watch ends with its knock, and begins again at the next call."""
+        before = {name: task for name, task in self._watches.items() if not task.done()}
+        self._watches = {name: before.pop(name, None) or asyncio.ensure_future(self._watch(name)) for name in names}
+        for task in before.values():
+            task.cancel()
+
+    async def close(self) -> None:
+        """Cancels the open requests."""
+        watches = list(self._watches.values())
+        self.watch(())
+        if watches:
+            await asyncio.wait(watches)
+
+    async def _watch(self, name: str) -> None:
+        while True:
+            asked_at = time.monotonic()
+            # Each observation polls the door too, and reports its failures.
+            with suppress(CallFailed):
+                if (await self._ask(name)).waiting:
+                    self._on_knock()
+                    return
+            await asyncio.sleep(asked_at + _KNOCK_SECONDS_MIN - time.monotonic())
+
+
+def _addressed(clients: Clients, route: Route) -> wire.Route:
+    """Returns a route with the computes' present addresses, without the computes that have none."""
+
+    def target(name: str) -> wire.Target | None:
+        try:
+            host, port = clients.postgres(name)
+        except CallFailed:
+            return None
+        return wire.Target(member=name, host=host, port=port)
+
+    return wire.Route(
+        read_write=target(route.read_write) if route.read_write else None,
+        read_only=tuple(filter(None, map(target, route.read_only))),
+        is_fenced=route.is_fenced,
+        is_asleep=route.is_asleep,
+        why=route.why,
+    )
+
+
+def _named(clients: Clients, route: wire.Route) -> Route | None:
+    """Returns a route by names; None if one of its computes has another address by now."""
+    read_write = route.read_write.member if route.read_write else ""
+    read_only = tuple(target.member for target in route.read_only)
+    named = Route(read_write, read_only, route.is_fenced, route.is_asleep, route.why)
+    return named if _addressed(clients, named) == route else None

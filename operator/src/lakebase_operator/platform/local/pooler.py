@@ -1,0 +1,46 @@
+"""The pooler of a local lakebase: its process, its port, and what `up` checks before it declares one."""
+
+import os
+import sys
+from dataclasses import replace
+
+from lakebase_operator import naming
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.door.program import VARIABLE, PgBouncerMissing, find_pgbouncer
+from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.local.documents import read_manifest
+from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.members import WantedMember
+from lakebase_operator.resources.site import Port, Role
+
+
+def pgbouncer_for(directory: Directory, declared: LakebaseCluster) -> str:
+    """Returns the path of PgBouncer; empty if no pooler is declared. Raises: NotReady if the pooler could not run."""
+    if declared.spec.pooler is None:
+        return ""
+    name = naming.pooler_service(declared.metadata.name)
+    if directory.of_branch(name).home.exists():
+        raise NotReady(f"spec.pooler: the compute of the branch {name} has the pooler's name: delete that branch first")
+    try:
+        return os.fspath(find_pgbouncer())
+    except PgBouncerMissing as error:
+        raise NotReady(str(error)) from error
+
+
+def as_pooler(directory: Directory, member: WantedMember) -> WantedMember:
+    """Returns a member with the command of this installation's pooler, and the PgBouncer that the last `up` found."""
+    program = [sys.executable, "-m", "lakebase_operator", "door", "--config", member.command[-1]]
+    command = [*directory.where(member.name).wrapper, *program]
+    return replace(member, command=command, environment={VARIABLE: directory.settings().pgbouncer})
+
+
+def pooler_port(directory: Directory) -> int:
+    """Returns the port for the pooler's clients. Raises: NotReady if no pooler is declared."""
+    if directory.branch:
+        raise NotReady("a branch has no pooler: leave out --pooler")
+    declared = read_manifest(directory)
+    if declared.spec.pooler is None:
+        raise NotReady(
+            "this lakebase has no pooler: add `pooler: {}` to the spec of its manifest, and run `up -f FILE`"
+        )
+    return directory.ports.member(naming.pooler(declared.metadata.name, 0), Role.POOLER)[Port.POSTGRES]

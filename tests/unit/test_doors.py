@@ -1,0 +1,47 @@
+"""How the operator learns that a client waits at the door of a sleeping lakebase."""
+
+import asyncio
+
+from lakebase_operator.plan.client_model import DoorReport
+from lakebase_operator.plan.reports import CallProblem
+from lakebase_operator.platform import CallFailed
+from lakebase_operator.platform.doors import Knocks
+
+
+def test_knock_is_heard_after_the_door_was_away() -> None:
+    """The next round of a sleeping lakebase may be half a minute away, so the watch must outlive a restart of the door."""
+    asked: list[str] = []
+
+    async def restarting(name: str) -> DoorReport:
+        asked.append(name)
+        if len(asked) == 1:
+            raise CallFailed(CallProblem.REFUSED, "restarts")
+        return DoorReport(waiting=1)
+
+    async def whole() -> None:
+        knocked = asyncio.Event()
+        knocks = Knocks(restarting, knocked.set)
+        knocks.watch(["door"])
+        knocks.watch(["door"])
+        await asyncio.wait_for(knocked.wait(), 30)
+        await knocks.close()
+
+    asyncio.run(whole())
+
+    assert asked == ["door", "door"]
+
+
+def test_request_ends_when_the_door_is_no_longer_watched() -> None:
+    """A lakebase that is awake costs no open request."""
+
+    async def whole() -> None:
+        answer = asyncio.Future[DoorReport]()
+        knocks = Knocks(lambda _: answer, lambda: None)
+        knocks.watch(["door"])
+        await asyncio.sleep(0)
+
+        knocks.watch([])
+
+        assert answer.cancelled()
+
+    asyncio.run(whole())
