@@ -204,6 +204,18 @@ def test_the_members_of_a_branch_that_was_removed_by_hand_go_too(host: Directory
     assert belongings(host) == before
 
 
+def test_pooler_is_not_taken_for_a_branch(host: Directory) -> None:
+    """`demo-pooler-0` is also what the compute of a branch `demo-pooler` would be called."""
+    give_member(host, "demo-pooler-0", Role.POOLER)
+    before = belongings(host)
+
+    remove_strays(host, "demo", [])
+
+    assert belongings(host) == before
+    with pytest.raises(NotReady, match="kept for the pooler"):
+        create_branch(host, manifest("demo-pooler"))
+
+
 def test_a_change_keeps_the_identity_and_the_data_of_a_branch(host: Directory) -> None:
     """A command that has read an older manifest does not undo another one's change."""
     branch, first = host.of_branch("pr-1"), create_branch(host, manifest("pr-1", at="0/10"))

@@ -36,20 +36,22 @@ class ActivityPoll:
         self._ask = ask
         self._computes: dict[str, _Compute] = {}
 
-    def begin(self, names: Iterable[str], age_ms_max: int | None, now: float) -> list[asyncio.Task[None]]:
-        """Asks the computes that are due, and forgets all that are not named. Returns the new requests.
+    def begin(self, names: Iterable[str], age_ms_max: int | None, now: float) -> dict[asyncio.Task[None], bool]:
+        """Asks the computes that are due, and forgets all that are not named.
+
+        Returns each new request, and whether the one before it failed.
 
         age_ms_max: None forgets all reports, which say nothing about the next PostgreSQL of the same name.
         """
         if age_ms_max is None:
             self._computes = {}  # A request to a forgotten compute ends by its own timeout.
-            return []
+            return {}
         self._computes = {name: self._computes.get(name) or _Compute() for name in names}
-        requests: list[asyncio.Task[None]] = []
+        requests: dict[asyncio.Task[None], bool] = {}
         for name, compute in self._computes.items():
             if compute.is_due(age_ms_max, now):
                 compute.asked_at, compute.request = now, asyncio.ensure_future(self._send(name, compute))
-                requests.append(compute.request)
+                requests[compute.request] = compute.last.failures > 0
         return requests
 
     def last_report(self, began_at: float) -> dict[str, LastReport[ActivityReport]]:

@@ -299,9 +299,7 @@ class MemberPoller:
             doors = {request: True for request, is_silent in doors.items() if not is_silent}
         age_ms_max = activity_age_ms_max(cluster.spec, status)
         computes = [grant.name for grant in status.computes if grant.name in roles]
-        # Only the last look before sleep needs its answers in this observation.
-        activities = dict.fromkeys(self._activities.begin(computes, age_ms_max, self._began_at), age_ms_max != 0)
-        self._requests |= doors | activities
+        self._requests |= doors | self._activities.begin(computes, age_ms_max, self._began_at)
 
     def _knocked(self) -> None:
         self.on_knock()

@@ -17,6 +17,7 @@ from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, owner_of
 from lakebase_operator.platform.local.documents import read_manifest
+from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_operator.storage_api import Credentials
 
@@ -102,6 +103,9 @@ class LocalSite:
                 data_dir=os.fspath(data_dir),
                 # The directory name `in` is no longer than `run`, so the check of the socket path's length covers both sockets.
                 handover_dir=os.fspath(data_dir / "in") if role is Role.COMPUTE else "",
+                password_file=os.fspath(RolePasswords(self._directory.secrets).pooler_file)
+                if role is Role.POOLER
+                else "",
                 certificate=os.fspath(certificates / f"{name}.pem"),
                 key=os.fspath(certificates / f"{name}.key"),
                 authority=os.fspath(self._directory.authority / "ca.pem"),

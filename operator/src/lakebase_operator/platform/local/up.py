@@ -506,7 +506,7 @@ def print_how_to_connect(directory: Directory) -> None:
     is_asleep = stored is not None and stored.status.is_asleep
     print("  available: asleep until a client connects" if is_asleep else f"  available: {primary} is primary")
     for condition in stored.status.conditions if stored is not None else ():
-        if (condition.type, condition.status) == ("Degraded", "True"):
+        if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):
             print(f"  {condition.reason}: {condition.message}")
     if stored is not None and stored.status.holds("Paused"):
         print("  paused: other changes of the manifest are carried out when spec.paused is false")
