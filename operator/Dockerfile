@@ -1,14 +1,18 @@
-# The operator: Debian's Python, what uv.lock names, the engine's program for certificates and object storage, and openssl, by which
-# one authority signs another. `make images` builds it; the context has the wheel, the list of dependencies with their hashes, and
-# the program.
+# The operator: Debian's Python, what uv.lock names, the engine's program for certificates and object storage, openssl, by which
+# one authority signs another, and PgBouncer for poolers. `make images` builds it; the context has the wheel, the list of
+# dependencies with their hashes, the program, and scripts/pgbouncer.
 ARG BASE=debian:trixie-slim
 FROM $BASE AS system
-# Without SOURCE_DATE_EPOCH the user would have the day of the build as that of its password.
+# Without SOURCE_DATE_EPOCH the user would have the day of the build as that of its password. The libraries are PgBouncer's.
 RUN apt-get update \
- && apt-get install -y --no-install-recommends ca-certificates openssl python3 \
+ && apt-get install -y --no-install-recommends ca-certificates openssl python3 libcares2 libevent-2.1-7t64 libldap2 \
  && groupadd --gid 10001 lakebase \
  && SOURCE_DATE_EPOCH=0 useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin lakebase \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt /var/cache/ldconfig/aux-cache /var/log/*
+
+FROM system AS pgbouncer
+COPY pgbouncer /tmp/
+RUN /tmp/pgbouncer /opt/pgbouncer
 
 # What installs packages stays here.
 FROM system AS packages
@@ -25,10 +29,11 @@ FROM system
 LABEL org.opencontainers.image.title="Lakebase operator" \
       org.opencontainers.image.description="The control plane of Lakebase on Kubernetes" \
       org.opencontainers.image.licenses="Apache-2.0"
+COPY --from=pgbouncer /opt/pgbouncer /opt/pgbouncer
 COPY --from=packages /opt/lakebase /opt/lakebase
 COPY lakebase /usr/bin/lakebase
 COPY doc /usr/share/doc/lakebase
-ENV PATH=/opt/lakebase/bin:/usr/bin:/bin PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+ENV PATH=/opt/lakebase/bin:/opt/pgbouncer/bin:/usr/bin:/bin PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
 USER 10001:10001
 ENTRYPOINT ["lakebase-operator"]
 CMD ["run"]

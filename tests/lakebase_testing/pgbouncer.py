@@ -1,29 +1,25 @@
 """PgBouncer with its package's defaults: only the database, the listening port and the user are configured."""
 
 import shutil
-from pathlib import Path
 from types import TracebackType
 from typing import Self
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from lakebase_testing.environment import Unavailable, give_to_postgres, postgres_owner, scratch
+from lakebase_operator.door.program import find_pgbouncer
+from lakebase_testing.environment import give_to_postgres, postgres_owner, scratch
 from lakebase_testing.ports import free_port
 from lakebase_testing.process import Process
 from lakebase_testing.waiting import wait_for
-
-# Debian installs the program in a directory that is only on root's PATH.
-_PROGRAM = "/usr/sbin/pgbouncer"
 
 
 class PgBouncer:
     """A PgBouncer in front of the database of a connection string."""
 
     def __init__(self, dsn: str) -> None:
-        """Raises: Unavailable where PgBouncer is not installed."""
-        if not Path(_PROGRAM).exists():
-            raise Unavailable("pgbouncer is not installed: `make setup` with LAKEBASE_SETUP_SUITES=integration does it")
+        """Raises: PgBouncerMissing; `make setup` provides the program."""
+        program = str(find_pgbouncer())
         target, port = conninfo_to_dict(dsn), free_port()
         user, password, database = (str(target[name]) for name in ("user", "password", "dbname"))
         self.dsn = f"postgresql://{user}:{password}@127.0.0.1:{port}/{database}"
@@ -37,7 +33,7 @@ class PgBouncer:
         give_to_postgres(self._directory)
         # PgBouncer refuses to run as root.
         log = self._directory / "log"
-        self._process = Process("pgbouncer", [_PROGRAM, str(configuration)], log, user=postgres_owner().pw_name)
+        self._process = Process("pgbouncer", [program, str(configuration)], log, user=postgres_owner().pw_name)
 
     def __enter__(self) -> Self:
         self._process.start()

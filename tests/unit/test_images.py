@@ -29,7 +29,7 @@ STRIP = 'cp "$3" "$2"'
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
     """A minimal source tree with the script and fakes of the programs that the script calls."""
-    for file in ("scripts/images", "LICENSE"):
+    for file in ("scripts/images", "scripts/pgbouncer", "LICENSE"):
         (tmp_path / file).parent.mkdir(exist_ok=True)
         shutil.copy(TOP / file, tmp_path / file)
     programs = tmp_path / "programs"

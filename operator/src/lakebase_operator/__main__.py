@@ -26,6 +26,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     commands.add_verbs(verbs.add_parser("local", help=local, description="Runs a lakebase on this machine."))
     operate = "run the operator, as a pod or with a kubeconfig file"
     verbs.add_parser("run", help=operate, description="Runs the operator.").set_defaults(run=_operate)
+    member = "run a pooler or a door; the operator starts this"
+    door = verbs.add_parser("door", help=member, description="Runs a pooler or a door.")
+    door.add_argument("--config", type=Path, required=True, metavar="FILE", help="the member's door.toml")
+    door.set_defaults(run=_run_door)
     crds = verbs.add_parser("crds", help="write the CustomResourceDefinitions", description="Writes crds/.")
     crds.add_argument("directory", type=Path, metavar="DIR")
     crds.set_defaults(run=_write_crds)
@@ -61,6 +65,20 @@ def _operate(_: argparse.Namespace) -> int:
         return handlers.run()
     except (NoApiServer, SettingMissing) as error:
         raise NotReady(str(error)) from error
+
+
+def _run_door(arguments: argparse.Namespace) -> int:
+    from lakebase_operator.door import agent
+    from lakebase_operator.door.config import ConfigInvalid
+    from lakebase_operator.door.program import PgBouncerMissing
+    from lakebase_operator.platform.open_files import raise_open_files_limit
+
+    raise_open_files_limit()
+    try:
+        agent.run(arguments.config)
+    except (ConfigInvalid, PgBouncerMissing) as error:
+        raise NotReady(str(error)) from error
+    return 0
 
 
 def _write_crds(arguments: argparse.Namespace) -> int:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from lakebase_operator.door import door
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.local import forwarder
@@ -250,7 +251,7 @@ def test_waiting_connections_move_from_a_frozen_replica_to_another_one(
     """The kernel still accepts connections for the frozen replica. After its thaw, it must not read anything from them, since
     another replica has them.
     """
-    monkeypatch.setattr(forwarder, "_SILENT_SECONDS", 0.2)
+    monkeypatch.setattr(door, "_SILENT_SECONDS", 0.2)
 
     async def story(it: Scene) -> None:
         stopped = Echo("stopped", tmp_path)
@@ -358,7 +359,7 @@ def test_nobody_waits_for_a_fenced_lakebase(tmp_path: Path) -> None:
 
 def test_the_number_of_waiting_connections_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each waiting connection needs a file descriptor."""
-    monkeypatch.setattr(forwarder, "_WAITING_MAX", 3)
+    monkeypatch.setattr(door, "_WAITING_MAX", 3)
 
     async def story(it: Scene) -> None:
         await it.set([], [])
@@ -434,3 +435,45 @@ def test_a_port_that_somebody_else_has_is_named(tmp_path: Path) -> None:
             asyncio.run(Forwarder(files, "demo", "127.0.0.1", ports).run())
 
     assert caught.value.filename == f"port {taken} (read-only)"
+
+
+def test_sleep_keeps_sessions_and_reports_new_clients(tmp_path: Path) -> None:
+    """The operator calls the sleep off for a late session. Only another primary resets that session."""
+
+    async def run() -> None:
+        async with scene(tmp_path) as it:
+            late, late_writer = await it.connect(Port.READ_WRITE)
+            assert await late.readline() == b"a\n"
+            it.files.set([], [], is_asleep=True)
+            await asyncio.to_thread(wait_for, "the sleep", lambda: it.files.forwarded() == it.files.wanted())
+            reader, writer = await it.connect(Port.READ_WRITE)
+            writer.write(START)
+            await asyncio.to_thread(wait_for, "the count", lambda: (seen := it.files.forwarded()) and seen.waiting == 1)
+            late_writer.write(b"still here\n")
+            assert await late.readline() == b"still here\n"
+
+            await it.set([it.b.target], [])
+
+            assert await reader.readline() == b"b\n"
+            with pytest.raises(ConnectionResetError):
+                await late.readline()
+
+    asyncio.run(run())
+
+
+def test_primary_keeps_its_readers_when_replicas_come(tmp_path: Path) -> None:
+    """A client that wakes the lakebase through the read-only port is served by the only compute."""
+
+    async def run() -> None:
+        async with scene(tmp_path) as it:
+            await it.set([it.a.target], [it.a.target])
+            reader, writer = await it.connect(Port.READ_ONLY)
+            assert await reader.readline() == b"a\n"
+            await it.set([it.a.target], [it.b.target])
+            writer.write(b"still here\n")
+            assert await reader.readline() == b"still here\n"
+            await it.set([it.c.target], [it.b.target])
+            with pytest.raises(ConnectionResetError):
+                await reader.readline()
+
+    asyncio.run(run())

@@ -33,7 +33,9 @@ class Route:
     is_fenced: bool = False
     """Read-write clients are refused at once, instead of waiting for a primary."""
     is_asleep: bool = False
-    """The operator has not begun to wake the lakebase."""
+    """Open connections stay, since a late client calls the sleep off. Without `why`, a client whose time is up is told that the
+    operator has not answered.
+    """
     why: str = ""
     """Why there is no primary. Clients that have not logged in get to read it."""
 

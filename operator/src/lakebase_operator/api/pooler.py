@@ -15,6 +15,8 @@ POOLER_ROLE = "lakebase_pooler"
 LOOKUP_DATABASE = "postgres"
 LOOKUP_FUNCTION = "lakebase_pooler.lookup"
 """Takes a user's name; returns a row with that name and the password's verifier, or no row if the user may not log in."""
+CONSOLE = "pgbouncer"
+"""The database and the user of PgBouncer's admin console."""
 
 INSTANCES_MAX = 16
 """A planned change waits for every instance."""

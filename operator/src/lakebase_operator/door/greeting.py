@@ -1,16 +1,42 @@
 """Parses the start-up phase of PostgreSQL's protocol, and refuses a client with a proper error message."""
 
 import asyncio
+import contextlib
+import socket
+import ssl
 import struct
+
+from lakebase_operator.api.pooler import POOLER_ROLE
+
+# No role has this name, but PostgreSQL reveals that only after the password exchange.
+PROBE_USER = "lakebase_probe"
 
 # PostgreSQL's MAX_STARTUP_PACKET_LENGTH.
 _START_BYTES_MAX = 10_000
-_REQUESTS = (struct.pack("!II", 8, 80877103), struct.pack("!II", 8, 80877104))
+_PROTOCOL_3_0 = 196608
+_TLS_REQUEST = struct.pack("!II", 8, 80877103)
+_REQUESTS = (_TLS_REQUEST, struct.pack("!II", 8, 80877104))
 _REQUEST_BYTES = 8
 _CANCEL_CODE = 80877102
 _CANCEL_BYTES = 16
 # How long a client that will be refused may take to send its startup packet.
 _GREETING_SECONDS = 5.0
+
+
+def startup_packet(user: str, database: str) -> bytes:
+    """Returns the first message of a client that does not ask for encryption."""
+    parameters = f"user\0{user}\0database\0{database}\0\0".encode()
+    return struct.pack("!II", len(parameters) + 8, _PROTOCOL_3_0) + parameters
+
+
+PROBE = startup_packet(PROBE_USER, "postgres")
+"""Asks whether a PostgreSQL takes connections."""
+
+
+def begins_login(first: bytes) -> bool:
+    """Whether a client that sent these bytes first wants a session, unlike a health check, a probe or a cancel request."""
+    # Every packet begins with a small length. 0x16 begins a handshake, with `sslnegotiation=direct`.
+    return first.startswith((b"\0", b"\x16")) and cancel_request(first) is None and PROBE_USER.encode() not in first
 
 
 def unanswered(read: bytes, bytes_sent: int) -> bytes | None:
@@ -44,14 +70,36 @@ def cancel_request(read: bytes) -> bytes | None:
     return packet if is_cancel else None
 
 
-def error_response(message: str) -> bytes:
-    """Returns PostgreSQL's ErrorResponse of a server that takes no connections: FATAL 57P03 (cannot_connect_now)."""
-    fields = [("S", "FATAL"), ("V", "FATAL"), ("C", "57P03"), ("M", message)]
+def error_response(message: str, code: str) -> bytes:
+    """Returns PostgreSQL's ErrorResponse of the level FATAL."""
+    fields = [("S", "FATAL"), ("V", "FATAL"), ("C", code), ("M", message)]
     body = b"".join(kind.encode() + text.encode() + b"\0" for kind, text in fields) + b"\0"
     return b"E" + struct.pack("!I", len(body) + 4) + body
 
 
-class Refusal(asyncio.Protocol):
+async def refuse(client: socket.socket, reason: str, early: bytes, tls: ssl.SSLContext | None) -> None:
+    """Answers a client with an error, and closes the connection.
+
+    early: bytes already read from the client. tls: without it, a client that requires TLS does not get to read the reason.
+    """
+    loop = asyncio.get_running_loop()
+    # A client that has gone, is silent or distrusts the certificate needs no answer.
+    with client, contextlib.suppress(OSError):
+        async with asyncio.timeout(_GREETING_SECONDS):
+            while tls is not None:
+                early = early or await loop.sock_recv(client, _REQUEST_BYTES)
+                if early not in _REQUESTS:
+                    tls = None
+                    break
+                is_tls, early = early == _TLS_REQUEST, b""
+                await loop.sock_sendall(client, b"S" if is_tls else b"N")
+                if is_tls:
+                    break
+            owned = socket.socket(fileno=client.detach())
+            await loop.connect_accepted_socket(lambda: _Refusal(reason, early), owned, ssl=tls)
+
+
+class _Refusal(asyncio.Protocol):
     """Reads a client's startup packet, then answers with an error that gives the reason."""
 
     def __init__(self, reason: str, early: bytes) -> None:
@@ -83,5 +131,7 @@ class Refusal(asyncio.Protocol):
         if code == _CANCEL_CODE or length > _START_BYTES_MAX:
             transport.close()
         elif len(self._early) >= length:
-            transport.write(error_response(self._reason))
+            # After 57P03 (cannot_connect_now), PgBouncer tries again instead of passing the reason on to clients that log in.
+            is_lookup = f"user\0{POOLER_ROLE}\0".encode() in self._early
+            transport.write(error_response(self._reason, "08006" if is_lookup else "57P03"))
             transport.close()

@@ -1,10 +1,13 @@
 """Hands a client's connection over to a PostgreSQL, which talks to the client itself (`docs/formats/handover.md`)."""
 
+import asyncio
 import secrets
 import socket
 import struct
+from collections.abc import Callable
 from pathlib import Path
 
+from lakebase_operator.api.door import Target
 from lakebase_operator.door.sockets import pinned
 
 _NAME = "\0lakebase/"
@@ -19,10 +22,12 @@ EARLIER_BYTES_MAX = 8192
 class Offer:
     """A connection that is offered to a PostgreSQL, and the resulting session."""
 
-    def __init__(self, client: socket.socket, address: str, earlier: bytes, path: Path) -> None:
+    def __init__(
+        self, client: socket.socket, address: str, earlier: bytes, target: Target, changed: Callable[[], None]
+    ) -> None:
         """address: the client's; earlier: the bytes that previous servers read from it, at most `EARLIER_BYTES_MAX`.
 
-        Raises: OSError where no PostgreSQL takes connections at `path`.
+        Raises: OSError where no PostgreSQL takes connections at the target's socket.
         """
         # The server has confirmed that it took the connection.
         self.is_taken = False
@@ -35,18 +40,19 @@ class Offer:
         try:
             self._control.setblocking(False)
             self._control.bind(f"{_NAME}{address}/{secrets.token_hex(8)}")
-            with pinned(path) as socket_path:
+            with pinned(Path(target.socket)) as socket_path:
                 self._control.connect(socket_path)
             socket.send_fds(self._control, [_AGAIN + earlier if earlier else _FIRST], [client.fileno()])
         except OSError:
             self._control.close()
             raise
+        asyncio.get_running_loop().add_reader(self._control, self._on_readable, changed)
 
-    def fileno(self) -> int:
-        """Returns the descriptor that becomes readable when there is something to `receive`."""
-        return self._control.fileno()
+    def _on_readable(self, changed: Callable[[], None]) -> None:
+        self._receive()
+        changed()
 
-    def receive(self) -> None:
+    def _receive(self) -> None:
         """Reads the server's messages from the control connection."""
         try:
             received = self._control.recv(_MESSAGES_BYTES)
@@ -76,9 +82,10 @@ class Offer:
         There is no race: a server confirms before it uses the connection, and the confirmation fails after this shutdown.
         """
         self._control.shutdown(socket.SHUT_RD)
-        self.receive()
+        self._receive()
         return not self.is_taken
 
     def close(self) -> None:
         """Closes the control connection; the session continues."""
+        asyncio.get_running_loop().remove_reader(self._control)
         self._control.close()

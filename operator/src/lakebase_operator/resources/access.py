@@ -6,6 +6,9 @@ They replace the files of an imported database. PostgreSQL reads them again when
 from collections.abc import Sequence
 
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE, POOLER_ROLE
+from lakebase_operator.api.pooler_hba import pooler_line
+from lakebase_operator.naming import pooler_service
 from lakebase_operator.resources.site import Site
 
 IDENT_MAP = "lakebase"
@@ -13,6 +16,7 @@ IDENT_MAP = "lakebase"
 FIRST_DATABASE = "template1"
 """The database that the operator connects to when it creates its role after an import; every PostgreSQL has it."""
 _FIRST_MAP = "lakebase_first"
+_POOLER_MAP = "lakebase_pooler"
 
 
 def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False, is_sealed: bool = False) -> str:
@@ -31,6 +35,7 @@ def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False, i
         *(_imported_superuser(everywhere) if site.operator_role and lacks_operator else ()),
     ]
     for_clients = [
+        *(_pooler(site) if cluster.spec.pooler else ()),
         *postgres.hba,
         "local all all scram-sha-256",
         *superuser,
@@ -39,12 +44,40 @@ def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False, i
     return "".join(f"{line}\n" for line in (own if is_sealed else own + for_clients))
 
 
-def ident(site: Site) -> str:
-    """Returns `pg_ident.conf`, which maps system users and the operator's certificate to PostgreSQL roles."""
+def pooler_hba(cluster: LakebaseCluster, site: Site) -> str:
+    """Returns PgBouncer's rules, which admit no client that `hba` would keep from connecting directly."""
+    postgres = cluster.spec.postgres
+    lines = [
+        f"local {CONSOLE} {CONSOLE} trust",
+        f"host {CONSOLE} all all reject",
+        *(f"host all,replication {role} all reject" for role in (CONSOLE, POOLER_ROLE, site.operator_role) if role),
+        *filter(None, map(pooler_line, postgres.hba)),
+        *(() if postgres.superuser_access else ("host all postgres all reject",)),
+        "host all all all scram-sha-256",
+    ]
+    return "".join(f"{line}\n" for line in lines)
+
+
+def ident(site: Site, cluster: LakebaseCluster) -> str:
+    """Returns `pg_ident.conf`, which maps system users, the operator and the cluster's poolers to PostgreSQL roles."""
     lines = [f"{IDENT_MAP} {user} postgres\n" for user in site.superusers]
     if site.operator_role:
         lines += [f"{IDENT_MAP} operator {site.operator_role}\n", f"{_FIRST_MAP} operator postgres\n"]
+    if cluster.spec.pooler and not site.forwarder:
+        # The name alone would not do: the compute of a branch can be given any name.
+        name = f"{pooler_service(cluster.metadata.name)}-[0-9]+"
+        lines.append(f'{_POOLER_MAP} "/^(?=(.*,)?OU=client(,|$))(.*,)?CN={name}(,|$)" {POOLER_ROLE}\n')
     return "".join(lines)
+
+
+def _pooler(site: Site) -> list[str]:
+    """Returns the rules for the role that looks up passwords, which no declared line may lock out or open up."""
+    kind, method = ("host", "scram-sha-256") if site.forwarder else ("hostssl", f"cert clientname=DN map={_POOLER_MAP}")
+    return [
+        f"{kind} {LOOKUP_DATABASE} {POOLER_ROLE} all {method}",
+        f"host all {POOLER_ROLE} all reject",
+        f"local all {POOLER_ROLE} reject",
+    ]
 
 
 def _operator(role: str, everywhere: Sequence[str]) -> list[str]:

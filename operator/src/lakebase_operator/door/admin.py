@@ -1,0 +1,85 @@
+"""The admin port of a door or a pooler: HTTP over mutual TLS, for the lakebase's operator alone (`api/door.py`)."""
+
+import contextlib
+import ssl
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from http import HTTPStatus
+from typing import Protocol
+
+from aiohttp import web
+from pydantic import TypeAdapter
+
+from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, DoorReport, Pause, Route
+from lakebase_operator.door.config import Config
+from lakebase_operator.door.pgbouncer import PgBouncer
+
+_REPORT, _ROUTE, _PAUSE = TypeAdapter(DoorReport), TypeAdapter(Route), TypeAdapter(Pause)
+# Requests that are open at the end are only waits for a client.
+_SHUTDOWN_SECONDS = 0.05
+
+
+class Member(Protocol):
+    """What the admin port controls."""
+
+    pooler: PgBouncer | None
+    admin_tls: ssl.SSLContext
+
+    def report(self) -> DoorReport: ...
+
+    def set_route(self, route: Route) -> None: ...
+
+    async def wait_for_client(self, seconds: float) -> None: ...
+
+
+@contextlib.asynccontextmanager
+async def serving_admin(config: Config, member: Member) -> AsyncGenerator[None]:
+    """Serves until the block ends. Raises: OSError if the port cannot be bound."""
+
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if not _is_operator(request, config.cluster):
+            return _error(403, "only the operator of this lakebase may call")
+        try:
+            return await _answer(request, member)
+        except ValueError as error:
+            return _error(400, str(error))
+
+    def renew(session: ssl.SSLObject | ssl.SSLSocket, *_: object) -> None:
+        session.context = member.admin_tls
+
+    # OpenSSL calls this in each handshake, also without a server name.
+    member.admin_tls.sni_callback = renew
+    runner = web.ServerRunner(web.Server(handle, access_log=None), shutdown_timeout=_SHUTDOWN_SECONDS)
+    await runner.setup()
+    try:
+        await web.TCPSite(runner, *config.listen.admin, ssl_context=member.admin_tls).start()
+        yield
+    finally:
+        await runner.cleanup()
+
+
+async def _answer(request: web.BaseRequest, member: Member) -> web.Response:
+    match request.method, request.path:
+        case "GET", "/v1/status":
+            await member.wait_for_client(max(0, min(int(request.query.get("wait_ms", 0)), STATUS_WAIT_MS_MAX)) / 1000)
+        case "PUT", "/v1/route":
+            member.set_route(_ROUTE.validate_json(await request.read()))
+        case "POST", "/v1/pause" if member.pooler is not None:
+            if not (key := _PAUSE.validate_json(await request.read()).key):
+                return _error(400, "a pause needs a key")
+            await member.pooler.pause(key)
+        case "POST", "/v1/resume" if member.pooler is not None:
+            member.pooler.resume()
+        case _:
+            return _error(404, "this member has no such call")
+    return web.Response(body=_REPORT.dump_json(member.report()), content_type="application/json")
+
+
+def _is_operator(request: web.BaseRequest, cluster: str) -> bool:
+    certificate: Mapping[str, Sequence[Sequence[tuple[str, str]]]] = request.get_extra_info("peercert") or {}
+    subject = [pair for part in certificate.get("subject", ()) for pair in part]
+    wanted = {"organizationName": cluster, "organizationalUnitName": "operator"}
+    return sorted(pair for pair in subject if pair[0] in wanted) == sorted(wanted.items())
+
+
+def _error(status: int, message: str) -> web.Response:
+    return web.json_response({"error": HTTPStatus(status).name.lower(), "message": message}, status=status)

@@ -1,0 +1,176 @@
+"""`lakebase-operator door`: the process of a door or a pooler.
+
+A door member is a `Door` that relays. A pooler is PgBouncer, and in a pod also a `Door` between PgBouncer and the primary.
+"""
+
+import asyncio
+import logging
+import signal
+from collections.abc import Callable
+from http.server import BaseHTTPRequestHandler
+from pathlib import Path
+
+from pydantic import TypeAdapter
+
+from lakebase_operator.api.door import DoorReport, PoolerState, Route
+from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
+from lakebase_operator.door import tcp
+from lakebase_operator.door.admin import serving_admin
+from lakebase_operator.door.config import read_config
+from lakebase_operator.door.door import Door, Port
+from lakebase_operator.door.metrics import door_metrics, pooler_metrics
+from lakebase_operator.door.pgbouncer import PgBouncer, wait_until
+from lakebase_operator.door.relay import Relays
+
+_log = logging.getLogger("lakebase.door")
+
+_ROUTE = TypeAdapter(Route)
+# How often the certificates are reread.
+_POLL_SECONDS = 1.0
+# After SIGTERM, nodes still send new clients to a pod for a moment.
+_LINGER_SECONDS = 3.0
+# Then its clients have this long to leave. With the last pause, all fits into `STOP_SECONDS`.
+_DRAIN_SECONDS = 20.0
+
+
+def run(path: Path) -> None:
+    """Serves until SIGTERM, which waits for clients, or SIGINT, which does not.
+
+    Raises: OSError, ConfigInvalid, PgBouncerMissing.
+    """
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    asyncio.run(Agent(path).run())
+
+
+class Agent:
+    """A door or a pooler."""
+
+    def __init__(self, path: Path) -> None:
+        config = self._config = read_config(path)
+        self.pooler = PgBouncer(config, config.pooler, path.parent) if config.pooler else None
+        self._certificates = config.tls.contents()
+        self.admin_tls = config.tls.context(is_mutual=True)
+        self._door = Door(config.title, Relays().open, config.wait_seconds, self._on_waiting)
+        self._door.tls = config.tls.context(is_mutual=False)
+        self._has_door = config.listen.read_write is not None
+        self._route: Route | None = None
+        # Lets a restarted container serve without the operator.
+        self._route_file = config.data_dir / "route.json"
+        self._client_waits = asyncio.Event()
+        self._stopping = asyncio.Event()
+
+    async def run(self) -> None:
+        """Serves until a signal ends it."""
+        loop, listen, interrupted = asyncio.get_running_loop(), self._config.listen, asyncio.Event()
+        loop.add_signal_handler(signal.SIGTERM, self._stopping.set)
+        loop.add_signal_handler(signal.SIGINT, interrupted.set)
+        loop.add_signal_handler(signal.SIGHUP, self.pooler.wake if self.pooler else lambda: None)
+        self._config.data_dir.mkdir(parents=True, exist_ok=True)
+        self._restore_route()
+        for port, address in ((Port.READ_WRITE, listen.read_write), (Port.READ_ONLY, listen.read_only)):
+            if address is not None:
+                self._door.listen(port, *address)
+        # Pages are made in the event loop, so the liveness probe fails if that hangs.
+        _serve_pages(
+            listen.metrics, lambda path: asyncio.run_coroutine_threadsafe(self._page(path), loop).result(IDLE_SECONDS)
+        )
+        async with serving_admin(self._config, self), asyncio.TaskGroup() as group:
+            work = [interrupted.wait(), self._drain_when_asked(), self._follow_certificates()]
+            tasks = [group.create_task(each) for each in (*work, *([self.pooler.run()] if self.pooler else []))]
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            for task in tasks:
+                task.cancel()
+        self._door.close()
+
+    def report(self) -> DoorReport:
+        """Returns the state for the operator."""
+        return DoorReport(
+            self._route, self._door.waiting, self._door.connections, self.pooler.report() if self.pooler else None
+        )
+
+    def set_route(self, route: Route) -> None:
+        """Sets where clients go."""
+        self._route = route
+        self._door.route(route)
+        try:
+            self._route_file.write_bytes(_ROUTE.dump_json(route))
+        except OSError as error:
+            _log.warning("the route will not outlast a restart: %s", error)
+
+    async def wait_for_client(self, seconds: float) -> None:
+        """Returns as soon as a client waits for a target, or when the time is over."""
+        await wait_until(self._client_waits, seconds)
+
+    def _on_waiting(self) -> None:
+        if self._door.waiting:
+            self._client_waits.set()
+        else:
+            self._client_waits.clear()
+
+    def _restore_route(self) -> None:
+        try:
+            if self._route_file.exists():
+                self.set_route(_ROUTE.validate_json(self._route_file.read_bytes()))
+        except ValueError:
+            _log.warning("%s is damaged: waiting for a route from the operator", self._route_file)
+
+    async def _follow_certificates(self) -> None:
+        tls, problem = self._config.tls, ""
+        while True:
+            await asyncio.sleep(_POLL_SECONDS)
+            try:
+                if (fresh := tls.contents()) != self._certificates:
+                    self.admin_tls, self._door.tls = tls.context(is_mutual=True), tls.context(is_mutual=False)
+                    self._certificates, problem = fresh, ""
+            except OSError as error:
+                if str(error) != problem:
+                    _log.warning("the earlier certificate stays in use: %s", error)
+                problem = str(error)
+
+    async def _drain_when_asked(self) -> None:
+        await self._stopping.wait()
+        # On one machine there is no other pooler that clients could move to.
+        if self._has_door:
+            await asyncio.sleep(_LINGER_SECONDS)
+            for _ in range(round(_DRAIN_SECONDS / _POLL_SECONDS)):
+                if not (self.pooler.report().clients if self.pooler else self._door.connections + self._door.waiting):
+                    break
+                await asyncio.sleep(_POLL_SECONDS)
+        if self.pooler is not None:
+            # Lets open transactions end. PgBouncer's own shutdown would fail clients that are logging in.
+            await self.pooler.pause("stop")
+
+    async def _page(self, path: str) -> tuple[int, str]:
+        """Returns the status and the text of a page of the metrics port."""
+        state = self.pooler.report().state if self.pooler else PoolerState.SERVING
+        if path == "/metrics":
+            return 200, (door_metrics(self._door) if self._has_door else "") + (
+                pooler_metrics(self.pooler) if self.pooler else ""
+            )
+        if path not in ("/healthz", "/readyz"):
+            return 404, "not found\n"
+        lacks_route = self.pooler is not None and self._has_door and self._route is None
+        is_unready = state is PoolerState.STARTING or lacks_route or self._stopping.is_set()
+        return (
+            (503, "not ready\n") if state is PoolerState.FAILED or (path == "/readyz" and is_unready) else (200, "ok\n")
+        )
+
+
+def _serve_pages(address: tuple[str, int], page: Callable[[str], tuple[int, str]]) -> None:
+    """Serves the metrics port from threads until the process ends."""
+
+    class Handler(BaseHTTPRequestHandler):
+        timeout = IDLE_SECONDS
+
+        def do_GET(self) -> None:
+            status, text = page(self.path.partition("?")[0])
+            self.send_response(status)
+            self.send_header("Content-Type", "text/plain; version=0.0.4")
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+        def log_message(self, format: str, *args: object) -> None:
+            """Probes and scrapes leave no line."""
+
+    with tcp.naming(address[1], "metrics"):
+        BoundedServer(address, Handler).start("metrics")

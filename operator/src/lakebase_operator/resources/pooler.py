@@ -1,0 +1,111 @@
+"""Renders the files of poolers and doors: door.toml (`door/config.py`), and PgBouncer's settings and access rules."""
+
+from collections.abc import Mapping
+
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION, POOLER_ROLE
+from lakebase_operator.api.status import Identity
+from lakebase_operator.resources.access import pooler_hba
+from lakebase_operator.resources.manifest import Manifest, digest, table, tls
+from lakebase_operator.resources.site import Place, Port, Role, Site
+
+INNER_DOOR = "127.0.0.1:6432"
+"""Where PgBouncer finds the door of its own pod."""
+_WAIT_SECONDS = 30
+"""How long a client waits at the door of a pod."""
+_SERVER_IDLE_SECONDS_MAX = 30
+"""With `sleepAfter`. To the compute, an unused connection of the pooler is a session like any other."""
+_LOOKUP_CONNECTIONS = 2
+"""A burst of logins must not take a whole pool of PostgreSQL's `max_connections`."""
+_DEFAULTS = {
+    "max_client_conn": "1000",
+    # JDBC sends it, and PgBouncer refuses parameters that it does not know.
+    "ignore_startup_parameters": "extra_float_digits",
+    "log_connections": "0",
+    "log_disconnections": "0",
+    "log_stats": "0",
+}
+
+
+def pooler(cluster: LakebaseCluster, identity: Identity, name: str, site: Site) -> Manifest:
+    """Returns the manifest of a pooler. PgBouncer reloads its settings and rules, so they are not part of the revision."""
+    place = site.place(name, Role.POOLER)
+    listen = {} if site.forwarder else {"read_write": INNER_DOOR}
+    own = table({"user": site.postgres_user, "password_file": place.password_file}, "[pooler]")
+    files = {
+        "door.toml": f"{_agent(f'lakebase {cluster.metadata.name}', identity, place, listen)}\n{own}",
+        "pgbouncer.ini": _settings(cluster, place, site),
+        "pg_hba.conf": pooler_hba(cluster, site),
+    }
+    return _manifest(name, Role.POOLER, identity, place, files)
+
+
+def door(cluster: LakebaseCluster, identity: Identity, name: str, site: Site, kind: str = "lakebase") -> Manifest:
+    """Returns the manifest of a door. kind: what messages call the database."""
+    place = site.place(name, Role.DOOR)
+    listen = {"read_write": place.listen(Port.POSTGRES), "read_only": place.listen(Port.READ_ONLY)}
+    files = {"door.toml": _agent(f"{kind} {cluster.metadata.name}", identity, place, listen)}
+    return _manifest(name, Role.DOOR, identity, place, files)
+
+
+def _manifest(name: str, role: Role, identity: Identity, place: Place, files: Mapping[str, str]) -> Manifest:
+    return Manifest(
+        name=name,
+        role=role,
+        place=place,
+        cluster=identity.cluster,
+        resource=None,
+        files=files,
+        labels={},
+        # Not the whole of door.toml: a key that a later operator adds must not restart the member and break its clients.
+        revision=digest(identity.cluster, place.data_dir, *sorted(map(place.listen, place.ports))),
+        digest=digest(*files.values()),
+    )
+
+
+def _agent(title: str, identity: Identity, place: Place, listen: Mapping[str, str]) -> str:
+    top = {"cluster": identity.cluster, "title": title, "data_dir": place.data_dir, "wait_seconds": _WAIT_SECONDS}
+    ports = {**listen, "admin": place.listen(Port.ADMIN), "metrics": place.listen(Port.METRICS)}
+    return "\n".join([table(top), table(ports, "[listen]"), tls(place)])
+
+
+def _settings(cluster: LakebaseCluster, place: Place, site: Site) -> str:
+    """Returns pgbouncer.ini. The agent appends the paths of its own files to the last section."""
+    declared, sleep_after_ms = cluster.spec.pooler, cluster.spec.compute.sleep_after
+    assert declared is not None, "only a lakebase with spec.pooler has poolers"
+    settings = {
+        **_DEFAULTS,
+        **declared.parameters,
+        "listen_addr": place.listen_host,
+        "listen_port": place.ports[Port.POSTGRES],
+        "listen_backlog": 1024,
+        "pool_mode": declared.mode.value,
+        "auth_type": "hba",
+        "auth_user": POOLER_ROLE,
+        "auth_dbname": LOOKUP_DATABASE,
+        "auth_query": f"SELECT * FROM {LOOKUP_FUNCTION}($1)",
+        # The door gives up first, and says why.
+        "server_connect_timeout": _WAIT_SECONDS + 15,
+        # PgBouncer fails its clients for this long after a failed login; by default for 15 s.
+        "server_login_retry": 0.2,
+    }
+    if sleep_after_ms is not None:
+        # PgBouncer takes 0 for never.
+        chosen = float(declared.parameters.get("server_idle_timeout", 0)) or _SERVER_IDLE_SECONDS_MAX
+        idle_seconds = min(chosen, _SERVER_IDLE_SECONDS_MAX, sleep_after_ms / 2000)
+        settings |= {"min_pool_size": 0, "server_idle_timeout": idle_seconds}
+    if site.forwarder:
+        # On one machine, as at PostgreSQL, clients come over loopback and without TLS.
+        settings["client_tls_sslmode"] = "disable"
+    else:
+        settings.setdefault("client_tls_sslmode", "prefer")
+        # The server's name is not checked, because PgBouncer knows only the door's.
+        settings |= {"server_tls_sslmode": "verify-ca", "server_tls_ca_file": place.authority}
+        for side in ("client", "server"):
+            settings |= {f"{side}_tls_cert_file": place.certificate, f"{side}_tls_key_file": place.key}
+    host, _, port = (site.forwarder or INNER_DOOR).rpartition(":")
+    return (
+        f"[databases]\n* = host={host} port={port}\n\n"
+        f"[users]\n{POOLER_ROLE} = pool_size={_LOOKUP_CONNECTIONS}\n\n"
+        "[pgbouncer]\n" + "".join(f"{name} = {value}\n" for name, value in sorted(settings.items()))
+    )

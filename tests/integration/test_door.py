@@ -1,0 +1,434 @@
+"""A pooler and a door as they run in pods, with the rendered files, the real PgBouncer and a stock PostgreSQL."""
+
+import http.client
+import json
+import os
+import shutil
+import signal
+import socket
+import sys
+import threading
+import uuid
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import asdict
+
+import psycopg
+import pytest
+from pydantic import TypeAdapter
+
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.door import DoorReport, PoolerReport, PoolerState, Route, Target
+from lakebase_operator.api.pooler import PARAMETERS, POOLER_ROLE
+from lakebase_operator.api.status import Identity
+from lakebase_operator.door.greeting import PROBE
+from lakebase_operator.platform.declared_roles import ensure_pooler
+from lakebase_operator.resources import access
+from lakebase_operator.resources import pooler as rendering
+from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
+from lakebase_testing.certificates import Authority, Credentials
+from lakebase_testing.environment import postgres_owner, scratch
+from lakebase_testing.ports import free_port
+from lakebase_testing.postgres import Connection, StockServer, base_backup, value
+from lakebase_testing.process import Process
+from lakebase_testing.waiting import hold, wait_for
+
+IDENTITY = Identity(cluster=str(uuid.uuid4()), branch=str(uuid.uuid4()))
+HBA = [
+    'host all nobody, "far" 127.0.0.0 255.0.0.0 reject',
+    "hostnossl all app all reject",
+    "hostssl all certified all scram-sha-256 clientcert=verify-ca",
+    "host all trusted all trust",
+]
+
+
+def declared(**parameters: str) -> LakebaseCluster:
+    """Returns a lakebase whose pooler has these parameters."""
+    spec = {
+        "objectStorage": {"url": "s3://bucket/demo"},
+        "postgres": {"hba": HBA},
+        "pooler": {"parameters": parameters},
+    }
+    return LakebaseCluster.model_validate(
+        {"apiVersion": "lakebase.dev/v1alpha1", "kind": "LakebaseCluster", "metadata": {"name": "demo"}, "spec": spec}
+    )
+
+
+class Scene(PodSite):
+    """The site of pods, moved to loopback, with a PostgreSQL that has a compute's access rules."""
+
+    def __init__(self) -> None:
+        super().__init__("")
+        self.postgres_user = postgres_owner().pw_name
+        self.root = scratch("door")
+        self.authority = Authority(self.root / "ca", IDENTITY.cluster)
+        self.authority.directory.chmod(0o755)
+        self.operator = self.authority.issue("operator", "operator")
+        self._places: dict[str, Place] = {}
+        own = self.authority.issue_for_postgres("compute", "demo-0").libpq()
+        directory = self.root / "postgres"
+        directory.mkdir()
+        files = {"ssl_ca_file": own["sslrootcert"], "ssl_cert_file": own["sslcert"], "ssl_key_file": own["sslkey"]}
+        self.server = StockServer.create(directory, base_backup(), settings={"ssl": "on", **files})
+        # The tests' superuser. The pooler always uses TLS, so the line is not for it.
+        rules = "hostnossl all postgres all trust\n" + access.hba(declared(), self)
+        (self.server.data / "pg_hba.conf").write_text(rules)
+        (self.server.data / "pg_ident.conf").write_text(access.ident(self, declared()))
+        self.route = Route(Target("demo-0", "127.0.0.1", self.server.port))
+
+    def place(self, name: str, role: Role) -> Place:
+        if name not in self._places:
+            own = self.authority.issue_for_postgres("client", name).libpq()
+            ports = {port: free_port() for port in PORTS_OF[role]}
+            files = own["sslcert"], own["sslkey"], own["sslrootcert"]
+            self._places[name] = Place("127.0.0.1", "127.0.0.1", ports, str(self.root / f"{name}.data"), *files)
+        return self._places[name]
+
+
+class Member:
+    """A process of `lakebase-operator door`."""
+
+    def __init__(self, scene: Scene, name: str, role: Role, wait_seconds: int = 30) -> None:
+        self._scene, self._name, self._role, self._wait_seconds = scene, name, role, wait_seconds
+        self._inner_door = f"127.0.0.1:{free_port()}"
+        self.ports = scene.place(name, role).ports
+        self.directory = scene.root / name
+        self.directory.mkdir()
+        self.declare()
+        command = [sys.executable, "-m", "lakebase_operator", "door", "--config", str(self.directory / "door.toml")]
+        self.process = Process(name, command, self.directory / "log")
+
+    def declare(self, **parameters: str) -> None:
+        """Writes the member's files."""
+        render = rendering.pooler if self._role is Role.POOLER else rendering.door
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(rendering, "INNER_DOOR", self._inner_door)
+            patch.setattr(rendering, "_WAIT_SECONDS", self._wait_seconds)
+            for name, text in render(declared(**parameters), IDENTITY, self._name, self._scene).files.items():
+                (self.directory / "new").write_text(text)
+                (self.directory / "new").replace(self.directory / name)
+
+    @contextmanager
+    def running(self) -> Generator["Member"]:
+        """Runs the process until the block ends."""
+        self.process.start()
+        try:
+            wait_for("the member to answer", succeeds(self.status))
+            yield self
+        finally:
+            if self.process.is_running:
+                os.kill(self.process.pid, signal.SIGINT)
+            status = self.process.wait_end()
+            print(self.process.log_text())
+        assert status == 0
+        assert "Traceback" not in self.process.log_text()
+
+    def call(self, method: str, path: str, body: object = None, caller: Credentials | None = None) -> DoorReport:
+        """Calls the admin port. Raises: OSError, also with the status of a refusal."""
+        context = (caller or self._scene.operator).client_context()
+        with closing(http.client.HTTPSConnection("127.0.0.1", self.ports[Port.ADMIN], context=context)) as connection:
+            connection.request(method, path, None if body is None else json.dumps(body))
+            answer = connection.getresponse()
+            content = answer.read()
+        if answer.status != 200:
+            raise OSError(answer.status, content)
+        return TypeAdapter(DoorReport).validate_json(content)
+
+    def status(self, wait_ms: int = 0) -> DoorReport:
+        return self.call("GET", f"/v1/status?wait_ms={wait_ms}")
+
+    def route(self, route: Route) -> None:
+        assert self.call("PUT", "/v1/route", asdict(route)).route == route
+
+    def pause(self, key: str) -> PoolerReport:
+        return self.call("POST", "/v1/pause", {"key": key}).pooler or PoolerReport()
+
+    def pgbouncer(self) -> PoolerReport:
+        return self.status().pooler or PoolerReport()
+
+    def page(self, path: str) -> str:
+        """Returns a page of the metrics port."""
+        with closing(http.client.HTTPConnection("127.0.0.1", self.ports[Port.METRICS])) as connection:
+            connection.request("GET", path)
+            return connection.getresponse().read().decode()
+
+    def dsn(self) -> str:
+        return (
+            f"host=127.0.0.1 port={self.ports[Port.POSTGRES]} user=app password=secret dbname=postgres sslmode=require"
+        )
+
+    def connect(self, options: str = "") -> Connection:
+        return psycopg.connect(f"{self.dsn()} {options}", autocommit=True)
+
+    def ask(self, statement: str = "select 1", options: str = "") -> object:
+        """Returns a statement's value, from a session of its own."""
+        with self.connect(options) as connection:
+            return value(connection, statement)
+
+
+def succeeds(action: Callable[[], object]) -> Callable[[], bool]:
+    """Returns a condition for `wait_for`."""
+
+    def condition() -> bool:
+        try:
+            action()
+        except (OSError, psycopg.OperationalError):
+            return False
+        return True
+
+    return condition
+
+
+@pytest.fixture(scope="module")
+def scene() -> Iterator[Scene]:
+    """The PostgreSQL of all tests. Each user's password is `secret`."""
+    made = Scene()
+    made.server.start()
+    try:
+        with made.server.connect() as connection:
+            ensure_pooler({}, connection)
+            for user in ("app", "certified", "far", "trusted", "expired valid until '2020-01-01'"):
+                connection.execute(f"create user {user} password 'secret'".encode())
+            connection.execute("alter user postgres password 'secret'; create table t (); grant all on t to app")
+        yield made
+    finally:
+        made.server.stop()
+        shutil.rmtree(made.root)
+
+
+@pytest.fixture(scope="module")
+def pooler(scene: Scene) -> Iterator[Member]:
+    """A pooler that serves."""
+    with Member(scene, "demo-pooler-0", Role.POOLER).running() as member:
+        assert member.page("/readyz") == "not ready\n"
+        member.route(scene.route)
+        wait_for("the pooler to be ready", lambda: member.page("/readyz") == "ok\n")
+        yield member
+
+
+@pytest.fixture(scope="module")
+def door(scene: Scene) -> Iterator[Member]:
+    """A door; each test sets its route."""
+    with Member(scene, "demo-door-0", Role.DOOR).running() as member:
+        yield member
+
+
+def test_restarts_behind_a_pause_fail_no_client(scene: Scene, pooler: Member) -> None:
+    """Neither sessions that stay, with prepared statements, nor new ones; also if the pause ends before PostgreSQL is back."""
+    done, commits = threading.Event(), [0] * 4
+
+    def work(client: int) -> None:
+        while not done.is_set():
+            with pooler.connect() as connection:
+                while not done.is_set():
+                    with connection.transaction():
+                        connection.execute("insert into t default values", prepare=True)
+                    commits[client] += 1
+                    if client % 2:
+                        break
+
+    def wait_for_commits() -> None:
+        before = list(commits)
+        wait_for(
+            "all clients to commit", lambda: all(clients[n].done() or commits[n] > before[n] + 1 for n in range(4))
+        )
+
+    with ThreadPoolExecutor() as threads:
+        clients = [threads.submit(work, client) for client in range(4)]
+        try:
+            for _ in range(3):
+                wait_for_commits()
+                wait_for("the pause", lambda: pooler.pause("restart").state is PoolerState.PAUSED)
+                scene.server.stop()
+                pooler.call("POST", "/v1/resume")
+                scene.server.start()
+            wait_for_commits()
+        finally:
+            done.set()
+    assert [client.exception() for client in clients] == [None] * 4
+    assert pooler.ask("select count(*) from t") == sum(commits)
+
+
+def test_pause_waits_for_transactions_and_ends_by_itself(pooler: Member) -> None:
+    """An operator that freezes during a switchover must not stop the clients for good."""
+    with pooler.connect() as connection:
+        with connection.transaction():
+            assert pooler.pause("first").state is PoolerState.PAUSING
+        wait_for("the pause", lambda: pooler.pause("second").state is PoolerState.PAUSED)
+        assert pooler.pgbouncer().pause == "second"
+        assert "\nlakebase_pooler_paused 1\n" in pooler.page("/metrics")
+        assert value(connection, "select 1") == 1
+    assert pooler.pgbouncer().state is PoolerState.SERVING
+
+
+def test_failover_fails_only_open_transactions(scene: Scene, pooler: Member) -> None:
+    """The old primary still runs, so only the door can end PgBouncer's connections to it."""
+    with ThreadPoolExecutor() as threads, pooler.connect() as idle, closing(pooler.connect()) as busy:
+        busy.execute("begin")
+        pooler.route(Route())
+        with pytest.raises(psycopg.OperationalError):
+            busy.execute("commit")
+        answer = threads.submit(value, idle, "select 1")
+        assert pooler.status(wait_ms=60_000).waiting
+        pooler.route(scene.route)
+        assert answer.result() == 1
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "password=wrong",
+        "sslmode=disable",
+        "user=postgres",
+        "user=certified",
+        "user=expired",
+        "user=far",
+        "user=trusted password=wrong",
+        f"user={POOLER_ROLE}",
+        "user=pgbouncer dbname=pgbouncer",
+        "dbname=pgbouncer",
+    ],
+)
+def test_pooler_keeps_out_whom_postgres_would(pooler: Member, options: str) -> None:
+    """PostgreSQL sees the pooler's TLS and certificate, and would admit several of these."""
+    with pytest.raises(
+        psycopg.OperationalError, match=r"login rejected|authentication failed|no such user|not allowed"
+    ):
+        pooler.connect(options)
+    assert pooler.ask(options="user=trusted") == 1
+
+
+@pytest.mark.parametrize(("role", "name"), [("compute", "demo-pooler-7"), ("client", "demo-door-7")])
+def test_only_poolers_look_up_passwords(scene: Scene, role: str, name: str) -> None:
+    """A branch's superuser can read its compute's key, which the same authority has signed."""
+    options = " ".join(f"{key}={text}" for key, text in scene.authority.issue(role, name).libpq().items())
+    with pytest.raises(psycopg.OperationalError, match="certificate authentication failed"):
+        psycopg.connect(f"{scene.server.dsn()} {options} user={POOLER_ROLE}")
+
+
+def test_sessions_outlast_other_logins_of_their_user(scene: Scene, pooler: Member) -> None:
+    """PgBouncer reconnects with the keys from a client's login. A wrong password must not spoil them; a new one replaces them."""
+    with scene.server.connect() as superuser:
+        superuser.execute("create user rotated password 'secret'")
+        with pooler.connect("user=rotated") as connection:
+            for is_changed in (False, True):
+                if is_changed:
+                    superuser.execute("alter user rotated password 'new'")
+                assert succeeds(lambda: pooler.ask(options="user=rotated password=new"))() == is_changed
+                wait_for("the pause", lambda: pooler.pause("reconnect").state is PoolerState.PAUSED)
+                pooler.call("POST", "/v1/resume")
+                assert value(connection, "select 1") == 1
+
+
+def test_settings_are_reloaded(pooler: Member) -> None:
+    """PgBouncer knows each parameter that a manifest may have, and forgets one that is removed. Sessions go on."""
+    texts = {"client_tls_sslmode": "require", "server_check_query": "select 1", "server_reset_query": ""}
+    every = {name: "0" if pattern == "[01]" else "100" for name, (pattern, _) in PARAMETERS.items()}
+    is_plain_admitted = succeeds(lambda: pooler.ask(options="user=trusted sslmode=disable"))
+    with pooler.connect() as connection:
+        pooler.declare(**every | texts | {"min_pool_size": "0", "max_packet_size": "100000", "tcp_user_timeout": "0"})
+        wait_for("TLS to be required", lambda: not is_plain_admitted())
+        pooler.declare()
+        wait_for("TLS to be optional", is_plain_admitted)
+        assert value(connection, "select 1") == 1
+    assert "new settings" not in pooler.process.log_text()
+
+
+def test_pgbouncer_is_started_again(pooler: Member) -> None:
+    """The agent outlives its child."""
+    _, child = pooler.process.tree()
+    os.kill(child, signal.SIGKILL)
+    wait_for("another PgBouncer", lambda: child not in pooler.process.tree() and succeeds(pooler.ask)())
+
+
+def test_admin_port_is_for_the_operator(scene: Scene, door: Member) -> None:
+    """Whoever sets the route gets the clients."""
+    foreign = scene.authority.issue_with_subject(f"/O={uuid.uuid4()}/OU=operator/CN=operator", "foreign")
+    for caller in (scene.authority.issue("compute", "demo-1"), foreign):
+        with pytest.raises(OSError, match="403"):
+            door.call("PUT", "/v1/route", {}, caller)
+    with pytest.raises(OSError, match="400"):
+        door.call("PUT", "/v1/route", {"read_write": 1})
+
+
+def test_only_logins_wake(scene: Scene, door: Member) -> None:
+    """Health checks and probes do not count. A session that came just before the sleep goes on."""
+    door.route(scene.route)
+    with ThreadPoolExecutor(10) as threads, door.connect() as late:
+        door.route(Route(is_asleep=True))
+        for first in (b"", b"GET / HTTP/1.0\r\n\r\n", PROBE):
+            with socket.create_connection(("127.0.0.1", door.ports[Port.POSTGRES])) as check:
+                check.sendall(first)
+                assert door.status(wait_ms=100).waiting == 0
+        answers = [threads.submit(door.ask) for _ in range(10)]
+        wait_for("all clients to wait", lambda: door.status().waiting == 10)
+        door.route(scene.route)
+        assert [answer.result() for answer in answers] == [1] * 10
+        assert value(late, "select 1") == 1
+    wait_for("the connections to end", lambda: door.status() == DoorReport(scene.route))
+
+
+def test_door_waits_for_a_server_that_refuses(scene: Scene, door: Member) -> None:
+    """A PostgreSQL that stops accepts TLS, and only then says no."""
+    door.route(scene.route)
+    with ThreadPoolExecutor() as threads:
+        with scene.server.connect():
+            os.kill(scene.server.process.pid, signal.SIGTERM)
+            wait_for("the smart shutdown", lambda: not succeeds(lambda: scene.server.connect().close())())
+            hold(0.1)  # Longer than the door trusts its last probe.
+            answer = threads.submit(door.ask)
+            hold(0.3)
+            scene.server.stop()
+        scene.server.start()
+        assert answer.result() == 1
+
+
+def test_relay_passes_large_values_and_cancel_requests(scene: Scene, door: Member) -> None:
+    """The value is larger than the kernel's buffers, so the relay has to wait for the receiver."""
+    door.route(scene.route)
+    large = os.urandom(16 << 20)
+    with ThreadPoolExecutor() as threads, door.connect() as connection:
+        assert connection.execute("select %b", [large], binary=True).fetchone() == (large,)
+        sleep = threads.submit(value, connection, "select pg_sleep(60)")
+        wait_for("the statement to end", lambda: connection.cancel_safe() or sleep.done())
+        assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+
+
+@pytest.mark.parametrize("role", [Role.DOOR, Role.POOLER])
+def test_client_is_told_why_when_time_is_up(scene: Scene, role: Role) -> None:
+    """Also within TLS, and through PgBouncer."""
+    with Member(scene, f"demo-{role}-1", role, wait_seconds=1).running() as member:
+        member.route(Route(is_asleep=True))
+        wait_for("the member to be ready", lambda: member.page("/readyz") == "ok\n")
+        with pytest.raises(
+            psycopg.OperationalError, match="lakebase demo is asleep, and its operator has not answered"
+        ):
+            member.connect("connect_timeout=20")
+        member.route(scene.route)
+        wait_for("a session", succeeds(member.ask))
+
+
+def test_pooler_follows_a_new_authority_and_stops_gently(scene: Scene) -> None:
+    """Both ports take new certificates while a transaction is open, which SIGTERM then lets commit."""
+    member = Member(scene, "demo-pooler-2", Role.POOLER)
+    with member.running():
+        member.route(scene.route)
+    place, other = scene.place("demo-pooler-2", Role.POOLER), Authority(scene.root / "other", IDENTITY.cluster)
+    fresh, operator = other.issue("client", "demo-pooler-2"), other.issue("operator", "operator")
+    with member.running():
+        wait_for("the earlier route to serve", succeeds(member.ask))
+        with member.connect() as connection, connection.transaction():
+            with (scene.authority.directory / "ca.pem").open("a") as trusted:
+                trusted.write((other.directory / "ca.pem").read_text())
+            with scene.server.connect() as superuser:
+                superuser.execute("select pg_reload_conf()")
+            shutil.copyfile(fresh.certificate, place.certificate)
+            shutil.copyfile(fresh.key, place.key)
+            wait_for("the admin port", succeeds(lambda: member.call("GET", "/v1/status", caller=operator)))
+            verified = f"sslmode=verify-full sslrootcert={other.directory / 'ca.pem'}"
+            wait_for("PgBouncer's port", succeeds(lambda: member.ask(options=verified)))
+            os.kill(member.process.pid, signal.SIGTERM)
+            wait_for("the pod to leave its Service", lambda: member.page("/readyz") != "ok\n")
+        member.process.wait_end()
