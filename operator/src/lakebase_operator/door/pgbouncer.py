@@ -89,7 +89,7 @@ class PgBouncer:
                 self._woken.clear()
                 await self._tend()
                 is_changing = self.report().state in (PoolerState.STARTING, PoolerState.PAUSING)
-                await wait_until(self._woken, _HURRY_SECONDS if is_changing else _POLL_SECONDS)
+                await wait_until(self._woken, _HURRY_SECONDS if is_changing and self._process else _POLL_SECONDS)
         finally:
             self._console.close()
             self._signal(signal.SIGKILL)
@@ -105,6 +105,9 @@ class PgBouncer:
             self._process = None
         try:
             if self._process is None:
+                if self._password_file and not Path(self._password_file).exists():  # noqa: ASYNC240  # A local file.
+                    # The operator writes the file when it creates the role.
+                    return
                 await self._start()
             await self._steer()
             await self._reload()
