@@ -17,6 +17,7 @@ class SimulatedSite:
     postgres_parameters: Mapping[str, str] = MappingProxyType({})
     superusers = ("postgres",)
     operator_role = ""
+    forwarder = ""
     has_volumes = True
     ends_with_term = False
     object_storage_url = "file:///objects"

@@ -463,6 +463,8 @@ class World:
                     version, *shards = map(int, re.findall(r"^(?:version|shard) = (\d+)$", text, re.MULTILINE))
                     self._give_map(agent, version, tuple(shards))
                 agent.start(self.now)
+            case Role.POOLER | Role.DOOR:
+                raise Violation(f"a lakebase that declares neither a pooler nor sleep gets {name}")
         self.revisions[name] = manifest.revision
 
     def _runs(self, name: str) -> bool:

@@ -227,6 +227,8 @@ class Members:
                 return PageServer(manifest.name, int(labels["shard"]), 0, disk, running=False, instance=0)
             case Role.COMPUTE:
                 return Agent(manifest.name, labels["writer"], disk)
+            case Role.POOLER | Role.DOOR:
+                raise AssertionError(f"a lakebase that declares neither a pooler nor sleep gets {manifest.name}")
 
     def _run_page_server(self, member: Member, server: PageServer, now: int) -> None:
         if server.running:

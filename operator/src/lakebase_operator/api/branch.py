@@ -9,7 +9,6 @@ from lakebase_operator.api.cluster import (
     SHARDS_MAX,
     TEXTS_MAX,
     UUID_PATTERN,
-    Compute,
     LakebaseCluster,
     PageServers,
     Parameters,
@@ -131,12 +130,8 @@ def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
     postgres = {"parameters": parameters, "superuser_access": own.postgres.superuser_access}
     changes = {
         "postgres": base.postgres.model_copy(update=postgres),
-        "compute": Compute(
-            replicas=own.compute.replicas,
-            resources=own.compute.resources or base.compute.resources,
-            cache=base.compute.cache,
-            sleep_after=base.compute.sleep_after,
-            monitoring_roles=base.compute.monitoring_roles,
+        "compute": base.compute.model_copy(
+            update={"replicas": own.compute.replicas, "resources": own.compute.resources or base.compute.resources}
         ),
         "page_servers": PageServers(
             shards=own.page_servers.shards,

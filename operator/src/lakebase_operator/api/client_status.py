@@ -24,6 +24,8 @@ class SleepState(OperatorModel):
     phase: SleepPhase
     since_ms: int
     """When the phase began, as Unix time in milliseconds."""
+    commit_lsn: str = "0/0"
+    """In the phase `asleep`: the last commit before the computes were removed."""
 
 
 class PauseState(OperatorModel):

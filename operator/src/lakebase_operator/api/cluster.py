@@ -26,6 +26,7 @@ from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
 from lakebase_operator.api.object_storage import Endpoint, ObjectStorage, SecretReference, Url
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
 from lakebase_operator.api.pooler import Pooler
+from lakebase_operator.api.pooler_hba import check_behind_pooler
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in
 from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, check_against_bootstrap
 from lakebase_operator.api.status import ClusterStatus
@@ -632,6 +633,16 @@ class ClusterSpec(Model):
         if bootstrap is not None and bootstrap.login is not None:
             for entry in value:
                 check_against_bootstrap(entry, *bootstrap.login)
+        return value
+
+    @field_validator("pooler")
+    @classmethod
+    def _follows_hba(cls, value: Pooler | None, info: ValidationInfo) -> Pooler | None:
+        postgres: Postgres = info.data.get("postgres", Postgres())
+        if value is not None and (
+            problems := [problem for line in postgres.hba if (problem := check_behind_pooler(line))]
+        ):
+            raise ValueError("; ".join(problems))
         return value
 
     @field_validator("backup")

@@ -29,13 +29,18 @@ _OPTION = re.compile(r'(?:"[^"]*"|[^,"])+')
 _ANY_HOST = frozenset({"all", "samehost", "samenet"})
 
 
+def fields_of(line: str) -> list[str]:
+    """Returns the fields of a line, without its comment."""
+    return [field for field in _FIELD.findall(line) if not field.startswith("#")]
+
+
 def check_hba(line: str) -> str:
     """Returns what is wrong with the line and what to write instead; empty if PostgreSQL accepts its fields."""
     if "\n" in line or "\0" in line:
         return "one line of pg_hba.conf each: write two entries instead of a line break"
     if line.endswith("\\"):
         return f"{line!r} would take the next line along: leave the backslash out"
-    fields = [field for field in _FIELD.findall(line) if not field.startswith("#")]
+    fields = fields_of(line)
     if not fields:
         return ""
     kind, *rest = fields

@@ -1,12 +1,27 @@
 """Judges from the computes' activity whether a lakebase is in use, and says how often the computes are asked."""
 
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass
+
 from lakebase_operator.api.client_status import SleepPhase
 from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.client_model import ActivityReport
 
 _POLLS_PER_PERIOD = 5
 _POLL_MS_MAX = 60_000
 """Sleep begins late by a fifth of `sleepAfter`, or by this much, at most."""
+_NAMES_MAX = 5
+"""The most roles or databases that a message names."""
+
+
+@dataclass(frozen=True)
+class Awake:
+    """A reason to be awake, as the condition `Asleep` gives it."""
+
+    reason: str
+    message: str
 
 
 def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
@@ -17,3 +32,32 @@ def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
     if status.sleep is not None and status.sleep.phase is SleepPhase.CLOSED:
         return 0
     return min(period // _POLLS_PER_PERIOD, _POLL_MS_MAX)
+
+
+def uses(reports: Sequence[ActivityReport], period_ms: int, monitoring_roles: Collection[str]) -> Iterator[Awake]:
+    """Yields what has used the computes within the period. Lasting uses come first, so that the first one rarely changes."""
+    sessions = [each for report in reports for each in report.sessions]
+    kinds = {each.kind for each in sessions}
+    period = format_duration(period_ms)
+    if "subscription" in kinds or any(report.subscriptions for report in reports):
+        yield Awake("Subscription", "a subscription is enabled")
+    if any(report.scheduled_jobs for report in reports):
+        yield Awake("ScheduledJobs", "pg_cron has active jobs")
+    if followers := {each.role for each in sessions if each.kind == "replication"}:
+        yield Awake("Replication", f"a replication connection of {_listed(followers)} is open")
+    recent = {each.role for report in reports for each in report.recent if each.idle_ms < period_ms}
+    if users := recent.difference(monitoring_roles):
+        yield Awake("InUse", f"used by {_listed(users)} within the last {period}")
+    if users := {each.role for each in sessions if each.kind == "client"}.difference(monitoring_roles):
+        yield Awake("OpenSessions", f"a session of {_listed(users)} is open")
+    if databases := {name for report in reports for name in report.needs_vacuum}:
+        yield Awake("VacuumNeeded", f"the transaction ids of {_listed(databases)} need a vacuum")
+    if any(report.running_ms < period_ms for report in reports):
+        yield Awake("RecentlyStarted", f"a compute has run for less than {period}")
+    if work := kinds - {"client", "replication", "subscription"}:
+        yield Awake("BackgroundWork", f"running: {_listed(work)}")
+
+
+def _listed(names: Collection[str]) -> str:
+    shown = [name or "an unknown role" for name in sorted(names)[:_NAMES_MAX]]
+    return ", ".join(shown) + (" and others" if len(names) > _NAMES_MAX else "")

@@ -219,3 +219,5 @@ class FirstStart:
     branch: str
     passwords_from: str = ""
     """The primary whose passwords the roles get; empty for a branch, or if there is no primary."""
+    without_password: tuple[str, ...] = ()
+    """The roles that lose their passwords, so that the Secrets of a lakebase do not open its branches."""

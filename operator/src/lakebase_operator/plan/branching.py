@@ -70,6 +70,10 @@ def obstacle(draft: Draft, log: Log) -> Impossible | NotYet | None:
 def committed_now(draft: Draft, log: Log) -> Lsn | Impossible | NotYet:
     """A committed position behind every commit that was acknowledged before this observation."""
     stored, report = draft.stored, current_report(draft, draft.stored.primary)
+    if stored.sleep is not None and stored.is_fenced:
+        # No client has written since the position that the sleep began at. If the safekeepers lack it, the lakebase wakes.
+        is_known = stored.is_asleep and log.commit_lsn >= parse_lsn(stored.sleep.commit_lsn)
+        return log.commit_lsn if is_known else NotYet(f"a primary of {draft.name}")
     if stored.is_fenced and log.is_fenced(stored.term, NOBODY):
         # Safekeepers hear of a commit after the client does, and only the next writer settles the rest of the log.
         if log.majority(lambda it: it.term == stored.term and it.flush_lsn <= log.commit_lsn):

@@ -66,6 +66,7 @@ def grants_of(status: ClusterStatus) -> tuple[object, ...]:
         status.term,
         status.primary,
         status.computes,
+        status.sleep,
         status.safekeepers,
         status.membership,
         tuple((shard.shard, shard.generation) for shard in status.owned_shards),

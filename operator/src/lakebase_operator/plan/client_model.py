@@ -82,7 +82,7 @@ class ActivityReport:
     subscriptions: int = 0
     scheduled_jobs: int = 0
     needs_vacuum: tuple[str, ...] = ()
-    """Databases whose transaction ids are near autovacuum's freeze limit."""
+    """Databases whose transaction ids are past autovacuum's freeze limit."""
 
 
 @dataclass(frozen=True)

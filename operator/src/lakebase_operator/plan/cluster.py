@@ -5,11 +5,11 @@ A *recipe* is a function that adds its decisions to the `Draft`. The order:
 1. Identify the lakebase, and adopt what the branch list (`branch_list.py`), the safekeepers (`adopt.py`) and the stored shard map
    (`shard_maps.py`) know better than the status.
 2. Correct the safekeepers' addresses in the log's configuration (`addresses.py`).
-3. The writer: fence it (`fence.py`), continue a change (`failover.py`), or begin one (`writer.py`).
+3. Sleep and wake (`sleep.py`). The writer: fence it (`fence.py`), continue a change (`failover.py`), or begin one (`writer.py`).
 4. Failed disks, owners of shards, membership, the number of computes, the number of shards (`resharding.py`).
 5. A restore (`restore.py`); then bootstrap, and declared roles and databases (`roles.py`).
 6. Start and restart members (`rollout.py`).
-7. Shard maps, endpoints, the certificate authority; then branches (`branches.py`).
+7. Shard maps, endpoints, the certificate authority; poolers and doors (`doors.py`); then branches (`branches.py`).
 8. During a restore: the same for its successor, as far as that applies.
 9. Backups and their proofs (`backups.py`).
 10. Conditions and the other parts of the status that people read (`conditions.py`).
@@ -31,6 +31,7 @@ from lakebase_operator.plan.certificates import renew_authority
 from lakebase_operator.plan.checks import check
 from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.disks import judge_disks
+from lakebase_operator.plan.doors import keep_doors
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.endpoints import keep_endpoints
 from lakebase_operator.plan.failover import drive_failover
@@ -47,6 +48,7 @@ from lakebase_operator.plan.rollout import roll_out, scale_computes
 from lakebase_operator.plan.shard_maps import adopt_stored_map
 from lakebase_operator.plan.shards import push_shard_map, reconcile_shards
 from lakebase_operator.plan.sizes import note_history
+from lakebase_operator.plan.sleep import drive_sleep
 from lakebase_operator.plan.states import grants_in, own_view, successor_view
 from lakebase_operator.plan.writer import decide_writer, refuse
 
@@ -82,7 +84,8 @@ def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
         find_identity(draft)
     else:
         _follow(draft, adopt_main, drop_outdated_restore, adopt, adopt_stored_map, _keep_log, drive_restore)
-        _follow(draft, bootstrap, keep_roles, note_borrowing, roll_out, note_prepared, _route, keep_branches)
+        _follow(draft, bootstrap, keep_roles, note_borrowing, roll_out, note_prepared)
+        _follow(draft, _route, keep_doors, keep_branches)
         steps_of_successor = _plan_successor(draft)
         _follow(draft, keep_backups)
     note_history(draft)
@@ -133,7 +136,7 @@ def _remove_strays(draft: Draft, log: Log) -> None:
 def _keep_log(draft: Draft, log: Log) -> None:
     if not keep_addresses(draft, log):
         return
-    for recipe in (_writer, _reconcile_members):
+    for recipe in (drive_sleep, _writer, _reconcile_members):
         if not draft.granted:
             recipe(draft, log)
 
@@ -144,7 +147,7 @@ def _writer(draft: Draft, log: Log) -> None:
         keep_fenced(draft, log)
     elif failover is not None:
         drive_failover(draft, log, failover)
-    elif draft.stored.bootstrap.log_created:
+    elif draft.stored.bootstrap.log_created and not draft.stored.is_asleep:
         decide_writer(draft, log)
 
 

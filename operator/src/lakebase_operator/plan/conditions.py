@@ -18,6 +18,7 @@ from lakebase_operator.plan.bootstrap import (
     given_up,
 )
 from lakebase_operator.plan.certificates import is_ending, late
+from lakebase_operator.plan.client_conditions import available_in_sleep, client_conditions, pooler_count
 from lakebase_operator.plan.computes import (
     current_report,
     grant_of,
@@ -70,7 +71,7 @@ def describe(draft: Draft) -> None:
     storage = _object_storage(draft)
     ahead = _pages_ahead(draft, log)
     conditions = [
-        _available(draft, log),
+        available_in_sleep(draft) or _available(draft, log),
         _write_quorum(draft, log),
         _page_service(draft),
         storage,
@@ -82,6 +83,7 @@ def describe(draft: Draft) -> None:
         _fenced(draft, log),
         _paused(draft),
         *backup_conditions(draft),
+        *client_conditions(draft, log),
         *roles_conditions(draft),
     ]
     by_type = {condition.type: condition for condition in conditions}
@@ -262,6 +264,8 @@ def _fencing_armed(draft: Draft, log: Log) -> Condition:
     """True if a majority is fenced to the primary's term and writer, so that no earlier writer can commit."""
     stored = draft.stored
     grant = grant_of(draft, stored.primary)
+    if stored.is_asleep or stored.is_waking:
+        return _condition("FencingArmed", True, "OnDemand", "the next writer gets a new term")
     if stored.failover is not None or grant is None:
         return _condition("FencingArmed", False, "NoWriter", "no writer is in force")
     if log.is_fenced(stored.term, grant.writer):
@@ -283,6 +287,8 @@ def _io_uring(draft: Draft) -> Condition:
 
 
 def _progressing(draft: Draft, differences: tuple[str, ...]) -> Condition:
+    if draft.status.is_waking:
+        return _condition("Progressing", True, "Waking")
     if draft.stored.failover is not None:
         return _condition("Progressing", True, "Failover", f"phase {draft.stored.failover.phase.value}")
     if _is_bootstrapping(draft):
@@ -598,11 +604,15 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
         return "Bootstrapping"
     if not draft.has_clients:
         return "Restoring"
+    if draft.status.is_waking:
+        return "Waking"
     if stored.failover is not None:
         return "FailingOver"
     if conditions["Ready"].status != "True":
         return "Unavailable" if conditions["Available"].status != "True" else "Degraded"
-    return "Degraded" if conditions["Degraded"].status == "True" else "Ready"
+    if conditions["Degraded"].status == "True":
+        return "Degraded"
+    return "Asleep" if "Asleep" in conditions and conditions["Asleep"].status == "True" else "Ready"
 
 
 def _is_bootstrapping(draft: Draft) -> bool:
@@ -617,5 +627,6 @@ def _counts(draft: Draft, log: Log) -> MemberCounts:
     return MemberCounts(
         safekeepers=f"{len(log.acceptors)}/{draft.spec.safekeepers.count}",
         page_servers=f"{servers}/{len(stored.shards) or draft.spec.page_servers.first_shards}",
-        replicas=f"{replicas}/{draft.spec.compute.replicas}",
+        replicas=f"{replicas}/{0 if stored.is_asleep else draft.spec.compute.replicas}",
+        poolers=pooler_count(draft),
     )

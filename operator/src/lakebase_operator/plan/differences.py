@@ -28,10 +28,11 @@ NOT_COMPARED = "the manifest has changed, and the operator has not acted on it y
 """The only line until a plan compares manifest and members: a more urgent decision came first, or the lakebase is paused."""
 
 
-def compare(draft: Draft, outdated: Iterable[Manifest]) -> None:
-    """Records all differences in the draft. outdated: the manifests of the members that need a restart."""
+def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) -> None:
+    """Records all differences in the draft. outdated: the members that need a restart; resized: those that change in place."""
     draft.outdated = frozenset(manifest.name for manifest in outdated)
     found = {name: f"{name} is yet to be restarted with what is declared" for name in draft.outdated}
+    found |= {name: f"{name} is yet to get the declared resources" for name in resized}
     if draft.stored.bootstrap.declared:
         found |= _missing(draft)
     for grant in draft.stored.computes:
@@ -90,7 +91,7 @@ def _missing(draft: Draft) -> dict[str, str]:
         if member is None or not member.instance:
             found[grant.name] = f"{grant.name} is yet to be started"
     wanted, present = 1 + draft.spec.compute.replicas, len(draft.stored.computes)
-    if present != wanted:
+    if present != wanted and not draft.stored.is_asleep:
         found["computes"] = f"{wanted} computes are declared, and there are {present}"
     wanted, membership = draft.spec.safekeepers.count, draft.stored.membership
     present = len((membership.new_members or membership.members) if membership is not None else ())

@@ -35,6 +35,8 @@ class Draft:
         """Running members whose configuration files are out of date."""
         self.outdated: frozenset[str] = frozenset()
         """Members that need a restart to run with what is declared."""
+        self.wants_pause = False
+        """A recipe needs the poolers paused (`pause.py`)."""
 
     @property
     def spec(self) -> ClusterSpec:
@@ -79,6 +81,10 @@ class Draft:
         if self.is_successor or self.is_unprepared:
             return False
         return self.status.restore is None or self.status.restore.phase is not RestorePhase.FENCE
+
+    def since_ms(self, recorded_ms: int) -> int:
+        """The time since a moment in the status. A clock that was set back counts, too, so that time limits still expire."""
+        return abs(self.observed.now_ms - recorded_ms)
 
     def safekeeper(self, name: str) -> SafekeeperReport | None:
         """A safekeeper's report from this observation; None if it did not answer."""

@@ -1,5 +1,6 @@
 """Decides where clients are sent: the read-write endpoint leads to the primary, the read-only endpoint to replicas."""
 
+from lakebase_operator import naming
 from lakebase_operator.api.quantities import NO_LSN, parse_lsn
 from lakebase_operator.plan.computes import current_report, has_ended, is_replica
 from lakebase_operator.plan.draft import Draft
@@ -14,13 +15,57 @@ def keep_endpoints(draft: Draft) -> None:
     """
     primary = draft.stored.primary
     served = "" if primary and has_ended(draft, primary) else primary
-    wanted = Endpoints(served, read_only_members(draft, served))
-    if not draft.has_clients:
-        wanted = Endpoints()
+    wanted = endpoints_for(draft, served, read_only_members(draft, served))
+    if not draft.has_clients or is_closed_for_sleep(draft):
+        wanted = endpoints_for(draft)
     if (primary or draft.stored.is_fenced) and draft.observed.endpoints != wanted:
         draft.do(PointEndpoints(wanted))
 
 
+def endpoints_for(draft: Draft, read_write: str = "", read_only: tuple[str, ...] = ()) -> Endpoints:
+    """The endpoints that lead to these computes. Without a primary they lead to the door, if there is one."""
+    if read_write or draft.is_successor or (draft.spec.compute.sleep_after is None and draft.stored.sleep is None):
+        return Endpoints(read_write, read_only)
+    if draft.site.forwarder:
+        return Endpoints("", read_only, is_asleep=is_closed_for_sleep(draft), why=why_no_primary(draft))
+    # A door that does not answer the operator can still tell its clients so.
+    present = draft.observed.endpoints
+    is_kept = present.door in draft.observed.members and not present.is_stale
+    return Endpoints("", read_only, door=present.door if is_kept else usable_door(draft))
+
+
+def is_closed_for_sleep(draft: Draft) -> bool:
+    """Whether new clients are to wait at the door, with no compute on its way."""
+    return draft.stored.sleep is not None and not draft.stored.is_waking
+
+
+def usable_door(draft: Draft) -> str:
+    """The name of the door if it has just answered and is not about to stop; otherwise empty."""
+    name = naming.door(draft.name)
+    member, last = draft.observed.members.get(name), draft.observed.doors.get(name)
+    return name if member is not None and not member.leaving and last is not None and last.now is not None else ""
+
+
+def why_no_primary(draft: Draft) -> str:
+    """What a door tells a client whose time is up; empty if no problem is known.
+
+    That client has not logged in, so it does not get PostgreSQL's errors, which may quote settings or data.
+    """
+    stored = draft.stored
+    if is_closed_for_sleep(draft):
+        return ""
+    refused = stored.reason("CannotStart")
+    for grant in stored.computes:
+        member = draft.observed.members.get(grant.name)
+        if member is not None and member.start_problem:
+            return f"{grant.name}: {member.start_problem}"[:_WHY_CHARACTERS]
+        if refused is not None and refused.message.startswith(f"{grant.name}: "):
+            return refused.message[:_WHY_CHARACTERS]
+    degraded = (it.reason for it in stored.conditions if (it.type, it.status) == ("Degraded", "True"))
+    return next((f"the lakebase's status reports {reason}" for reason in degraded), "")
+
+
+_WHY_CHARACTERS = 300
 CAUGHT_UP_LAG_MAX_BYTES = 16 << 20
 """A replica within this distance counts as caught up: on a busy log it is always a little behind."""
 

@@ -6,6 +6,7 @@ one stopped, and two operators at once only duplicate harmless steps.
 
 from lakebase_operator.api.quantities import NO_LSN, format_lsn, parse_lsn
 from lakebase_operator.api.status import (
+    FailoverCause,
     FailoverEnd,
     FailoverPhase,
     FailoverRecord,
@@ -27,7 +28,7 @@ from lakebase_operator.plan.detection import (
     signals_of,
 )
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.endpoints import read_only_members
+from lakebase_operator.plan.endpoints import endpoints_for, read_only_members
 from lakebase_operator.plan.model import (
     Applied,
     Demote,
@@ -260,15 +261,21 @@ def _switch(draft: Draft, failover: FailoverState) -> None:
         acknowledged_commits_lost=0 if is_nothing_lost else None,
         finished_ms=draft.observed.now_ms,
     )
+    # Only the last wake is kept, or wakes would soon displace the records of failures.
+    earlier = [each for each in draft.stored.failovers if each.cause is not FailoverCause.WAKE]
     draft.grant(
         primary=failover.target,
         unproven=() if failover.predecessor_ended else failover.predecessors,
         failover=None,
-        failovers=(finished, *draft.stored.failovers)[:RECORDS_MAX],
+        failovers=(finished, *earlier)[:RECORDS_MAX],
         # Forget a commit whose loss was accepted: it is beyond the end of the log, and would stop later changes of the writer.
         commit_lsn=failover.end_of_log if failover.accept_lost_commits else draft.stored.commit_lsn,
     )
-    draft.event("FailoverFinished", f"{failover.target} is the primary in term {failover.term}")
+    text = f"{failover.target} is the primary in term {failover.term}"
+    if failover.cause is FailoverCause.WAKE:
+        draft.event("Awake", text)
+    else:
+        draft.event("FailoverFinished", text)
 
 
 def _close_read_write(draft: Draft, failover: FailoverState) -> None:
@@ -278,9 +285,9 @@ def _close_read_write(draft: Draft, failover: FailoverState) -> None:
     data.
     """
     present = draft.observed.endpoints
-    if present.read_write or present.is_stale:
+    if present != endpoints_for(draft, "", present.read_only):
         left = tuple(name for name in present.read_only if name not in failover.predecessors)
-        draft.do(PointEndpoints(Endpoints("", left)))
+        draft.do(PointEndpoints(endpoints_for(draft, "", left)))
 
 
 def _next_phase(

@@ -8,15 +8,13 @@ from lakebase_operator.plan.computes import UNKNOWN_PREDECESSOR
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.model import BACKUP_REQUESTS, RESTORE_REQUESTS, Fence
 from lakebase_operator.plan.quorum import NOBODY, Log
-from lakebase_operator.plan.writer import known_term, refuse
+from lakebase_operator.plan.writer import is_term_taken, known_term, refuse
 
 
 def keep_fenced(draft: Draft, log: Log) -> None:
     """Grants a term to `NOBODY`, cancelling any change of the writer, and fences the safekeepers until a majority has it."""
-    stored, acceptors = draft.stored, [acceptor.log for acceptor in log.acceptors.values()]
-    # A fence from before a restore of the status may have arrived late, and given this term to a real writer.
-    is_taken = any(report.term == stored.term and report.writer != NOBODY for report in acceptors)
-    if is_taken or not stored.is_fenced:
+    stored = draft.stored
+    if is_term_taken(draft, log) or not stored.is_fenced:
         if not log.majority_answers():
             draft.wait("fence: waits for a majority of the safekeepers")
             return
@@ -24,9 +22,7 @@ def keep_fenced(draft: Draft, log: Log) -> None:
         draft.grant(term=term, fenced_term=term, primary="", failover=None, unproven=(UNKNOWN_PREDECESSOR,))
         draft.event("Fenced", f"term {term} has no writer: no commit is acknowledged any more", warning=True)
         return
-    for acceptor in log.acceptors.values():
-        if acceptor.log.term < stored.term and not log.is_fenced(stored.term, NOBODY):
-            draft.do(Fence(acceptor.name, acceptor.log.identity, stored.term, NOBODY))
+    fence_to_nobody(draft, log)
     request = draft.observed.request
     if (
         request is not None
@@ -34,3 +30,11 @@ def keep_fenced(draft: Draft, log: Log) -> None:
         and request.kind not in RESTORE_REQUESTS + BACKUP_REQUESTS
     ):
         refuse(draft, request, "the lakebase is fenced: release it first")
+
+
+def fence_to_nobody(draft: Draft, log: Log) -> None:
+    """Sends the status' term, which has no writer, to the safekeepers until a majority has it."""
+    term = draft.stored.term
+    for acceptor in log.acceptors.values():
+        if acceptor.log.term < term and not log.is_fenced(term, NOBODY):
+            draft.do(Fence(acceptor.name, acceptor.log.identity, term, NOBODY))

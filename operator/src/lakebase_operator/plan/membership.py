@@ -36,8 +36,9 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
     if log.configuration is None or not log.majority_of(_old_set(log.configuration), lambda _: True):
         draft.wait("safekeepers: membership waits for a majority of them")
         return
-    if stored.failover is not None or stored.is_fenced:
-        return  # Membership changes need a writer that is not being replaced.
+    # Membership changes need a writer that is not being replaced. Removing a former member does not.
+    if stored.failover is not None or (stored.is_fenced and (not stored.is_asleep or is_change_due(draft))):
+        return
     _set_configuration(draft, log, stored.membership)
     if stored.membership.new_members is not None:
         _finish_joint(draft, log, stored.membership)
@@ -64,6 +65,18 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
         _begin_replacement(draft, log, stored.membership, lost[0])
     else:
         _scale(draft, log, stored.membership)
+
+
+def is_change_due(draft: Draft) -> bool:
+    """Whether the members of the log are changing, or have to change."""
+    stored, present = draft.stored, draft.stored.membership
+    if present is None or present.new_members is not None:
+        return True
+    if any(_is_lost(draft, grant) or _stays_away(draft, grant) for grant in stored.safekeepers):
+        return True
+    if draft.borrows:
+        return bool(lent_safekeepers(draft)) and not has_lenders_members(stored, draft.lender)
+    return not len(stored.safekeepers) == len(present.members) == draft.spec.safekeepers.count
 
 
 def lent_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:

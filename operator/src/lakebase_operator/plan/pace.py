@@ -67,8 +67,10 @@ def round_seconds(
         # The status that lists the branch as made wakes it. Fifty that polled would leave their parent no time to make them.
         return max(usual_seconds, calm)
     is_new_branch = host is not None and status.phase == "Bootstrapping"
-    is_urgent = is_new_branch or any(
-        change is not None for change in (status.failover, status.resharding, status.restore)
+    is_urgent = (
+        is_new_branch
+        or status.is_waking
+        or any(change is not None for change in (status.failover, status.resharding, status.restore, status.pause))
     )
     if is_urgent and not plan.steps and still_seconds < CHANGE_PATIENCE_SECONDS:
         return min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND))
@@ -79,7 +81,7 @@ def round_seconds(
         # The primary does not answer the operator, but may be writing. A glance could not tell that from its death.
         return max(usual_seconds, GLANCE_SECONDS_MAX)
     silences = _silences(observed)
-    if plan.status.phase == "Ready" and _is_complete(plan.status.members) and not silences:
+    if plan.status.phase in ("Ready", "Asleep") and _is_complete(plan.status.members) and not silences:
         return max(usual_seconds, calm)
     return max(usual_seconds, min(calm, min([still_seconds, *silences]) / _RAMP))
 
@@ -92,6 +94,8 @@ def is_same(before: ComputeReport | None, now: ComputeReport | None) -> bool:
 def _is_changing(observed: Observed, plan: Plan) -> bool:
     """Whether there are steps or waits, or the lakebase should accept writes and does not."""
     status = plan.status
+    if status.sleep is not None and not status.is_asleep:
+        return True
     report = observed.computes.get(status.primary, LastReport[ComputeReport]()).now
     is_served = (
         report is not None and is_primary(report, status.term) and report.quorum and report.lease_remaining_ms > 0
@@ -109,6 +113,7 @@ def _silences(observed: Observed) -> list[float]:
         *observed.safekeepers.values(),
         *observed.page_servers.values(),
         *observed.computes.values(),
+        *observed.doors.values(),
         observed.read_write_probe,
     ]
     return [each.silent_ms / 1000 for each in reports if each.failures]

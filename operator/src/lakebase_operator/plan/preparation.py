@@ -10,6 +10,7 @@ from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.roles import pending_entries
 from lakebase_operator.resources.compute import has_scheduled_jobs
 
 
@@ -19,7 +20,8 @@ def first_start(draft: Draft) -> FirstStart | None:
     if not draft.needs_preparation or identity is None or draft.stored.bootstrap.declared:
         return None
     if not draft.is_successor or lender.restore is None:
-        return FirstStart(StartKind.BRANCH, identity.branch)
+        roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
+        return FirstStart(StartKind.BRANCH, identity.branch, without_password=roles)
     last = draft.whole.computes.get(lender.primary)
     primary = lender.primary if last is not None and is_primary(last.now, lender.term) else ""
     kind = StartKind.RESTORE if lender.restore.kind is RestoreKind.RESTORE else StartKind.UNDO
@@ -54,6 +56,7 @@ def note_prepared(draft: Draft, log: Log) -> None:
         not draft.needs_preparation
         or stored.bootstrap.is_prepared
         or not stored.bootstrap.declared
+        or pending_entries(draft)
         or stored.failover is not None
     ):
         return

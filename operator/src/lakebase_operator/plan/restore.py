@@ -16,6 +16,7 @@ from lakebase_operator.plan.detection import fails_to_start
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.kept import keep_states
 from lakebase_operator.plan.membership import has_lenders_members, lent_safekeepers
+from lakebase_operator.plan.pause import pause_poolers
 from lakebase_operator.plan.quorum import Log
 from lakebase_operator.plan.reports import ComputeReport, ShardRange
 from lakebase_operator.plan.resharding import next_free_shard
@@ -117,7 +118,7 @@ def _start(draft: Draft, restore: RestoreState) -> None:
     # A restarted primary gets its lease, and its commits, only when the lease of its earlier process has run out.
     if report is None or report.lease_remaining_ms == 0:
         return
-    if is_primary(report, successor.term) and has_lenders_members(successor, draft.stored):
+    if is_primary(report, successor.term) and has_lenders_members(successor, draft.stored) and pause_poolers(draft):
         _next_phase(draft, restore, RestorePhase.COMMIT)
 
 

@@ -97,7 +97,9 @@ def _refusals(draft: Draft, failover: FailoverState) -> set[str]:
 
 def _wait_for_a_compute(draft: Draft, target: str) -> None:
     """Says that no compute can take over, and adds a spare one if the target is lost or has been silent for long."""
-    draft.wait(f"failover: {target} is gone, and no other compute answers")
+    # A wake grants the term before its compute has started.
+    if not draft.stored.is_waking:
+        draft.wait(f"failover: {target} is gone, and no other compute answers")
     grant, last = grant_of(draft, target), draft.observed.computes.get(target)
     is_hung = last is not None and last.silent_ms >= REPLICA_SILENT_MS_MAX
     if grant is not None and (is_lost(draft, target) or is_hung):

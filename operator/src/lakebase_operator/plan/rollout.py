@@ -30,8 +30,10 @@ from lakebase_operator.plan.disks import has_failed
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.membership import is_disk_lost
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
+from lakebase_operator.plan.pause import pause_poolers
 from lakebase_operator.plan.preparation import holds_jobs, is_sealed
 from lakebase_operator.plan.quorum import Log, is_majority
+from lakebase_operator.plan.resize import resize_in_place
 from lakebase_operator.plan.writer import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.manifest import Manifest
@@ -51,7 +53,9 @@ RESTART_PAUSE_MS_MAX = 30_000
 def roll_out(draft: Draft, log: Log) -> None:
     """Starts the members that do not run, and restarts outdated members one at a time."""
     outdated = [*_safekeepers(draft), *_page_servers(draft), *_computes(draft, log)]
-    compare(draft, outdated)
+    resized = [manifest.name for manifest in outdated if resize_in_place(draft, manifest)]
+    outdated = [manifest for manifest in outdated if manifest.name not in resized]
+    compare(draft, outdated, resized)
     _remove_computes(draft)
     failed = [manifest for manifest in outdated if has_failed(draft, manifest.name)]
     if failed:
@@ -79,7 +83,7 @@ def _safekeepers(draft: Draft) -> list[Manifest]:
     for grant in () if draft.borrows else draft.stored.safekeepers:
         if identity is None or is_disk_lost(draft, grant):
             continue
-        outdated += _ensure(draft, safekeeper(draft.name, identity, grant, draft.site))
+        outdated += keep_member(draft, safekeeper(draft.name, identity, grant, draft.site))
     return outdated
 
 
@@ -94,7 +98,7 @@ def _page_servers(draft: Draft) -> list[Manifest]:
         manifest = page_server_manifest(
             draft.cluster, stored.identity, shard, members, draft.site, reads_backup=reads_backup(draft)
         )
-        manifest = _confined(draft, manifest)
+        manifest = confined(draft, manifest)
         member = draft.observed.members.get(name)
         if member is not None and member.labels.get("generation") != str(shard.generation):
             # The process does not have the granted generation, so it need not wait for its turn to restart.
@@ -103,7 +107,7 @@ def _page_servers(draft: Draft) -> list[Manifest]:
             else:
                 draft.ensure(manifest, abandons_generation=_abandoned_generation(draft, member, shard.generation))
             continue
-        outdated += _ensure(draft, manifest)
+        outdated += keep_member(draft, manifest)
     return outdated
 
 
@@ -148,11 +152,11 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             is_sealed=is_sealed(draft),
             holds_jobs=holds_jobs(draft),
         )
-        outdated += _ensure(draft, _confined(draft, manifest))
+        outdated += keep_member(draft, confined(draft, manifest))
     return outdated
 
 
-def _confined(draft: Draft, manifest: Manifest) -> Manifest:
+def confined(draft: Draft, manifest: Manifest) -> Manifest:
     """The manifest; for a member of a branch with a certificate that is good for that branch only."""
     host = draft.observed.host
     return manifest if host is None else replace(manifest, branch=host.declared.branch)
@@ -166,7 +170,7 @@ def _is_failover_better(draft: Draft, log: Log, name: str) -> bool:
     return name == draft.stored.primary and log.majority_answers() and bool(candidates(draft, excluded={name}))
 
 
-def _ensure(draft: Draft, manifest: Manifest) -> list[Manifest]:
+def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
     """Starts the member or updates its files. Returns `[manifest]` if a running member needs a restart, otherwise `[]`."""
     member = draft.observed.members.get(manifest.name)
     if member is not None and member.start_problem:
@@ -228,10 +232,11 @@ def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
     if first.name == draft.stored.primary and targets:
         if would_return(draft, targets[0].name):
             draft.wait(f"{first.name}: restart waits for a replica on a node that is not cordoned")
-        else:
+        elif pause_poolers(draft):
             record(draft, log, targets[0], FailoverCause.SWITCHOVER)
         return
-    draft.ensure(first)
+    if first.name != draft.stored.primary or pause_poolers(draft):
+        draft.ensure(first)
 
 
 def _in_order(draft: Draft, outdated: list[Manifest], unhealthy: str) -> list[Manifest]:
@@ -308,10 +313,10 @@ def scale_computes(draft: Draft) -> None:
     # Bootstrap does not hold up an adopted lakebase without a primary: all its computes may be lost, so it needs a new one.
     is_ready = stored.bootstrap.declared and draft.has_clients
     is_beginning = not is_ready and (stored.primary != "" or stored.term == 0)
-    if stored.failover is not None or is_beginning:
+    if stored.failover is not None or is_beginning or stored.is_asleep:
         return
-    # With a replica, the restart that ends a seal would be taken for a failure of the primary.
-    wanted = 1 + (draft.spec.compute.replicas if draft.has_clients else 0)
+    # With a replica, the restart that ends a seal would be taken for a failure of the primary. Replicas would also slow a wake.
+    wanted = 1 + (draft.spec.compute.replicas if draft.has_clients and not stored.is_waking else 0)
     present = len(stored.computes)
     lost = [
         (grant, why) for grant in stored.computes if grant.name != stored.primary and (why := _lost(draft, grant.name))
@@ -339,7 +344,7 @@ def _lost(draft: Draft, name: str) -> str:
     """
     if is_lost(draft, name):
         return "its machine does not answer"
-    is_silent = (
-        silent_ms(draft, name) >= REPLICA_SILENT_MS_MAX and current_report(draft, draft.stored.primary) is not None
-    )
+    # A waking lakebase has no primary to compare with, and no other compute.
+    is_in_touch = draft.stored.is_waking or current_report(draft, draft.stored.primary) is not None
+    is_silent = silent_ms(draft, name) >= REPLICA_SILENT_MS_MAX and is_in_touch
     return "its agent does not answer" if is_silent else ""

@@ -135,7 +135,11 @@ def _is_machine_silent(draft: Draft, member: ObservedMember) -> bool:
     beside = [
         observed.safekeepers.get(name) or observed.computes.get(name) or observed.page_servers.get(name)
         for name, other in observed.members.items()
-        if other.machine and other.machine == member.machine and other.running and name != member.name
+        if other.machine
+        and other.machine == member.machine
+        and other.running
+        and name != member.name
+        and name not in observed.doors
     ]
     return bool(beside) and all(each is not None and _is_silent(each) for each in beside)
 

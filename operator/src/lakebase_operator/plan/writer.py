@@ -26,7 +26,8 @@ from lakebase_operator.plan.computes import (
 from lakebase_operator.plan.detection import STARTING, agree, cannot_start, fails_to_start, noticed_ms, signals_of
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.model import RESTORE_REQUESTS, Request, RequestKind
-from lakebase_operator.plan.quorum import Log
+from lakebase_operator.plan.pause import pause_poolers
+from lakebase_operator.plan.quorum import NOBODY, Log
 from lakebase_operator.plan.reports import ComputeRole
 
 SWITCHOVER_LAG_MAX_BYTES = 16 << 20
@@ -39,7 +40,7 @@ _REPLAYED_SOON_MS = 250
 """A replica whose replay lags by no more than this keeps up with the log, although a busy log is always some bytes ahead."""
 _REPLAY_WAIT_MS_MAX = 10_000
 """After this wait a requested switchover counts as urgent. The replica is usually held up by a query, which promotion ends."""
-_PLANNED = (FailoverCause.BOOTSTRAP, FailoverCause.SWITCHOVER, FailoverCause.FENCE_RELEASED)
+_PLANNED = (FailoverCause.BOOTSTRAP, FailoverCause.SWITCHOVER, FailoverCause.FENCE_RELEASED, FailoverCause.WAKE)
 REFUSED = "RequestRefused"
 """Reason of the event that says why a request was not carried out."""
 SPARE_COMPUTES_MAX = 2
@@ -90,6 +91,8 @@ def record(
         predecessors = (*before.predecessors, before.target)
     elif stored.primary != "":
         predecessors = (*stored.unproven, stored.primary)
+    elif cause is FailoverCause.WAKE:
+        predecessors = stored.unproven
     else:
         predecessors = (UNKNOWN_PREDECESSOR,) if log.term > 0 or stored.term > 0 else ()
     term = known_term(stored.term, log.term) + 1
@@ -116,6 +119,8 @@ def record(
             or (before is not None and before.accept_lost_commits),
         ),
     )
+    if cause is FailoverCause.WAKE:
+        return
     draft.event(
         "FailoverStarted",
         f"term {term} goes to {target.name}: {cause.value}" + (f" ({', '.join(signals)})" if signals else ""),
@@ -128,20 +133,31 @@ def known_term(stored_term: int, acceptors_term: int) -> int:
     return max(stored_term, acceptors_term)
 
 
+def is_term_taken(draft: Draft, log: Log) -> bool:
+    """Whether a real writer has the status' term. A fence from before a restore of the status may have arrived late."""
+    return any(it.log.term == draft.stored.term and it.log.writer != NOBODY for it in log.acceptors.values())
+
+
 def _first_writer(draft: Draft, log: Log) -> None:
     """Chooses a writer when there is none: at bootstrap, after a fence, or if the safekeepers' writer is not a known compute."""
-    if not draft.borrows and draft.observed.description is None and _has_other_logs(draft):
-        # A status from a backup may name a state that a restore has fenced since. It must not get a writer again.
+    if not is_known_as_main(draft):
         draft.wait("a term is granted when object storage confirms that this state is the main one")
         return
     is_new = draft.stored.term == 0 and log.term == 0
     cause = FailoverCause.FENCE_RELEASED if draft.stored.is_fenced else FailoverCause.TERM_UNKNOWN
+    if draft.stored.is_waking and draft.stored.is_fenced and not is_term_taken(draft, log):
+        cause = FailoverCause.WAKE
     found = candidates(draft)
     if found:
         record(draft, log, found[0], FailoverCause.BOOTSTRAP if is_new else cause)
     else:
         ends = [f"{member.name}: {member.exit}" for member in draft.observed.members.values() if member.exit]
         draft.wait("a term is granted when a compute answers" + (f" ({'; '.join(sorted(ends))})" if ends else ""))
+
+
+def is_known_as_main(draft: Draft) -> bool:
+    """Whether this state may get a first writer. A status from a backup may name a state that a restore has fenced since."""
+    return draft.borrows or draft.observed.description is not None or not _has_other_logs(draft)
 
 
 def _has_other_logs(draft: Draft) -> bool:
@@ -163,8 +179,12 @@ def _hand_over(draft: Draft, log: Log) -> None:
         if is_leaving(draft, grant.name) or not is_better:
             continue
         if not _missing_bytes(draft, log, grant.name, is_urgent=is_urgent):
-            record(draft, log, grant, FailoverCause.SWITCHOVER)
+            if is_lost(draft, primary) or pause_poolers(draft):
+                record(draft, log, grant, FailoverCause.SWITCHOVER)
             return
+    if is_leaving(draft, primary):
+        # No replica can take over, so the poolers' clients wait for the next primary.
+        pause_poolers(draft)
 
 
 def _has_failed(draft: Draft, name: str) -> bool:
@@ -196,6 +216,9 @@ def _take_up_request(draft: Draft, log: Log) -> None:
     stored = draft.stored
     if request.mistake:
         refuse(draft, request, request.mistake)
+        return
+    if draft.spec.compute.sleep_after is not None and len(stored.computes) <= draft.spec.compute.replicas:
+        draft.wait(f"{request.kind.value}: waits for the replicas, which are added after a wake")
         return
     if request.to and grant_of(draft, request.to) is None:
         names = ", ".join(grant.name for grant in stored.computes)
@@ -230,7 +253,8 @@ def _take_up_request(draft: Draft, log: Log) -> None:
     if behind:
         draft.wait(f"{what}: waits for {target.name}, which is {behind >> 20} MiB behind")
         return
-    record(draft, log, target, FailoverCause.SWITCHOVER, request=request)
+    if pause_poolers(draft):
+        record(draft, log, target, FailoverCause.SWITCHOVER, request=request)
 
 
 def refuse(draft: Draft, request: Request, why: str) -> None:

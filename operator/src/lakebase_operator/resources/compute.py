@@ -108,7 +108,7 @@ def compute(
     text = "\n".join([*before, _parameters({**fixed, **derived}), *taken_over, *behind, *changing])
     access = {
         "pg_hba.conf": hba(cluster, site, lacks_operator=lacks_operator, is_sealed=is_sealed),
-        "pg_ident.conf": ident(site),
+        "pg_ident.conf": ident(site, cluster),
     }
     files = {"compute.toml": text, **access}
     return Manifest(

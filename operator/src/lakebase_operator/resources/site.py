@@ -59,6 +59,8 @@ class Place:
     authority: str
     handover_dir: str = ""
     """Directory of the socket on which a compute receives connections from a forwarder; empty if there is no forwarder."""
+    password_file: str = ""
+    """For a pooler: the file with the password of its role; empty if it logs in with its certificate."""
 
     def address(self, port: Port) -> str:
         """Returns the `host:port` that other members connect to."""

@@ -1,0 +1,118 @@
+"""Poolers as members, and their pause around planned changes of the primary."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from control_plane.branching.walk import ready, until
+from control_plane.clients import ClientWorld
+from control_plane.clusters import demo
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.status import RestorePhase
+from lakebase_operator.plan.client_model import DoorReport, PoolerReport, PoolerState
+from lakebase_operator.plan.cluster import plan
+from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
+from lakebase_operator.plan.pause import PAUSE_MS_MAX, WAIT_MS_MAX
+from lakebase_operator.plan.reports import LastReport
+
+CHANGES: dict[str, Callable[[ClientWorld], None]] = {
+    "switchover": lambda world: setattr(world, "request", Request("r", RequestKind.SWITCHOVER)),
+    "cordon": lambda world: setattr(world.agents["demo-0"], "is_cordoned", True),
+    "eviction": lambda world: setattr(world.agents["demo-0"], "leaves_at_ms", world.now + 3000),
+    "setting": lambda world: world.declare(postgres={"parameters": {"max_connections": "200"}}),
+}
+
+
+def is_paused(world: ClientWorld) -> bool:
+    """Whether every pooler holds new transactions."""
+    return bool(world.doors) and all(door.pause for door in world.doors.values())
+
+
+@pytest.mark.parametrize("has_forwarder", [True, False])
+@pytest.mark.parametrize(("change", "replicas"), [*((name, 1) for name in CHANGES), ("setting", 0), ("eviction", 0)])
+def test_a_planned_change_happens_within_a_pause(change: str, replicas: int, has_forwarder: bool) -> None:
+    """The primary serves until the last transaction has ended, and the poolers resume only when the next one serves."""
+    world = ClientWorld(has_forwarder=has_forwarder, pooler={}, compute={"replicas": replicas})
+    primary, busy = world.agents["demo-0"], world.doors["demo-pooler-0"]
+    before, busy.has_transaction = (world.status.term, primary.instance), True
+    CHANGES[change](world)
+    world.until("pausing for a while", lambda: is_paused(world) and world.now > busy.paused_ms + 500)
+    assert (world.status.term, primary.instance) == before
+    busy.has_transaction = False
+    world.until("resumed", lambda: not is_paused(world))
+    assert (world.status.term, primary.instance) != before
+    assert world.agents[world.endpoints.read_write].role == "primary"
+    world.settle()
+    assert world.status.pause is None
+
+
+def test_the_switch_of_a_restore_waits_for_the_pause() -> None:
+    """Clients go on with the old state until then, so it is a planned change."""
+    doors = {"demo-pooler-0": LastReport(DoorReport(pooler=PoolerReport(PoolerState.SERVING)))}
+    pooled, instead = demo(compute={"replicas": 1}, pooler={}), list[Plan]()
+
+    def also_with_a_pooler(cluster: LakebaseCluster, observed: Observed) -> Plan:
+        decided = plan(cluster, observed)
+        if decided.status.restore is not None and decided.status.restore.phase is RestorePhase.COMMIT:
+            instead.append(plan(pooled, replace(observed, doors=doors)))
+        return decided
+
+    world = ready(also_with_a_pooler)
+    world.ask(RequestKind.RESTORE, format_lsn(Lsn(world.storage.data[world.storage.list.main].end - 1)))
+    until(world, lambda: bool(instead))
+    status = instead[0].status
+    assert status.pause is not None
+    assert status.restore is not None
+    assert status.restore.phase is RestorePhase.START
+
+
+def test_a_long_transaction_delays_a_change_for_a_bounded_time() -> None:
+    """All other clients wait meanwhile."""
+    world = ClientWorld(pooler={})
+    world.doors["demo-pooler-1"].has_transaction, began_ms = True, world.now
+    CHANGES["switchover"](world)
+    world.until("begun", lambda: world.status.failover, ticks=5)
+    assert WAIT_MS_MAX <= world.now - began_ms <= WAIT_MS_MAX + 500
+
+
+def test_the_pause_of_a_stuck_change_is_renewed_and_then_ends() -> None:
+    """Clients then get the door's reason instead of waiting for ever."""
+    world = ClientWorld(pooler={})
+    began_ms = world.now
+    CHANGES["switchover"](world)
+    world.until("begun", lambda: world.status.failover)
+    world.operators[0].cut_off |= set(world.acceptors)
+    world.until("resumed", lambda: not is_paused(world), ticks=20)
+    assert PAUSE_MS_MAX <= world.now - began_ms <= PAUSE_MS_MAX + 2000
+
+
+@pytest.mark.parametrize("mode", ["transaction", "session"])
+def test_neither_a_failover_nor_session_mode_waits_for_a_pause(mode: str) -> None:
+    """A dead primary ends no transaction, and sessions do not end at all."""
+    world = ClientWorld(pooler={"mode": mode})
+    if mode == "session":
+        CHANGES["switchover"](world)
+    else:
+        world.agents["demo-0"].kill(world.now)
+    world.until("begun", lambda: world.status.failover)
+    assert world.status.pause is None
+    world.settle()
+
+
+def test_poolers_follow_the_spec_and_restart_one_at_a_time() -> None:
+    """Other parameters restart none, since a restart breaks its clients' connections."""
+    world = ClientWorld(pooler={"instances": 3})
+    started_ms = world.now
+    world.declare(pooler={"instances": 2, "parameters": {"default_pool_size": "5"}})
+    world.settle()
+    assert [door.since_ms < started_ms for door in world.doors.values()] == [True, True]
+    world.revisions |= dict.fromkeys(world.doors, "other pod")
+    world.settle()
+    first, second = (door.since_ms for door in world.doors.values())
+    assert started_ms < first < second
+    assert (world.status.members.poolers, world.status.not_in_force) == ("2/2", ())
+    world.declare(pooler=None)
+    world.settle()
+    assert (world.doors, world.status.members.poolers) == ({}, None)

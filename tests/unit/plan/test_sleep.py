@@ -1,0 +1,224 @@
+"""When a lakebase falls asleep, what wakes it, and what its status says meanwhile."""
+
+from collections.abc import Callable
+from dataclasses import replace
+
+import pytest
+
+from control_plane.branching.walk import ready, until
+from control_plane.clients import CLIENT_ACTS, SLEEPY, ClientWorld, run
+from control_plane.clusters import demo
+from control_plane.scenes import acts, conditions, look, with_commit, without_safekeepers
+from control_plane.walk import draw
+from lakebase_operator.api.client_status import SleepPhase
+from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.status import FailoverCause
+from lakebase_operator.plan.activity import activity_age_ms_max, uses
+from lakebase_operator.plan.branching import committed_now
+from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions, SetRoute
+from lakebase_operator.plan.cluster import plan
+from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.model import Fence, Observed, Plan, RemoveMember, Request, RequestKind
+from lakebase_operator.plan.quorum import NOBODY, observe_log
+from lakebase_operator.plan.reports import LastReport
+
+BOTH_PLATFORMS = pytest.mark.parametrize("has_forwarder", [True, False])
+
+
+def asleep(*, has_forwarder: bool = False) -> ClientWorld:
+    """A sleeping lakebase that declares one replica."""
+    world = ClientWorld(has_forwarder=has_forwarder, compute=SLEEPY)
+    world.fall_asleep()
+    return world
+
+
+def closed() -> ClientWorld:
+    """An idle lakebase whose endpoints have just been pointed at the door."""
+    world = ClientWorld(compute=SLEEPY)
+    world.tick(100)
+    world.until("closed", lambda: world.status.sleep and world.status.sleep.phase is SleepPhase.CLOSED)
+    return world
+
+
+@pytest.mark.parametrize(
+    ("report", "reasons"),
+    [
+        (ActivityReport(5000, recent=(RecentUse("app", 5000),)), []),
+        (ActivityReport(5000, (Sessions("monitor", "client"),), (RecentUse("monitor", 0),)), []),
+        (ActivityReport(4999), ["RecentlyStarted"]),
+        (ActivityReport(5000, recent=(RecentUse("", 4999),)), ["InUse"]),
+        (ActivityReport(5000, (Sessions("app", "client"),)), ["OpenSessions"]),
+        (ActivityReport(5000, (Sessions("monitor", "replication"),)), ["Replication"]),
+        (ActivityReport(5000, (Sessions("", "vacuum"),)), ["BackgroundWork"]),
+        (ActivityReport(5000, subscriptions=1), ["Subscription"]),
+        (ActivityReport(5000, scheduled_jobs=1), ["ScheduledJobs"]),
+        (ActivityReport(5000, needs_vacuum=("app",)), ["VacuumNeeded"]),
+    ],
+)
+def test_any_compute_in_use_is_a_reason_to_stay_awake(report: ActivityReport, reasons: list[str]) -> None:
+    """Only ordinary sessions of monitoring roles do not count."""
+    assert [use.reason for use in uses([ActivityReport(9000), report], 5000, ["monitor"])] == reasons
+
+
+def test_a_lakebase_without_sleep_after_gets_no_door_and_no_polls() -> None:
+    """An upgrade of the operator must not change it."""
+    world = ClientWorld()
+    assert not world.doors
+    assert activity_age_ms_max(world.cluster.spec, world.status) is None
+    assert not {"Asleep", "Pooler"} & {condition.type for condition in world.status.conditions}
+
+
+@BOTH_PLATFORMS
+def test_sleep_and_wake_are_healthy_and_quiet(has_forwarder: bool) -> None:
+    """A preview database does this dozens of times a day, and must neither raise alerts nor displace records of failures."""
+    world = asleep(has_forwarder=has_forwarder)
+    for _ in range(2):
+        assert (world.status.phase, world.status.not_in_force, world.status.waiting) == ("Asleep", (), ())
+        assert not plan(world.cluster, look(world)).steps
+        world.waiting = 100
+        world.until("a primary", lambda: world.status.primary or not world.status.holds("Ready"))
+        assert (list(world.agents), world.status.holds("Ready")) == (["demo-0"], True)
+        world.until("a replica", lambda: world.status.replicas == 1)
+        world.fall_asleep()
+    assert [record.cause for record in world.status.failovers] == [FailoverCause.WAKE, FailoverCause.BOOTSTRAP]
+    assert not [event for event in world.events if event.warning or event.reason.startswith("Failover")]
+
+
+@BOTH_PLATFORMS
+def test_only_one_machine_takes_a_removed_primary_as_ended(has_forwarder: bool) -> None:
+    """A pod that was deleted by force may still answer reads, so its lease has to run out."""
+    world = asleep(has_forwarder=has_forwarder)
+    world.connect()
+    assert world.agents["demo-0"].predecessor_ended == has_forwarder
+
+
+def test_the_primary_stops_before_it_is_fenced() -> None:
+    """Without its shutdown checkpoint the next compute would replay WAL while the client waits."""
+    world = closed()
+    world.until("the term given up", lambda: world.status.is_asleep, ticks=10)
+    assert {type(step) for step in acts(plan(world.cluster, look(world)))} == {RemoveMember}
+    world.now += 16_000
+    assert {type(step) for step in acts(plan(world.cluster, look(world)))} == {RemoveMember, Fence}
+    assert not acts(plan(world.cluster, without_safekeepers(look(world), 2)))
+
+
+def test_a_session_that_slips_in_while_the_endpoints_close_keeps_its_compute() -> None:
+    """Nodes follow the endpoints late."""
+    world = closed()
+    term, began_ms = world.status.term, world.now
+    world.until("a second later", lambda: world.now > began_ms + 1000)
+    world.sessions = (Sessions("app", "client"),)
+    world.settle()
+    assert (world.status.term, world.status.sleep) == (term, None)
+    assert world.status.reason("OpenSessions")
+
+
+def test_only_fresh_reports_of_all_computes_let_it_fall_asleep() -> None:
+    """An older report does not show a client that came since."""
+    world = closed()
+    world.tick(50)
+    observed = look(world)
+    stale = {**observed.activities, "demo-1": replace(observed.activities["demo-1"], age_ms=100)}
+    assert plan(world.cluster, observed).status.is_asleep
+    assert not plan(world.cluster, replace(observed, activities=stale)).status.is_asleep
+
+
+def test_it_stays_awake_with_an_older_engine_or_without_a_door() -> None:
+    """The first cannot say that it is idle, and the second could not be woken."""
+    world = ClientWorld(compute=SLEEPY)
+    world.tick(100)
+    observed = look(world)
+    for lacking, reason in (
+        (replace(observed, activities={}), "ActivityUnknown"),
+        (replace(observed, doors={}), "NoDoor"),
+    ):
+        decided = plan(world.cluster, lacking)
+        assert (decided.status.sleep, conditions(decided)["Asleep"].reason) == (None, reason)
+
+
+CAUSES: dict[str, Callable[[ClientWorld], None]] = {
+    "sleepAfter": lambda world: world.declare(compute={}),
+    "safekeepers": lambda world: world.declare(safekeepers={"count": 5}),
+    "page servers": lambda world: world.declare_shards(2),
+    "users": lambda world: world.declare(roles=[{"name": "reader"}]),
+    "demo-door-0": lambda world: world.operators[0].cut_off.add("demo-door-0"),
+}
+
+
+@pytest.mark.parametrize("cause", CAUSES)
+def test_what_needs_a_primary_wakes_it(cause: str) -> None:
+    """The event names the cause."""
+    world = asleep()
+    CAUSES[cause](world)
+    world.until("a primary", lambda: world.status.primary, ticks=20)
+    assert [cause in event.message for event in world.events if event.reason == "Waking"] == [True]
+
+
+def test_a_switchover_waits_for_the_replicas_of_a_woken_lakebase() -> None:
+    """Right after the wake there is no replica, which is no reason to refuse."""
+    world = asleep()
+    world.request = Request("r", RequestKind.SWITCHOVER)
+    world.until("switched", lambda: world.status.primary == "demo-1")
+
+
+@pytest.mark.parametrize("replicas", [0, 3])
+def test_scaling_does_not_wake_it(replicas: int) -> None:
+    """Tools that scale down for the night would otherwise start a compute."""
+    world = asleep()
+    world.declare(compute={**SLEEPY, "replicas": replicas})
+    assert not plan(world.cluster, look(world)).steps
+
+
+def test_a_branch_needs_no_wake_unless_the_safekeepers_forgot_the_last_commit() -> None:
+    """A branch or a backup at an earlier position would lack acknowledged commits."""
+    world = asleep()
+    observed = look(world)
+    log = observe_log(observed, world.status.identity, world.status.membership)
+    assert committed_now(Draft(world.cluster, observed), log) == max(end for end, _ in world.acknowledged.values())
+    assert plan(world.cluster, with_commit(observed, 1)).status.is_waking
+
+
+def test_a_branch_of_a_sleeping_lakebase_starts_and_then_sleeps_too() -> None:
+    """Regression: the inherited `sleepAfter` was parsed a second time, and no such branch started."""
+
+    def unused(cluster: LakebaseCluster, observed: Observed) -> Plan:
+        idle = dict.fromkeys(observed.computes, LastReport(ActivityReport(9000)))
+        return plan(cluster, replace(observed, activities=idle))
+
+    world = ready(unused)
+    world.site.forwarder = "127.0.0.1:5432"
+    world.declare(compute=demo(compute=SLEEPY).spec.compute)
+    until(world, lambda: world.host.status.holds("Asleep"))
+    branch = world.declare_branch("preview")
+    until(world, lambda: branch.status.holds("Asleep"))
+    assert "Waking" not in world.events
+
+
+def test_a_compute_that_cannot_start_is_named_to_clients_and_in_the_status() -> None:
+    """A client's error is often all that its developer sees."""
+    world = asleep()
+    world.waiting = 1
+    world.until("a pod", lambda: world.agents)
+    observed = look(world)
+    members = {**observed.members, "demo-0": replace(observed.members["demo-0"], start_problem="no such image")}
+    decided = plan(world.cluster, replace(observed, members=members, computes={}, now_ms=world.now + 11_000))
+    assert [step.route.why for step in decided.steps if isinstance(step, SetRoute)] == ["demo-0: no such image"]
+    assert conditions(decided)["Ready"].reason == "CannotWake"
+
+
+def test_the_door_stays_while_it_relays_connections() -> None:
+    """The clients that woke the lakebase are connected through the door."""
+    world = asleep()
+    world.doors["demo-door-0"].connections = 1
+    world.declare(compute={})
+    world.settle()
+    world.doors["demo-door-0"].connections = 0
+    world.settle()
+    assert not world.doors
+
+
+@BOTH_PLATFORMS
+def test_no_walk_through_sleep_loses_a_commit_or_gets_stuck(has_forwarder: bool) -> None:
+    """Two operators, late calls, restored statuses and failing members meet every phase of sleep and of a pause."""
+    worlds = [run(draw(seed, 60, CLIENT_ACTS), has_forwarder=has_forwarder) for seed in range(12)]
+    assert sum(writer == NOBODY for world in worlds for _, writer in world.recorded) > 1.5 * len(worlds)
