@@ -240,6 +240,208 @@ spec:
                   rule: '!has(self.restore) || !(has(self.initdb) || has(self.__import__))'
                 default:
                   initdb: {}
+              roles:
+                description: PostgreSQL roles. An entry is applied when it or its Secret changes, and after a restore.
+                items:
+                  description: A PostgreSQL role. Attributes that are left out get their defaults, also in a role that exists already.
+                  properties:
+                    name:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: 'PostgreSQL or the operator uses this name: write another'
+                        rule: '!(self in [''postgres'', ''public'', ''none'']) && !self.startsWith(''pg_'') && !self.startsWith(''lakebase_'')'
+                    ensure:
+                      description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object as
+                        it is.'
+                      enum:
+                      - present
+                      - absent
+                      type: string
+                      default: present
+                    login:
+                      type: boolean
+                    superuser:
+                      type: boolean
+                    createdb:
+                      type: boolean
+                    createrole:
+                      type: boolean
+                    inherit:
+                      type: boolean
+                      default: true
+                    replication:
+                      type: boolean
+                    bypassrls:
+                      type: boolean
+                    connectionLimit:
+                      description: '-1: no limit.'
+                      maximum: 2147483647
+                      minimum: -1
+                      type: integer
+                      format: int64
+                      default: -1
+                    inRoles:
+                      description: The roles that this one is a member of. Other memberships are revoked, except those with the ADMIN
+                        option.
+                      items:
+                        maxLength: 63
+                        minLength: 1
+                        type: string
+                      maxItems: 100
+                      type: array
+                    validUntil:
+                      description: 'When the password expires, as in `2027-06-30T00:00:00Z`. Empty: never.'
+                      type: string
+                    comment:
+                      maxLength: 1000
+                      type: string
+                    passwordSecret:
+                      description: 'Unset: the password stays as it is.'
+                      properties:
+                        name:
+                          maxLength: 200
+                          pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                          type: string
+                      required:
+                      - name
+                      type: object
+                    disablePassword:
+                      description: Removes the password.
+                      type: boolean
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: write either passwordSecret or disablePassword, not both
+                    rule: '!(has(self.passwordSecret) && self.disablePassword)'
+                maxItems: 100
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+              databases:
+                description: Databases besides that of `bootstrap`, which may have an entry, too.
+                items:
+                  description: A PostgreSQL database.
+                  properties:
+                    name:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: 'PostgreSQL or the operator uses this name: write another'
+                        rule: '!(self in [''postgres'', ''template0'', ''template1''])'
+                    ensure:
+                      description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object as
+                        it is.'
+                      enum:
+                      - present
+                      - absent
+                      type: string
+                      default: present
+                    owner:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    connectionLimit:
+                      description: '-1: no limit.'
+                      maximum: 2147483647
+                      minimum: -1
+                      type: integer
+                      format: int64
+                      default: -1
+                    template:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                      description: 'Read only when the database is created. Unset: `template1`, or `template0` with `encoding` or `locale`.'
+                    encoding:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                      description: Read only when the database is created.
+                    locale:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                      description: Read only when the database is created.
+                    schemas:
+                      items:
+                        description: A schema. Only an empty one is dropped.
+                        properties:
+                          name:
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          ensure:
+                            description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object
+                              as it is.'
+                            enum:
+                            - present
+                            - absent
+                            type: string
+                            default: present
+                          owner:
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                            description: 'Unset: the owner of the database.'
+                        required:
+                        - name
+                        type: object
+                      maxItems: 100
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
+                    extensions:
+                      description: Created in this order, and dropped in the reverse order.
+                      items:
+                        description: An extension that the computes' PostgreSQL has. It is dropped only if nothing depends on it.
+                        properties:
+                          name:
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                          ensure:
+                            description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object
+                              as it is.'
+                            enum:
+                            - present
+                            - absent
+                            type: string
+                            default: present
+                          version:
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                            description: 'Unset: the default version at its creation, and no update later.'
+                          schema:
+                            maxLength: 63
+                            minLength: 1
+                            type: string
+                            description: 'Unset: it is created in the schema that it demands, or else in `public`.'
+                        required:
+                        - name
+                        type: object
+                      maxItems: 100
+                      type: array
+                      x-kubernetes-list-map-keys:
+                      - name
+                      x-kubernetes-list-type: map
+                  required:
+                  - name
+                  type: object
+                  x-kubernetes-validations:
+                  - message: write the role that is to own the database as owner
+                    rule: has(self.owner) || self.ensure == 'absent'
+                maxItems: 100
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
               compute:
                 description: 'The computes: one primary and its read replicas.'
                 properties:
@@ -315,12 +517,117 @@ spec:
                     type: object
                     default:
                       size: 10Gi
+                  sleepAfter:
+                    maxLength: 15
+                    pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
+                    type: string
+                    description: 'The computes are removed when the database was unused for this long, such as `10min`. The next connection
+                      starts one, and waits for it. Unset: never.'
+                    x-kubernetes-validations:
+                    - message: write at least 5s, or leave it out for never
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] >= 5000'
+                  monitoringRoles:
+                    description: Roles whose sessions do not keep the lakebase awake. Their connections still wake it.
+                    items:
+                      maxLength: 63
+                      minLength: 1
+                      type: string
+                    maxItems: 100
+                    type: array
                 type: object
                 x-kubernetes-validations:
                 - message: 'one query may need more than that at once: write at least cache: {size: 16Mi}'
                   rule: '!has(self.cache) || (type(self.cache.size) == int ? double(self.cache.size) : quantity(self.cache.size).asApproximateFloat())
                     >= double(16777216)'
                 default: {}
+              pooler:
+                description: PgBouncer in front of the primary. Its clients wait through planned changes of the primary, instead of
+                  failing.
+                properties:
+                  instances:
+                    description: Number of pods. One machine runs one process.
+                    maximum: 16
+                    minimum: 1
+                    type: integer
+                    format: int64
+                    default: 2
+                  mode:
+                    description: With `session`, clients keep their session's state, and lose their connection when the primary changes.
+                    enum:
+                    - transaction
+                    - session
+                    type: string
+                    default: transaction
+                  parameters:
+                    additionalProperties:
+                      type: string
+                    description: Settings of PgBouncer; write each value as a string. A change needs no restart.
+                    maxProperties: 41
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'a setting that docs/pooler.md does not list: leave it out'
+                      rule: self.all(name, name in ['application_name_add_host', 'autodb_idle_timeout', 'cancel_wait_timeout', 'client_idle_timeout',
+                        'client_login_timeout', 'client_tls_sslmode', 'default_pool_size', 'idle_transaction_timeout', 'ignore_startup_parameters',
+                        'log_connections', 'log_disconnections', 'log_pooler_errors', 'log_stats', 'max_client_conn', 'max_db_client_connections',
+                        'max_db_connections', 'max_packet_size', 'max_prepared_statements', 'max_user_client_connections', 'max_user_connections',
+                        'min_pool_size', 'query_timeout', 'query_wait_notify', 'query_wait_timeout', 'reserve_pool_size', 'reserve_pool_timeout',
+                        'server_check_delay', 'server_check_query', 'server_fast_close', 'server_idle_timeout', 'server_lifetime', 'server_reset_query',
+                        'server_reset_query_always', 'server_round_robin', 'stats_period', 'tcp_keepalive', 'tcp_keepcnt', 'tcp_keepidle',
+                        'tcp_keepintvl', 'tcp_user_timeout', 'transaction_timeout'])
+                  resources:
+                    description: Resource requests and limits of the container, as in a pod.
+                    properties:
+                      requests:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                      limits:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                    type: object
+                  image:
+                    description: 'An image of the operator, which has PgBouncer, on Kubernetes. Empty: the operator''s own when the
+                      pod is created.'
+                    type: string
+                type: object
               safekeepers:
                 description: The safekeepers, which store the WAL. A commit is durable when a majority of them has it.
                 properties:
@@ -355,12 +662,12 @@ spec:
                     description: A safekeeper that has not answered for this long is replaced. On Kubernetes the replacement needs a
                       node without another safekeeper.
                     maxLength: 15
-                    pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                    pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
                     type: string
                     x-kubernetes-validations:
                     - message: 'each restart of a node would cost a copy of the log: write at least 1min'
-                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        >= 60000'
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] >= 60000'
                     default: 10min
                   resources:
                     description: Resource requests and limits of the container, as in a pod.
@@ -670,21 +977,29 @@ spec:
                     type: object
                   renewAfter:
                     maxLength: 15
-                    pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                    pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
                     type: string
                     description: 'For a bucket with Object Lock: a layer is copied again when its copy has this age, such as `20d`,
                       which renews its lock.'
                     x-kubernetes-validations:
                     - message: write whole days, 1d to 3650d
-                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        >= 86400000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'':
-                        86400000}[self.find(''[a-z]+$'')] <= 315360000000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000,
-                        ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')] % 86400000 == 0'
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] >= 86400000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'':
+                        60000, ''m'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')] <= 315360000000 && int(self.find(''^[0-9]+''))
+                        * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
+                        % 86400000 == 0'
                   prune:
                     description: 'False for keys that cannot delete: backups that are not kept then stay until `lakebase backup prune`
                       removes them.'
                     type: boolean
                     default: true
+                  maxRateMib:
+                    maximum: 1000000
+                    minimum: 1
+                    type: integer
+                    description: 'The most MiB that a backup copies each second, on average. Without it: 40 on one machine, where commits
+                      use the same disk, and no limit on Kubernetes.'
+                    format: int64
                 required:
                 - to
                 type: object
@@ -693,15 +1008,15 @@ spec:
                 properties:
                   history:
                     maxLength: 15
-                    pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                    pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
                     type: string
                     description: 'Every moment of this period, such as `7d`, stays readable. `status.history` has its cost. Unset: only
                       `historySize` counts.'
                     x-kubernetes-validations:
                     - message: write 1s to 3650d
-                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        <= 315360000000'
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'':
+                        60000, ''m'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')] <= 315360000000'
                   historySize:
                     description: Every position within this many bytes of recent WAL stays readable, however old it is. Object storage
                       keeps that WAL, too.
@@ -714,13 +1029,13 @@ spec:
                   undoFor:
                     description: How long the state before a restore is kept. A change applies to later restores.
                     maxLength: 15
-                    pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                    pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
                     type: string
                     x-kubernetes-validations:
                     - message: write 1s to 3650d
-                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        <= 315360000000'
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'':
+                        60000, ''m'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')] <= 315360000000'
                     default: 1d
                 type: object
                 default:
@@ -732,15 +1047,15 @@ spec:
                   detection:
                     description: How long two independent signals must agree that the primary is gone before a failover begins.
                     maxLength: 15
-                    pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                    pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
                     type: string
                     x-kubernetes-validations:
                     - message: 'every hiccup would be a failover: write at least 500ms'
-                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        >= 500'
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] >= 500'
                     - message: 'that is no failover: write at most 10min'
-                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                        <= 600000'
+                      rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                        86400000}[self.find(''[a-z]+$'')] <= 600000'
                     default: 1500ms
                 type: object
                 default:
@@ -774,6 +1089,23 @@ spec:
                     default: {}
                   ro:
                     description: The Kubernetes Service of an endpoint.
+                    properties:
+                      type:
+                        description: Type of the Kubernetes Service.
+                        enum:
+                        - ClusterIP
+                        - NodePort
+                        - LoadBalancer
+                        type: string
+                        default: ClusterIP
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        type: object
+                    type: object
+                    default: {}
+                  pooler:
+                    description: Only with `spec.pooler`.
                     properties:
                       type:
                         description: Type of the Kubernetes Service.
@@ -863,6 +1195,40 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                     type: object
+                  pooler:
+                    properties:
+                      metadata:
+                        properties:
+                          labels:
+                            additionalProperties:
+                              type: string
+                            type: object
+                          annotations:
+                            additionalProperties:
+                              type: string
+                            type: object
+                        type: object
+                      spec:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
+                  door:
+                    properties:
+                      metadata:
+                        properties:
+                          labels:
+                            additionalProperties:
+                              type: string
+                            type: object
+                          annotations:
+                            additionalProperties:
+                              type: string
+                            type: object
+                        type: object
+                      spec:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
                 type: object
             required:
             - objectStorage
@@ -915,7 +1281,7 @@ spec:
                 type: integer
                 format: int64
               fencedTerm:
-                description: The last term that was granted to no writer, because `spec.fenced` was true.
+                description: The last term that was granted to no writer, because `spec.fenced` was true or the lakebase fell asleep.
                 type: integer
                 format: int64
               primary:
@@ -1288,6 +1654,33 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
+              entries:
+                items:
+                  description: What became of a declared role or database.
+                  properties:
+                    entry:
+                      description: '`role NAME` or `database NAME`.'
+                      type: string
+                    digest:
+                      description: Digest of the entry that was applied last. Empty while a change is being applied.
+                      type: string
+                    passwordVersion:
+                      description: The version of the Secret or file that was applied last. It is not derived from the password.
+                      type: string
+                    problem:
+                      type: string
+                    failures:
+                      description: Failed attempts in a row.
+                      type: integer
+                      format: int64
+                    failedMs:
+                      description: Unix time of the last failed attempt, in milliseconds.
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+                description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
               observedGeneration:
                 type: integer
                 format: int64
@@ -1390,6 +1783,9 @@ spec:
                     type: string
                   replicas:
                     type: string
+                  poolers:
+                    type: string
+                    description: Only with `spec.pooler`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               replicas:
@@ -1812,7 +2208,8 @@ spec:
                         type: integer
                         format: int64
                       fencedTerm:
-                        description: The last term that was granted to no writer, because `spec.fenced` was true.
+                        description: The last term that was granted to no writer, because `spec.fenced` was true or the lakebase fell
+                          asleep.
                         type: integer
                         format: int64
                       primary:
@@ -2188,6 +2585,33 @@ spec:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
+                      entries:
+                        items:
+                          description: What became of a declared role or database.
+                          properties:
+                            entry:
+                              description: '`role NAME` or `database NAME`.'
+                              type: string
+                            digest:
+                              description: Digest of the entry that was applied last. Empty while a change is being applied.
+                              type: string
+                            passwordVersion:
+                              description: The version of the Secret or file that was applied last. It is not derived from the password.
+                              type: string
+                            problem:
+                              type: string
+                            failures:
+                              description: Failed attempts in a row.
+                              type: integer
+                              format: int64
+                            failedMs:
+                              description: Unix time of the last failed attempt, in milliseconds.
+                              type: integer
+                              format: int64
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                        description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   startedMs:
@@ -2302,6 +2726,30 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
+              sleep:
+                description: Absent while the lakebase is awake; the condition `Asleep` then says why.
+                properties:
+                  phase:
+                    description: How far a lakebase is on its way into sleep, or out of it.
+                    type: string
+                  sinceMs:
+                    description: When the phase began, as Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                  commitLsn:
+                    description: 'In the phase `asleep`: the last commit before the computes were removed.'
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              pause:
+                description: The poolers hold new transactions, because the primary is about to change or restart.
+                properties:
+                  startedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             type: object
             x-kubernetes-preserve-unknown-fields: true
         x-kubernetes-validations:

@@ -46,15 +46,15 @@ spec:
                 type: string
               expiresAfter:
                 maxLength: 15
-                pattern: ^([0-9]{1,12})(ms|s|min|h|d)$
+                pattern: ^([0-9]{1,12})(ms|s|min|m|h|d)$
                 type: string
                 description: 'The branch''s data and members are removed this long after it was declared. It can change until then.
                   Unset: never.'
                 x-kubernetes-validations:
                 - message: write 1s to 3650d, or leave it out for never
-                  rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                    >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')]
-                    <= 315360000000'
+                  rule: 'int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000, ''m'': 60000, ''h'': 3600000, ''d'':
+                    86400000}[self.find(''[a-z]+$'')] >= 1000 && int(self.find(''^[0-9]+'')) * {''ms'': 1, ''s'': 1000, ''min'': 60000,
+                    ''m'': 60000, ''h'': 3600000, ''d'': 86400000}[self.find(''[a-z]+$'')] <= 315360000000'
               onCreateSQL:
                 description: SQL statements that the superuser runs once in the lakebase's declared database, before any client can
                   connect.
@@ -247,6 +247,23 @@ spec:
                         type: object
                     type: object
                     default: {}
+                  pooler:
+                    description: Only with `spec.pooler`.
+                    properties:
+                      type:
+                        description: Type of the Kubernetes Service.
+                        enum:
+                        - ClusterIP
+                        - NodePort
+                        - LoadBalancer
+                        type: string
+                        default: ClusterIP
+                      annotations:
+                        additionalProperties:
+                          type: string
+                        type: object
+                    type: object
+                    default: {}
                 type: object
                 default: {}
             required:
@@ -300,7 +317,7 @@ spec:
                 type: integer
                 format: int64
               fencedTerm:
-                description: The last term that was granted to no writer, because `spec.fenced` was true.
+                description: The last term that was granted to no writer, because `spec.fenced` was true or the lakebase fell asleep.
                 type: integer
                 format: int64
               primary:
@@ -673,6 +690,33 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
+              entries:
+                items:
+                  description: What became of a declared role or database.
+                  properties:
+                    entry:
+                      description: '`role NAME` or `database NAME`.'
+                      type: string
+                    digest:
+                      description: Digest of the entry that was applied last. Empty while a change is being applied.
+                      type: string
+                    passwordVersion:
+                      description: The version of the Secret or file that was applied last. It is not derived from the password.
+                      type: string
+                    problem:
+                      type: string
+                    failures:
+                      description: Failed attempts in a row.
+                      type: integer
+                      format: int64
+                    failedMs:
+                      description: Unix time of the last failed attempt, in milliseconds.
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+                description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
               observedGeneration:
                 type: integer
                 format: int64
@@ -775,6 +819,9 @@ spec:
                     type: string
                   replicas:
                     type: string
+                  poolers:
+                    type: string
+                    description: Only with `spec.pooler`.
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               replicas:
@@ -1197,7 +1244,8 @@ spec:
                         type: integer
                         format: int64
                       fencedTerm:
-                        description: The last term that was granted to no writer, because `spec.fenced` was true.
+                        description: The last term that was granted to no writer, because `spec.fenced` was true or the lakebase fell
+                          asleep.
                         type: integer
                         format: int64
                       primary:
@@ -1573,6 +1621,33 @@ spec:
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
+                      entries:
+                        items:
+                          description: What became of a declared role or database.
+                          properties:
+                            entry:
+                              description: '`role NAME` or `database NAME`.'
+                              type: string
+                            digest:
+                              description: Digest of the entry that was applied last. Empty while a change is being applied.
+                              type: string
+                            passwordVersion:
+                              description: The version of the Secret or file that was applied last. It is not derived from the password.
+                              type: string
+                            problem:
+                              type: string
+                            failures:
+                              description: Failed attempts in a row.
+                              type: integer
+                              format: int64
+                            failedMs:
+                              description: Unix time of the last failed attempt, in milliseconds.
+                              type: integer
+                              format: int64
+                          type: object
+                          x-kubernetes-preserve-unknown-fields: true
+                        type: array
+                        description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   startedMs:
@@ -1687,6 +1762,30 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
+              sleep:
+                description: Absent while the lakebase is awake; the condition `Asleep` then says why.
+                properties:
+                  phase:
+                    description: How far a lakebase is on its way into sleep, or out of it.
+                    type: string
+                  sinceMs:
+                    description: When the phase began, as Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                  commitLsn:
+                    description: 'In the phase `asleep`: the last commit before the computes were removed.'
+                    type: string
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              pause:
+                description: The poolers hold new transactions, because the primary is about to change or restart.
+                properties:
+                  startedMs:
+                    description: Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
             type: object
             x-kubernetes-preserve-unknown-fields: true
         x-kubernetes-validations:
