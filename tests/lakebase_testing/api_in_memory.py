@@ -135,7 +135,7 @@ class ApiInMemory:
             is_null = not items and "PartialObjectMetadataList" in request.headers.get("Accept", "")
             listed: Object = {"items": None if is_null else items, "metadata": {"resourceVersion": str(self.version)}}
             return web.json_response(listed)
-        if request.method in ("POST", "PATCH") and path == self.refused:
+        if request.method in ("POST", "PATCH", "PUT") and path == self.refused:
             return web.json_response(self.refusal, status=cast("int", self.refusal["code"]))
         if request.method == "POST":
             body = cast("Object", json.loads(await request.read()))
@@ -156,7 +156,7 @@ class ApiInMemory:
             else:
                 found = self.apply(path, request.query["fieldManager"], parts)
             return web.json_response(found, status=504 if self.hangs_up else 200)
-        whole = path.removesuffix("/status")
+        whole = path.removesuffix("/status").removesuffix("/resize")
         if request.method == "PUT" and path not in self.objects and whole in self.objects:
             path = whole
         if request.method == "PUT" and path in self.objects:

@@ -175,7 +175,8 @@ class Lakebase:
         """
         counts = cast("dict[str, str]", status["members"])
         with_primary = 1 + sum(int(counts[role].partition("/")[2]) for role in self.counted)
-        return sum(map(_is_running, self._listed())) >= with_primary
+        of_engine = [pod for pod in self._listed() if not re.search("-(pooler|door)-", str(pod["metadata"]["name"]))]
+        return sum(map(_is_running, of_engine)) >= with_primary
 
     def status(self) -> Document:
         """Returns the status of the lakebase, empty where there is none."""
@@ -363,6 +364,14 @@ def client_pod(
     if node:
         spec["nodeName"] = node
     return {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec}
+
+
+def run_client(lakebase: Lakebase, name: str, environment: Mapping[str, str] | None = None) -> Callable[[str], str]:
+    """Starts an idle client pod on the control plane's node; returns a function that runs a script in it for its output."""
+    namespace, pod = lakebase.namespace, client_pod(name, "sleep infinity", control_plane(), environment)
+    namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(pod))
+    namespace.kubectl("wait", f"pod/{name}", "--for=condition=Ready", "--timeout=100s")
+    return lambda script: namespace.kubectl("exec", name, "--", "bash", "-c", script).strip()
 
 
 def control_plane() -> str:

@@ -118,3 +118,12 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the proof of its backup has failed or is overdue"
           runbook_url: docs/operating.md#lakebasebackupunproven
+      - alert: LakebasePoolersAway
+        expr: |-
+          max by (namespace, cluster) (lakebase_operator_condition{type="Pooler"}) == 0
+          and max by (namespace, cluster) (lakebase_operator_condition{type="Available"}) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no pooler takes clients"
+          runbook_url: docs/operating.md#lakebasepoolersaway

@@ -23,15 +23,20 @@ permission to delete the object, so `delete` is granted even for kinds that the 
 - apiGroups: [lakebase.dev]
   resources: [safekeepers/status, pageservershards/status, computes/status]
   verbs: [update]
-# Pods are patched only to set the role label and to restore a lost owner reference. Any other change replaces the pod.
+# Pods are patched only to set the role label, to note a resize, and to restore a lost owner reference.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, create, patch, delete]
+# A compute gets other processors and memory while it runs. Any other change replaces the pod.
+- apiGroups: [""]
+  resources: [pods/resize]
+  verbs: [update]
 - apiGroups: [""]
   resources: [persistentvolumeclaims, configmaps, services]
   verbs: [get, list, watch, create, patch, delete]
 # Certificates, logins, and the authorities and object storage keys that manifests name. The operator watches only the metadata of
-# its own Secrets, to recreate deleted Secrets, but RBAC cannot grant so little. It never lists foreign Secrets.
+# its own Secrets, to recreate deleted Secrets, but RBAC cannot grant so little. Of foreign Secrets it lists only those that
+# are labelled as passwords of declared roles.
 - apiGroups: [""]
   resources: [secrets]
   verbs: [get, list, watch, create, patch, delete]

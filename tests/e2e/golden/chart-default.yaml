@@ -134,6 +134,12 @@ rules:
 - apiGroups:
   - ''
   resources:
+  - pods/resize
+  verbs:
+  - update
+- apiGroups:
+  - ''
+  resources:
   - persistentvolumeclaims
   - configmaps
   - services
@@ -326,6 +332,8 @@ spec:
         env:
         - name: LAKEBASE_ENGINE_IMAGE
           value: lakebase/engine:dev
+        - name: LAKEBASE_OPERATOR_IMAGE
+          value: lakebase/operator:dev
         - name: LAKEBASE_NAMESPACES
           value: ''
         - name: LAKEBASE_NETWORK_POLICIES

@@ -134,6 +134,12 @@ rules:
 - apiGroups:
   - ''
   resources:
+  - pods/resize
+  verbs:
+  - update
+- apiGroups:
+  - ''
+  resources:
   - persistentvolumeclaims
   - configmaps
   - services
@@ -434,6 +440,8 @@ spec:
         env:
         - name: LAKEBASE_ENGINE_IMAGE
           value: lakebase/engine:dev
+        - name: LAKEBASE_OPERATOR_IMAGE
+          value: lakebase/operator:dev
         - name: LAKEBASE_NAMESPACES
           value: ''
         - name: LAKEBASE_NETWORK_POLICIES
@@ -773,6 +781,16 @@ spec:
       annotations:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the proof of its backup has failed or is overdue'
         runbook_url: https://git.example.org/lakebase/docs/operating.md#lakebasebackupunproven
+    - alert: LakebasePoolersAway
+      expr: |-
+        max by (namespace, cluster) (lakebase_operator_condition{type="Pooler"}) == 0
+        and max by (namespace, cluster) (lakebase_operator_condition{type="Available"}) == 1
+      for: 2m
+      labels:
+        severity: critical
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: no pooler takes clients'
+        runbook_url: https://git.example.org/lakebase/docs/operating.md#lakebasepoolersaway
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -58,6 +58,8 @@ spec:
         env:
         - name: LAKEBASE_ENGINE_IMAGE
           value: lakebase/engine:dev
+        - name: LAKEBASE_OPERATOR_IMAGE
+          value: lakebase/operator:dev
         - name: LAKEBASE_NAMESPACES
           value: shop,billing
         - name: LAKEBASE_NETWORK_POLICIES
@@ -188,6 +190,12 @@ rules:
   - create
   - patch
   - delete
+- apiGroups:
+  - ''
+  resources:
+  - pods/resize
+  verbs:
+  - update
 - apiGroups:
   - ''
   resources:
@@ -360,6 +368,12 @@ rules:
   - create
   - patch
   - delete
+- apiGroups:
+  - ''
+  resources:
+  - pods/resize
+  verbs:
+  - update
 - apiGroups:
   - ''
   resources:

@@ -48,7 +48,7 @@ from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map
-from lakebase_operator.resources.site import Role
+from lakebase_operator.resources.site import ENGINE_ROLES, Role
 from lakebase_testing.examples import example_field
 from lakebase_testing.golden import check_golden
 
@@ -142,7 +142,7 @@ def container_of(document: Object) -> dict[str, object]:
 
 @pytest.mark.parametrize(
     ("name", "documents"),
-    [*((role.value, objects_of(role)) for role in Role), ("cluster", cluster_objects())],
+    [*((role.value, objects_of(role)) for role in ENGINE_ROLES), ("cluster", cluster_objects())],
 )
 def test_objects_are_those_of_the_golden_files(name: str, documents: list[Object]) -> None:
     """The author and the reviewers of a change see its effect on the objects."""
@@ -166,11 +166,11 @@ def test_members_restart_for_changes_that_they_read_only_at_their_start(
     declared: dict[str, object] = {"objectStorage": {"url": "s3://bucket", "credentials": {"secretName": "old"}}}
 
     before, after = (
-        {role: template(demo(**spec).spec, role, DEFAULTS).digest for role in Role}
+        {role: template(demo(**spec).spec, role, DEFAULTS).digest for role in ENGINE_ROLES}
         for spec in (declared, {**declared, **changes})
     )
 
-    assert {role.value for role in Role if before[role] != after[role]} == set(restarted)
+    assert {role.value for role in ENGINE_ROLES if before[role] != after[role]} == set(restarted)
 
 
 def test_argo_cd_does_not_prune_objects_that_outlive_a_lakebase() -> None:
@@ -268,7 +268,7 @@ def test_import_export_and_removal_run_as_the_user_of_computes() -> None:
 @pytest.mark.parametrize("user", [10_001, None])
 def test_members_restart_for_another_user_only(user: int | None) -> None:
     """The default user is not part of the digest, so an upgrade of the operator restarts no member."""
-    for role in Role:
+    for role in ENGINE_ROLES:
         before, after = (template(CLUSTER.spec, role, each).digest for each in (DEFAULTS, Defaults(IMAGE, user=user)))
         assert (before == after) is (user == DEFAULTS.user)
 

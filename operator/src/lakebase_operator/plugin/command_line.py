@@ -31,6 +31,7 @@ from lakebase_operator.plugin.requests import failover, switchover
 from lakebase_operator.plugin.reshard import reshard
 from lakebase_operator.plugin.restore import restore
 from lakebase_operator.plugin.status import status
+from lakebase_operator.resources.kubernetes.pod import OPERATOR_IMAGE
 
 Verb = Callable[[Lakebase, argparse.Namespace], Awaitable[int]]
 
@@ -123,6 +124,12 @@ def _parser() -> argparse.ArgumentParser:
         default=ENGINE_IMAGE,
         metavar="IMAGE",
         help=f"the operator's engine image (default: {ENGINE_IMAGE})",
+    )
+    added.add_argument(
+        "--operator-image",
+        default=OPERATOR_IMAGE,
+        metavar="IMAGE",
+        help=f"the operator's own image, for poolers and doors (default: {OPERATOR_IMAGE})",
     )
     added.set_defaults(run=render)
     return parser

@@ -1,17 +1,27 @@
 """`kubectl lakebase psql`: a superuser session on the primary."""
 
 import argparse
+import asyncio
 import sys
+import time
 from typing import cast
 
-from lakebase_operator.plugin.kubectl import become
+from lakebase_operator import naming
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plugin.kubectl import become, read
 from lakebase_operator.plugin.lakebase import Lakebase, NotDone
-from lakebase_operator.resources.kubernetes.site import DATA
+from lakebase_operator.resources.kubernetes.site import DATA, POSTGRES_BIN
+from lakebase_operator.resources.site import Role
+
+_WAKE_SECONDS = 40
+"""Longer than a door holds a client."""
+_POLL_SECONDS = 0.2
 
 
 async def psql(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     """Replaces this process with `kubectl exec`. psql uses the pod's Unix socket, so it needs no password."""
-    primary = (await lakebase.status()).primary
+    status = await lakebase.status()
+    primary = await _wake(lakebase, status) if status.is_asleep or status.is_waking else status.primary
     if not primary:
         raise NotDone("there is no primary")
     # Read the spec without validation: an unrelated mistake in the manifest must not lock the user out.
@@ -21,3 +31,20 @@ async def psql(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
     command = ["psql", "--host", f"{DATA}/run", "--username", "postgres"]
     command += ["--dbname", declared.get("database", "postgres")]
     become(["exec", "--namespace", lakebase.namespace, *terminal, primary, "--", *command, *arguments.arguments])
+
+
+async def _wake(lakebase: Lakebase, status: ClusterStatus) -> str:
+    """Connects to the door from a page server's pod, and returns the primary that this wakes. Raises: NotDone, ApiFailed."""
+    deadline = time.monotonic() + _WAKE_SECONDS
+    server = naming.page_server(lakebase.name, status.shards[0].shard)
+    inside = ["exec", "--namespace", lakebase.namespace, server, "--container", Role.PAGE_SERVER.value, "--"]
+    knock = [f"{POSTGRES_BIN}/pg_isready", "--host", naming.read_write(lakebase.name), "--username", "postgres"]
+    try:
+        await asyncio.to_thread(read, [*inside, *knock, "--timeout", str(_WAKE_SECONDS)], _WAKE_SECONDS)
+    except NotDone as error:
+        raise NotDone(f"it does not wake: {'; '.join((await lakebase.status()).waiting) or error}") from error
+    while not (status := await lakebase.status()).primary:
+        if time.monotonic() > deadline:
+            raise NotDone(f"it does not wake: {'; '.join(status.waiting) or 'does the operator run?'}")
+        await asyncio.sleep(_POLL_SECONDS)
+    return status.primary

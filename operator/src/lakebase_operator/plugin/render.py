@@ -14,13 +14,15 @@ from lakebase_operator.plan.resharding import even_ranges
 from lakebase_operator.plugin.documents import as_yaml
 from lakebase_operator.plugin.lakebase import NotDone
 from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, proof_pod
+from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
-from lakebase_operator.resources.kubernetes.member import configuration, resource, safekeeper_budget, service
+from lakebase_operator.resources.kubernetes.member import companions, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import Defaults, pod, template, volume_claim
+from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, Defaults, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.pooler import door, pooler
 from lakebase_operator.resources.site import Role
 
 ENGINE_IMAGE = "lakebase/engine:dev"
@@ -43,7 +45,8 @@ def render(arguments: argparse.Namespace) -> int:
     name = cluster.metadata.name
     print(f"# What the operator makes of {name}, with made-up UUIDs: to read, or for `kubectl apply --dry-run=server`.")
     print(f"# Secrets are not here: {naming.authority(name)}, logins, and a certificate for each member.")
-    print(as_yaml(objects_of(cluster, arguments.namespace or "", Defaults(arguments.engine_image))), end="")
+    defaults = Defaults(arguments.engine_image, operator_image=arguments.operator_image)
+    print(as_yaml(objects_of(cluster, arguments.namespace or "", defaults)), end="")
     return 0
 
 
@@ -67,7 +70,19 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     for step in plan(_active(cluster), _observed(cluster, Stored(status, "1"))).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)
-    return found
+    for manifest in _doors(cluster, status):
+        found += _member(cluster, owner, manifest, defaults)
+    return [*found, *shared_by(Role.POOLER, owner, spec, has_network_policies=False)]
+
+
+def _doors(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:
+    """Returns the poolers and the door, which the planner starts only once the database exists."""
+    name, spec, identity = cluster.metadata.name, cluster.spec, status.identity
+    if identity is None:
+        return []
+    site, count = PodSite(spec.object_storage.url), spec.pooler.instances if spec.pooler else 0
+    poolers = [pooler(cluster, identity, naming.pooler(name, ordinal), site) for ordinal in range(count)]
+    return [*poolers, door(cluster, identity, naming.door(name), site)] if spec.compute.sleep_after else poolers
 
 
 def _granted(cluster: LakebaseCluster) -> ClusterStatus:
@@ -99,9 +114,7 @@ def _member(cluster: LakebaseCluster, owner: Owner, manifest: Manifest, defaults
     keep = spec.deletion_policy is DeletionPolicy.RETAIN
     claim = volume_claim(manifest.name, owner, manifest.role, of.volume, manifest.labels, keep)
     return [
-        *([] if manifest.role is Role.COMPUTE else [claim]),
-        service(manifest, owner),
-        resource(manifest, owner),
-        configuration(manifest, owner),
+        *([claim] if manifest.role in CLAIM_ROLES else []),
+        *companions(manifest, owner),
         pod(manifest, owner, of),
     ]

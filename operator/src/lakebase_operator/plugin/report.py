@@ -20,7 +20,7 @@ from lakebase_operator.plugin.redaction import Redaction
 from lakebase_operator.plugin.status import as_text
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
-from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.resources.site import ENGINE_ROLES, Port, Role
 
 _OWNED = (
     *("Safekeeper", "PageServerShard", "Compute", "Pod", "PersistentVolumeClaim", "ConfigMap", "Service"),
@@ -163,7 +163,9 @@ def _kubectl_calls(pod: Object) -> dict[str, list[str]]:
     role = labels(pod).get(naming.LABEL_ROLE, "")
     if role in set(Role):
         inside = f"exec --namespace {namespace} {name} --container {role} -- sh -ceu".split()
-        found[f"members/{name}.json"] = [*inside, _STATUS_SCRIPT, "ask", role, name]
+        # The admin port of a pooler or a door answers only the operator.
+        if role in ENGINE_ROLES:
+            found[f"members/{name}.json"] = [*inside, _STATUS_SCRIPT, "ask", role, name]
         port = f"/api/v1/namespaces/{namespace}/pods/{name}:{PORTS[Port.METRICS]}"
         found[f"metrics/{name}.txt"] = ["get", "--raw", f"{port}/proxy/metrics"]
     return found

@@ -22,11 +22,11 @@ _TEXT_COLUMNS = 200
 
 
 async def status(lakebase: Lakebase, arguments: argparse.Namespace) -> int:
-    """Prints the status and returns 0 if the lakebase is ready; with --watch, refreshes until Ctrl-C."""
+    """Prints the status and returns 0 if the lakebase is ready or asleep; with --watch, refreshes until Ctrl-C."""
     found, console = await lakebase.find(), Console(highlight=False)
     if not arguments.watch:
         console.print(shown(found), soft_wrap=True)
-        return 0 if _status(found).phase == "Ready" else 1
+        return 0 if _status(found).phase in ("Ready", "Asleep") else 1
     with Live(shown(found), console=console, auto_refresh=False) as live:
         while True:
             await asyncio.sleep(_WATCH_SECONDS)

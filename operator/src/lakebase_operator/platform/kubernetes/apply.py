@@ -23,13 +23,16 @@ from lakebase_operator.plan.model import (
     RemoveJob,
     RemoveMember,
     RenewAuthority,
+    ResizeMember,
     Step,
     WriteStatus,
 )
+from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import StatusUnreadable, VersionConflict
 from lakebase_operator.platform.calls import Answer, call, outcome_of
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, admit, declare
+from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
 from lakebase_operator.platform.kubernetes.apply_errors import reporting_refusals
@@ -48,15 +51,16 @@ from lakebase_operator.platform.kubernetes.ownership import (
 )
 from lakebase_operator.platform.kubernetes.pods import members_of_branches
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
+from lakebase_operator.platform.kubernetes.resize import resize
+from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.superuser import superuser_at
 from lakebase_operator.resources.access import FIRST_DATABASE
+from lakebase_operator.resources.kubernetes.doors import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.network_policy import policies
-from lakebase_operator.resources.kubernetes.pod import (
-    Template,
-)
+from lakebase_operator.resources.kubernetes.pod import Template, template
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
 from lakebase_operator.resources.site import Role
 
@@ -95,6 +99,7 @@ class Applier:
         self._newest = newest
         self._jobs = jobs
         self._logins = Logins(api, objects, owner)
+        self._role_secrets = RoleSecrets(api, owner)
         self._writer = ObjectWriter(api, objects, owner)
         self._members = MemberApplier(self._writer, authority, unborn, accepted, exits, settings)
         self._written = written
@@ -121,7 +126,12 @@ class Applier:
                 await self._write_status(found, expected, status)
             case EnsureMember():
                 await self._ensure(found, cluster, step)
+            case ResizeMember():
+                await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._settings.pods))
             case RemoveMember():
+                # Before the member: once the last pooler is gone, no step would be repeated.
+                for kind, name in undeclared(self._owner, cluster.spec):
+                    await self._writer.delete(kind, name)
                 await self._members.remove(step)
                 # The disruption budget must shrink with the number of safekeepers, or no node could be drained.
                 await self._put_budget(found, cluster)
@@ -135,6 +145,9 @@ class Applier:
                 await self._jobs.remove(name)
             case DeclareDatabase():
                 await self._declare(found, cluster, step)
+            case DeclareRoles(member, entries=entries):
+                where = superuser_at(self._objects, self._owner, self._authority, member)
+                return await declare_entries(where, entries, self._role_secrets.read)
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted)
             case RenewAuthority(due_ms, members):
@@ -175,6 +188,9 @@ class Applier:
         if step.manifest.role is Role.SAFEKEEPER:
             await self._put_budget(found, cluster)
         await self.let_in()
+        has_policies = self._settings.has_network_policies
+        for document in shared_by(step.manifest.role, self._owner, cluster.spec, has_network_policies=has_policies):
+            await self._writer.put(document)
 
     async def _set_owners(self, *, kept: bool) -> None:
         """Sets the owner references that decide what is deleted with the lakebase. kept: volumes and authority outlive it.

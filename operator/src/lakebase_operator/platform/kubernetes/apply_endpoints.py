@@ -1,6 +1,5 @@
 """Carries out PointEndpoints: writes the three client Services of a lakebase and their EndpointSlices."""
 
-from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.plan.model import Endpoints
 from lakebase_operator.platform import CallRefused
@@ -8,6 +7,7 @@ from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.objects import metadata
 from lakebase_operator.platform.kubernetes.ownership import is_ours, name_taken
 from lakebase_operator.platform.kubernetes.pods import target_of
+from lakebase_operator.platform.kubernetes.slices import destinations
 from lakebase_operator.resources.kubernetes.endpoints import endpoints, targets
 from lakebase_operator.resources.kubernetes.meta import Object
 
@@ -18,19 +18,14 @@ async def point_endpoints(writer: ObjectWriter, cluster: LakebaseCluster, wanted
     Raises: CallRefused if a Service of another owner has one of the names; the other endpoints are written before that.
     """
     owner, taken = writer.owner, dict[str, CallRefused]()
-    read_write = [wanted.read_write] if wanted.read_write else []
-    readable = dict.fromkeys([*read_write, *wanted.read_only])
-    for name, computes in (
-        (naming.read_write(owner.name), read_write),
-        (naming.read_only(owner.name), wanted.read_only),
-        (naming.readable(owner.name), readable),
-    ):
+    for name, (members, port) in destinations(owner, wanted).items():
         if (foreign := await _foreign_service(writer, name)) is not None:
             # The EndpointSlice would send the clients of the foreign Service to this lakebase's computes.
             await writer.delete("EndpointSlice", name)
             taken[name] = name_taken(foreign, owner)
             continue
-        await writer.put(targets(name, owner, [target_of(writer.objects, owner.namespace, each) for each in computes]))
+        pods = [target_of(writer.objects, owner.namespace, each) for each in members]
+        await writer.put(targets(name, owner, pods, port))
     # Services last: if one is refused (a load balancer above a quota), all endpoints still lead to the right computes.
     for document in endpoints(owner, cluster.spec.services):
         if metadata(document)["name"] not in taken:

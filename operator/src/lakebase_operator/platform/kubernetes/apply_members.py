@@ -18,13 +18,15 @@ from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.objects import annotations, metadata
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
-from lakebase_operator.platform.kubernetes.pods import made_for, node_of, process_of
+from lakebase_operator.platform.kubernetes.pods import is_abandoned_door, made_for, node_of, process_of
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
+from lakebase_operator.platform.kubernetes.resize import is_as_declared
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.writing import create
-from lakebase_operator.resources.kubernetes.member import KIND_OF, configuration, resource, service
-from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.kubernetes.pod import Template, certificate, pod, template, volume_claim
+from lakebase_operator.resources.kubernetes.endpoints import leading_to
+from lakebase_operator.resources.kubernetes.member import KIND_OF, companions
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, Template, certificate, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.quota import has_room_without
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role
@@ -69,11 +71,11 @@ class MemberApplier:
             self._unborn.add(name)
             self._exits.forget(name)
         live = None if present is None or _has_ended(present, role, now) else present
-        if live is not None and not _matches(live, manifest, declared):
+        if live is not None and not _matches(live, manifest, declared, now):
             await self._stop_outdated(step, declared, live)
             return
         kept = retains(owner, cluster.spec)
-        if role is not Role.COMPUTE:
+        if role in CLAIM_ROLES:
             claim = volume_claim(name, owner, role, declared.volume, manifest.labels, kept)
             if not await self._writer.ensure_claim(claim, declared.volume):
                 if present is not None:
@@ -81,11 +83,8 @@ class MemberApplier:
                     await self._dry_run(manifest, declared, present)
                     await self._delete_pod(present)
                 return
-        services = [name]
-        if role is Role.COMPUTE:
-            services += [naming.read_write(owner.name), naming.read_only(owner.name), naming.readable(owner.name)]
-        await self._authority.ensure(manifest.cluster, manifest, services, kept=kept)
-        for document in _companions(manifest, owner):
+        await self._authority.ensure(manifest.cluster, manifest, [name, *leading_to(role, owner)], kept=kept)
+        for document in companions(manifest, owner):
             await self._writer.put(document)
         if live is None:
             await self._start(manifest, declared, present, now)
@@ -149,7 +148,7 @@ class MemberApplier:
         if present is not None and "deletionTimestamp" in metadata(present):
             return
         try:
-            for document in _companions(manifest, self._owner):
+            for document in companions(manifest, self._owner):
                 await self._writer.put(document, dry_run=True)
             await self._api.create(pod(manifest, self._owner, used), dry_run=True)
         except ApiFailed as error:
@@ -191,19 +190,14 @@ class MemberApplier:
         await self._delete_pod(live, force=True)
 
 
-def _companions(manifest: Manifest, owner: Owner) -> tuple[Object, ...]:
-    """The member's Service, custom resource and ConfigMap, which must exist before its pod."""
-    return service(manifest, owner), resource(manifest, owner), configuration(manifest, owner)
-
-
 def _has_ended(present: Object, role: Role, now: datetime) -> bool:
     """Whether a pod will never run its member again. A compute's container runs once, and sidecars may outlive it."""
     phase = cast("Object", present.get("status") or {}).get("phase")
-    return phase in ("Succeeded", "Failed") or (role is Role.COMPUTE and not process_of(present, now).running)
+    is_over = phase in ("Succeeded", "Failed") or is_abandoned_door(present, now)
+    return is_over or (role is Role.COMPUTE and not process_of(present, now).running)
 
 
-def _matches(present: Object, manifest: Manifest, declared: Template) -> bool:
+def _matches(present: Object, manifest: Manifest, declared: Template, now: datetime) -> bool:
     """Whether a pod was made from this revision of the manifest and from this template."""
-    notes = annotations(present)
-    is_same = declared.is_noted_as(notes.get(naming.ANNOTATION_TEMPLATE, ""))
-    return is_same and notes.get(naming.ANNOTATION_REVISION) == manifest.revision
+    is_same = is_as_declared(present, declared, now)
+    return is_same and annotations(present).get(naming.ANNOTATION_REVISION) == manifest.revision

@@ -33,6 +33,7 @@ from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import hosts
 from lakebase_operator.resources.manifest import Manifest, digest
+from lakebase_operator.resources.site import DOOR_ROLES
 from lakebase_operator.storage_api import Credentials
 
 _log = logging.getLogger("lakebase.operator")
@@ -231,7 +232,9 @@ class Authority:
         """Issues a member's certificate, and returns its Secret."""
         where = self._owner.namespace, self._cluster_domain
         reached_by = [host for service in services for host in hosts(service, *where)]
-        renew_after = await self._issue(manifest.role.value, manifest.name, reached_by, manifest.branch)
+        # A client's certificate gives no rights at any member of the engine.
+        role = "client" if manifest.role in DOOR_ROLES else manifest.role.value
+        renew_after = await self._issue(role, manifest.name, reached_by, manifest.branch)
         issued, key = (self._directory / f"{manifest.name}.{end}" for end in ("pem", "key"))
         files = {"tls.crt": issued.read_text(), "tls.key": key.read_text(), "ca.crt": self._content["ca.crt"]}
         # Branches come and go, and the directory is in memory.

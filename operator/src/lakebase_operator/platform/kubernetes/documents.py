@@ -13,6 +13,7 @@ from pydantic import TypeAdapter, ValidationError
 from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch, as_cluster
 from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
+from lakebase_operator.api.hba import fields_of
 from lakebase_operator.api.manifest import ManifestError, parse_branch, parse_cluster
 from lakebase_operator.api.status import ClusterStatus, Condition, MemberCounts
 from lakebase_operator.plan.branch_model import DeclaredBranch
@@ -71,7 +72,24 @@ def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluste
     for field, url in urls.items():
         if url.startswith("file:"):
             raise ManifestError([f"spec.{field}: pods do not see the directories of a machine: write a bucket's URL"])
+    lines = manifest.spec.postgres.hba if manifest.spec.compute.sleep_after is not None else ()
+    for line in filter(_depends_on_address, lines):
+        raise ManifestError(
+            [
+                f"spec.postgres.hba: {line!r} depends on the client's address, but a client that wakes the lakebase has "
+                "the door's: write `all`, and a method other than ident; or leave compute.sleepAfter out"
+            ]
+        )
     return manifest
+
+
+def _depends_on_address(line: str) -> bool:
+    """Whether a valid line of `pg_hba.conf` treats clients differently by where they connect from."""
+    match fields_of(line):
+        case [kind, _, _, address, method, *_] if kind != "local":
+            return address not in ("all", "0.0.0.0/0", "::/0") or method == "ident"
+        case _:
+            return False
 
 
 def read_branch(found: Object, *, is_accepted: bool = False) -> Branch:

@@ -99,6 +99,10 @@ class KubernetesPlatform:
         else:
             self._objects.put(found)
 
+    def on_knock(self, listener: Callable[[], None]) -> None:
+        """Has `listener` called as soon as a client waits at the door or at a pooler."""
+        self._observer.poller.on_knock = listener
+
     def gone(self, found: Object) -> None:
         """Handles a deleted object: remembers how the process in a compute's pod exited."""
         if found["kind"] == "Pod" and labels(found).get(naming.LABEL_ROLE) == Role.COMPUTE:
@@ -180,6 +184,10 @@ class _PodAddresses:
         del role
         target = target_of(self._objects, self._owner.namespace, name)
         return AdminAddress(f"{target.address}:{PORTS[Port.ADMIN]}", server_name=name)
+
+    def postgres(self, compute: str) -> tuple[str, int]:
+        """Returns the IP address and port of a compute's PostgreSQL. Raises: CallFailed if its pod has no address."""
+        return target_of(self._objects, self._owner.namespace, compute).address, PORTS[Port.POSTGRES]
 
     def credentials(self) -> Credentials | None:
         """The operator's certificate."""

@@ -54,7 +54,8 @@ class MemberStatusWriter:
         self._observed = observed
         due: list[tuple[Object, MemberStatus]] = []
         for member in from_observed(observed).members:
-            document = self._objects.get(KIND_OF[member.kind], self._namespace, member.name)
+            kind = KIND_OF.get(member.kind)
+            document = self._objects.get(kind, self._namespace, member.name) if kind else None
             if document is None:
                 continue
             current = MemberStatus.model_validate(document.get("status") or {})

@@ -12,7 +12,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
-from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, StoreAnswer
+from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.clients import Clients
@@ -29,6 +29,7 @@ from lakebase_operator.platform.kubernetes.objects import Objects, annotations, 
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced, own, retains
 from lakebase_operator.platform.kubernetes.pods import (
     Process,
+    is_at_work,
     is_over,
     is_stranded,
     made_for,
@@ -38,18 +39,22 @@ from lakebase_operator.platform.kubernetes.pods import (
     waits_for_dead_node,
 )
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
+from lakebase_operator.platform.kubernetes.resize import is_as_declared, resize_of
+from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.slices import read_endpoints
 from lakebase_operator.platform.kubernetes.storage import environment
 from lakebase_operator.platform.kubernetes.superuser import superuser_at
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.sort_order import SortOrder
-from lakebase_operator.resources.kubernetes.endpoints import endpoints
+from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import (
+    CLAIM_ROLES,
     Template,
     asks_for_too_much,
     disk_bytes,
@@ -95,6 +100,7 @@ class Observer:
         self._authority = authority
         self._jobs = jobs
         self._logins = Logins(api, objects, owner)
+        self._role_secrets = RoleSecrets(api, owner)
         self._unborn = unborn
         self._taken = taken
         self._exits = ends
@@ -134,8 +140,9 @@ class Observer:
             sorted_otherwise=self._sort_order.seen(polled),
             certificates=self._authority.seen(members),
             jobs=self._jobs.seen(),
+            password_versions=self._role_secrets.versions(cluster.spec),
             lacks_login=not await self._logins.are_whole(cluster.spec),
-            endpoints=self._endpoints(cluster.spec),
+            endpoints=read_endpoints(self._objects, self._owner, cluster.spec.services),
             request=request,
             copy=self._authority.copy,
         )
@@ -144,6 +151,7 @@ class Observer:
         """Cancels the requests in flight."""
         await self.poller.close()
         await self._sort_order.close()
+        await self._role_secrets.close()
 
     # --- Pods and disks ------------------------------------------------------------------------------------------------
 
@@ -167,7 +175,7 @@ class Observer:
             # Even if its creation got no answer, the pod exists: only its exit can prove that the compute is not running.
             self._unborn.discard(name)
         files = own(self._objects, self._owner, "ConfigMap", name)
-        claim = None if role is Role.COMPUTE else await self._get_confirmed("PersistentVolumeClaim", name)
+        claim = await self._get_confirmed("PersistentVolumeClaim", name) if role in CLAIM_ROLES else None
         process = process_of(pod, now) if pod is not None else None
         if pod is None and role is Role.COMPUTE:
             process = self._exits.get(name, now)
@@ -181,6 +189,7 @@ class Observer:
         has_failed = role is not Role.COMPUTE and pod is not None and is_over(pod, now)
         # A compute whose pod vanished without a reported exit may still be running on an unreachable node.
         is_lost = role is Role.COMPUTE and (process.abandoned if process is not None else name not in self._unborn)
+        declared = template(cluster.spec, role, self._settings.pods)
         return ObservedMember(
             name=name,
             role=role,
@@ -195,14 +204,14 @@ class Observer:
             ended_ms=process.ended_ms if process is not None else 0,
             quick_ends=process.quick_ends if process is not None else 0,
             exit=process.exit if process is not None else "",
-            revision=self._revision(pod, role, cluster) if pod is not None else "",
+            revision=self._revision(pod, role, declared, now) if pod is not None else "",
+            resize=resize_of(pod, declared, now) if pod is not None and is_at_work(pod) else None,
             digest="" if has_failed else self._digest(name, role, files, claim, cluster.spec),
             labels=made_for(files, claim),
             disk=disk,
             disk_bytes=disk_bytes(claim) if claim is not None else 0,
             is_stray=pod is not None and is_stray(pod),
-            stays_small=claim is not None
-            and stays_small(claim, template(cluster.spec, role, self._settings.pods).volume),
+            stays_small=claim is not None and stays_small(claim, declared.volume),
             size_refusal=annotations(claim).get(naming.ANNOTATION_REFUSAL, "") if claim is not None else "",
             start_problem=_trouble(process, claim, now),
         )
@@ -222,24 +231,24 @@ class Observer:
         self._objects.put(found)
         return found
 
-    def _revision(self, pod: Object, role: Role, cluster: LakebaseCluster) -> str:
+    def _revision(self, pod: Object, role: Role, wanted: Template, now: datetime) -> str:
         """Returns the revision that a pod was started with, altered if its image or resources differ from the manifest's."""
-        notes = annotations(pod)
-        revision = notes.get(naming.ANNOTATION_REVISION, "")
-        wanted = template(cluster.spec, role, self._settings.pods)
-        if not wanted.is_noted_as(notes.get(naming.ANNOTATION_TEMPLATE, "")):
+        revision = annotations(pod).get(naming.ANNOTATION_REVISION, "")
+        if not is_as_declared(pod, wanted, now):
             return f"{revision} (other pod)"
         self._taken[role] = wanted
         return revision
 
     def _digest(self, name: str, role: Role, files: Object | None, claim: Object | None, spec: ClusterSpec) -> str:
         """Returns the digest of a member's files; empty if any related object needs repair, so that all are applied again."""
-        namespace, beside = self._owner.namespace, [(KIND_OF[role], name), ("Service", name), ("ConfigMap", name)]
+        namespace, beside = self._owner.namespace, [("ConfigMap", name)]
+        if role in KIND_OF:
+            beside += [(KIND_OF[role], name), ("Service", name)]
         if not self._owner.host:
             beside.append(("Secret", naming.authority(self._owner.name)))
         if files is None or not all(self._objects.is_in_place(kind, namespace, each) for kind, each in beside):
             return ""
-        if claim is None and role is not Role.COMPUTE:
+        if claim is None and role in CLAIM_ROLES:
             return ""
         if claim is not None:
             volume = template(spec, role, self._settings.pods).volume
@@ -253,36 +262,12 @@ class Observer:
         # Network policies may have been enabled after the member was created.
         if not all(self._objects.has(policy) for policy in self._policies):
             return ""
+        shared = shared_by(role, self._owner, spec, has_network_policies=self._settings.has_network_policies)
+        if not all(self._objects.has(hashed(document)) for document in shared):
+            return ""
         return annotations(files).get(naming.ANNOTATION_DIGEST, "")
 
     # --- Endpoints -----------------------------------------------------------------------------------------------------
-
-    def _endpoints(self, spec: ClusterSpec) -> Endpoints:
-        namespace, cluster = self._owner.namespace, self._owner.name
-        names = [naming.read_write(cluster), naming.read_only(cluster)]
-        listed = [self._listed(name) for name in names]
-        read_write, read_only = (tuple(name for name, is_there in pods if is_there) for pods in listed)
-        # The Service for all readable computes routes to the pods of the other two Services, and is written together with them.
-        slices = (*names, naming.readable(cluster))
-        is_led = all(self._objects.is_in_place("EndpointSlice", namespace, name) for name in slices)
-        # The manifest may have changed a Service, for example to a load balancer.
-        is_declared = all(self._objects.has(hashed(service)) for service in endpoints(self._owner, spec.services))
-        # Earlier versions of the operator did not write `nodeName`.
-        known = [self._objects.get("EndpointSlice", namespace, name) for name in slices]
-        led_to = [each for found in known if found for each in cast("list[Object]", found.get("endpoints") or [])]
-        is_whole = is_led and is_declared and all("nodeName" in each for each in led_to)
-        is_stale = not is_whole or not all(is_there for pods in listed for _, is_there in pods)
-        return Endpoints(read_write[0] if read_write else "", read_only, is_stale)
-
-    def _listed(self, name: str) -> list[tuple[str, bool]]:
-        """Returns the pods in an EndpointSlice, and whether each still exists with the same UID."""
-        document = own(self._objects, self._owner, "EndpointSlice", name)
-        found: list[tuple[str, bool]] = []
-        for endpoint in cast("list[Object]", (document or {}).get("endpoints") or []):
-            reference = cast("dict[str, str]", endpoint["targetRef"])
-            pod = self._objects.get("Pod", self._owner.namespace, reference["name"])
-            found.append((reference["name"], pod is not None and metadata(pod)["uid"] == reference["uid"]))
-        return found
 
     async def _probe(self) -> bool:
         service = own(self._objects, self._owner, "Service", naming.read_write(self._owner.name))

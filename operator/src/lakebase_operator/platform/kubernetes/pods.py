@@ -12,7 +12,7 @@ from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
-from lakebase_operator.resources.site import Role
+from lakebase_operator.resources.site import DOOR_ROLES, Role
 
 QUICK_SECONDS = 5.0
 """A process that exits sooner than this counts towards a crash loop."""
@@ -45,7 +45,9 @@ class Process:
     uid: str
     instance: str
     running: bool
-    """False is proof: the node saw the process exit, or never started it."""
+    """False is proof: the node saw the process exit, or never started it. The exception is an abandoned pooler or door, which
+    does no harm if it runs on.
+    """
     abandoned: bool = False
     """The node will not report on the process any more."""
     leaving: bool = False
@@ -73,8 +75,14 @@ def members_of_branches(objects: Objects, lakebase: Owner) -> list[tuple[str, Ro
         for pod in objects.all("Pod")
         if (metadata(pod)["namespace"], labels(pod).get(naming.LABEL_BRANCH_OF)) == (lakebase.namespace, lakebase.name)
         and naming.LABEL_MEMBER in labels(pod)
-        and "running" in cast("Object", container_of(pod).get("state") or {})
-        and "deletionTimestamp" not in metadata(pod)
+        and is_at_work(pod)
+    )
+
+
+def is_at_work(pod: Object) -> bool:
+    """Returns whether the member's container runs, and is not being stopped."""
+    return "running" in cast("Object", container_of(pod).get("state") or {}) and "deletionTimestamp" not in metadata(
+        pod
     )
 
 
@@ -115,6 +123,8 @@ def process_of(pod: Object, now: datetime) -> Process:
         return Process(uid, instance, False, ended_ms=since_ms, quick_ends=before + 1, exit=message)
     gone_at = meta.get("deletionTimestamp")
     abandoned = has_failed or (gone_at is not None and since(str(gone_at), now) > _ABANDONED_SECONDS)
+    if abandoned and labels(pod).get(naming.LABEL_ROLE) in DOOR_ROLES:
+        return Process(uid, instance, False, abandoned, exit="its node does not answer")
     if "running" in state:
         running_ms = max(1, round(since(state["running"]["startedAt"], now) * 1000))
         return Process(uid, instance, True, abandoned, gone_at is not None, running_ms)
@@ -128,12 +138,18 @@ def process_of(pod: Object, now: datetime) -> Process:
 
 
 def is_over(pod: Object, now: datetime) -> bool:
-    """Returns whether the pod of a safekeeper or page server is to be replaced: it was evicted, or refused by its node.
+    """Returns whether the pod of a member other than a compute is to be replaced: it was evicted, or refused by its node.
 
     The kubelet restarts a failed container, but nothing restarts a pod that has failed as a whole.
     """
     status = cast("Object", pod.get("status") or {})
-    return status.get("phase") in _OVER and since(str(metadata(pod)["creationTimestamp"]), now) > _REFUSED_SECONDS
+    is_old = since(str(metadata(pod)["creationTimestamp"]), now) > _REFUSED_SECONDS
+    return is_old and (status.get("phase") in _OVER or is_abandoned_door(pod, now))
+
+
+def is_abandoned_door(pod: Object, now: datetime) -> bool:
+    """Returns whether this is the pod of a pooler or a door, and its node will not confirm its end."""
+    return labels(pod).get(naming.LABEL_ROLE) in DOOR_ROLES and process_of(pod, now).abandoned
 
 
 def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:

@@ -62,6 +62,7 @@ class ClusterReconciler:
         # The manifest in force, and the object that it was read from.
         self._manifest: tuple[Object, LakebaseCluster] | None = None
         self._rounds = Rounds(self._platform, planner, metrics, self._record, _ROUND_SECONDS, share)
+        self._platform.on_knock(self._rounds.wake)
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()
 

@@ -5,7 +5,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
-from lakebase_operator.resources.kubernetes.pod import USER, Defaults
+from lakebase_operator.resources.kubernetes.pod import OPERATOR_IMAGE, USER, Defaults
 
 _METRICS_PORT = "8080"
 
@@ -55,7 +55,12 @@ def read_settings(namespace: str) -> Settings:
         raise SettingMissing("the program lakebase is not on PATH")
     user = os.environ.get("LAKEBASE_POD_USER", str(USER))
     return Settings(
-        pods=Defaults(image, os.environ.get("LAKEBASE_SECCOMP_PROFILE", ""), int(user) if user else None),
+        pods=Defaults(
+            image,
+            os.environ.get("LAKEBASE_SECCOMP_PROFILE", ""),
+            int(user) if user else None,
+            os.environ.get("LAKEBASE_OPERATOR_IMAGE") or OPERATOR_IMAGE,
+        ),
         has_network_policies=os.environ.get("LAKEBASE_NETWORK_POLICIES") == "true",
         has_ui=os.environ.get("LAKEBASE_UI") == "true",
         lakebase=lakebase,

@@ -8,20 +8,20 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Service, Services
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.site import PORTS
-from lakebase_operator.resources.site import Port
+from lakebase_operator.resources.site import Port, Role
 
 _PORT = {"name": Port.POSTGRES.value, "protocol": "TCP"}
 
 
 @dataclass(frozen=True)
 class Target:
-    """A compute that an endpoint leads to."""
+    """A compute or a door that an endpoint leads to."""
 
     name: str
     address: str
-    """IP address of the compute's pod."""
+    """IP address of the pod."""
     uid: str
-    """UID of the compute's pod, which tells it from a later pod of the same name."""
+    """UID of the pod, which tells it from a later pod of the same name."""
     node: str
     """The node of its pod. With `externalTrafficPolicy: Local`, a node sends connections only to its own pods."""
 
@@ -35,6 +35,13 @@ def endpoints(owner: Owner, declared: Services) -> list[Object]:
     ]
 
 
+def leading_to(role: Role, owner: Owner) -> list[str]:
+    """Returns the names of the Services by which clients reach the members of a role."""
+    if role in (Role.COMPUTE, Role.DOOR):
+        return [naming.read_write(owner.name), naming.read_only(owner.name), naming.readable(owner.name)]
+    return [naming.pooler_service(owner.name)] if role is Role.POOLER else []
+
+
 def endpoint(name: str, owner: Owner, declared: Service) -> Object:
     """Returns the Service of an endpoint."""
     return {
@@ -45,8 +52,8 @@ def endpoint(name: str, owner: Owner, declared: Service) -> Object:
     }
 
 
-def targets(name: str, owner: Owner, leads_to: Sequence[Target]) -> Object:
-    """Returns the EndpointSlice of an endpoint. Without targets, connections are refused."""
+def targets(name: str, owner: Owner, leads_to: Sequence[Target], port: Port = Port.POSTGRES) -> Object:
+    """Returns the EndpointSlice of an endpoint. Without targets, connections are refused. port: that of the targets."""
     meta = metadata(owner, name)
     labels = cast("Object", meta["labels"])
     own = {"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": naming.MANAGER}
@@ -55,7 +62,7 @@ def targets(name: str, owner: Owner, leads_to: Sequence[Target]) -> Object:
         "kind": "EndpointSlice",
         "metadata": {**meta, "labels": {**labels, **own}},
         "addressType": "IPv4",
-        "ports": [{**_PORT, "port": PORTS[Port.POSTGRES]}],
+        "ports": [{**_PORT, "port": PORTS[port]}],
         "endpoints": [
             {
                 "addresses": [target.address],

@@ -17,7 +17,14 @@ KIND_OF: Mapping[Role, str] = {
     Role.PAGE_SERVER: "PageServerShard",
     Role.COMPUTE: "Compute",
 }
-"""The kind of the custom resource for each role."""
+"""The kind of the custom resource for each role of the engine."""
+
+
+def companions(manifest: Manifest, owner: Owner) -> tuple[Object, ...]:
+    """Returns the objects that must exist before the member's pod. No member connects to a pooler or a door by its name."""
+    if manifest.resource is None:
+        return (configuration(manifest, owner),)
+    return service(manifest, owner), resource(manifest, owner), configuration(manifest, owner)
 
 
 def service(manifest: Manifest, owner: Owner) -> Object:
@@ -94,6 +101,7 @@ def safekeeper_budget(owner: Owner, count: int, status: ClusterStatus | None = N
 
 def resource(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's custom resource."""
+    assert manifest.resource is not None, "poolers and doors have no custom resource"
     written = cast("Object", manifest.resource.model_dump(mode="json", by_alias=True))
     return {
         "apiVersion": written["apiVersion"],

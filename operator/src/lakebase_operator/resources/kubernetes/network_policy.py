@@ -6,7 +6,7 @@ They are a second defence: every port except that of the metrics requires a cert
 from lakebase_operator import naming
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.site import PORTS
-from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.resources.site import PORTS_OF, Port, Role
 
 _NAMESPACE = "kubernetes.io/metadata.name"
 """The label that the API server puts on each namespace."""
@@ -48,6 +48,14 @@ def policies(owner: Owner, operator_namespace: str) -> list[Object]:
         "ports": [{"protocol": "TCP", "port": PORTS[port]} for port in (Port.APPEND, Port.REPLICATION)],
     }
     return [*found, _policy(owner, "branches", {**members, naming.LABEL_ROLE: Role.SAFEKEEPER.value}, [branches])]
+
+
+def door_policy(owner: Owner, role: Role) -> Object:
+    """Returns the policy that admits any client to the poolers, or to the door."""
+    ports = [
+        {"protocol": "TCP", "port": PORTS[port]} for port in (Port.POSTGRES, Port.READ_ONLY) if port in PORTS_OF[role]
+    ]
+    return _policy(owner, role.value, {**owner.labels, naming.LABEL_ROLE: role.value}, [{"ports": ports}])
 
 
 def _policy(owner: Owner, name: str, pods: dict[str, str], ingress: list[Object]) -> Object:

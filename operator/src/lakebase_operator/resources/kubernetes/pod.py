@@ -3,24 +3,36 @@
 import json
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Resources, Volume
+from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
+from lakebase_operator.api.container import Resources
+from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import format_size, shortest
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import overlaid, with_shortest_quantities
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
 from lakebase_operator.resources.manifest import STOP_SECONDS, Manifest, digest
-from lakebase_operator.resources.site import PORTS_OF, Port, Role
+from lakebase_operator.resources.site import DOOR_ROLES, PORTS_OF, Port, Role
 
 USER = 10001
 """The user `lakebase` of the images. Any other user works, too, except root: PostgreSQL refuses root."""
 
 NODES: Mapping[str, str] = {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
 """Labels of the nodes that the images are for."""
+
+OPERATOR_IMAGE = "lakebase/operator:dev"
+"""The Helm chart's default."""
+CLAIM_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER)
+"""The members whose volumes outlive their pods."""
+
+_DOOR_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
+"""Without requests, a door would be the first pod that a busy node starves or evicts."""
+_DOOR_VOLUME = Volume.model_validate({"size": "64Mi"})
+"""In memory: the sockets and generated files of a pooler or a door."""
 
 _HAND_OVER_SECONDS = 8
 # Connection options that keep the preStop query working if a user has configured a missing library, or a role for all
@@ -62,6 +74,8 @@ class Defaults:
     """A seccomp profile on the nodes that permits io_uring. Empty: the container runtime's default, which forbids it."""
     user: int | None = USER
     """User and group of all pods; None: the cluster chooses them, as OpenShift does."""
+    operator_image: str = OPERATOR_IMAGE
+    """For poolers and doors."""
 
 
 @dataclass(frozen=True)
@@ -79,6 +93,8 @@ class Template:
     """None for computes: they need no object storage, and so get no credentials for it."""
     backup: ObjectStorage | None = None
     """For page servers: the store of `bootstrap.restore`. Not in the digest: the revision covers it while it is needed."""
+    keeps_image: bool = False
+    """The image is the operator's, and not in the digest: an update of the operator must not disconnect clients."""
 
     @property
     def digest(self) -> str:
@@ -98,7 +114,7 @@ class Template:
         user = {"user": self.defaults.user} if self.defaults.user != USER else {}
         more = (self.defaults.seccomp_profile, overlay, self.started_with, user)
         texts = [json.dumps(part, sort_keys=True) for part in more if part]
-        return digest(self.image, resources.model_dump_json(), *texts)
+        return digest("" if self.keeps_image else self.image, resources.model_dump_json(), *texts)
 
 
 def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
@@ -118,13 +134,24 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
             of_postgres = spec.postgres.image or image
             disk = {"storageClass": compute.cache.storage_class} if compute.cache.storage_class else {}
             return Template(of_postgres, compute.resources, compute.cache, defaults, spec.overlay.compute, disk)
+        case Role.POOLER:
+            pooler = spec.pooler or Pooler()
+            return _door_template(pooler.image, pooler.resources, spec.overlay.pooler, defaults)
+        case Role.DOOR:
+            return _door_template("", _DOOR_RESOURCES, spec.overlay.door, defaults)
+
+
+def _door_template(image: str, declared: Resources, overlay: Mapping[str, object], defaults: Defaults) -> Template:
+    without_io_uring = replace(defaults, seccomp_profile="")
+    used = image or defaults.operator_image
+    return Template(used, declared, _DOOR_VOLUME, without_io_uring, overlay, {}, keeps_image=not image)
 
 
 def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avoided: str = "") -> Object:
     """Returns the pod of a member. avoided: a node that may be gone.
 
     The kubelet never restarts a compute: the plan decides whether it starts again, and in which role. The kubelet does restart
-    safekeepers and page servers, also while the operator is down.
+    all other members, also while the operator is down.
     """
     role = manifest.role
     annotations = {
@@ -135,16 +162,20 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
         # local disk.
         "cluster-autoscaler.kubernetes.io/safe-to-evict": "true",
         **({naming.ANNOTATION_LAKEBASE: manifest.cluster} if owner.host else {}),
+        **({naming.ANNOTATION_IMAGE: of.image} if of.keeps_image else {}),
     }
+    program = ["lakebase-operator", "door"] if role in DOOR_ROLES else ["lakebase", role.value]
     container: Object = {
         "name": role.value,
         "image": of.image,
-        "command": ["lakebase", role.value, "--config", f"{CONFIGURATION}/{next(iter(manifest.files))}"],
+        "command": [*program, "--config", f"{CONFIGURATION}/{next(iter(manifest.files))}"],
         "ports": [{"name": port.value, "containerPort": PORTS[port]} for port in PORTS_OF[role]],
         "resources": resources(of.resources, scratch=of.volume if role is Role.COMPUTE else None),
         "securityContext": CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
-        "readinessProbe": _probe(period=5, failures=2),
+        "readinessProbe": _probe(period=2, failures=2, path="/readyz")
+        if role in DOOR_ROLES
+        else _probe(period=5, failures=2),
         "volumeMounts": [
             {"name": "data", "mountPath": DATA},
             {"name": "configuration", "mountPath": CONFIGURATION, "readOnly": True},
@@ -337,16 +368,18 @@ def claim_spec(volume: Volume) -> Object:
 
 def _volume(name: str, role: Role, volume: Volume) -> Object:
     """Returns the source of the data volume. A compute's volume is deleted with its pod, and is on the node's disk by default."""
-    if role is not Role.COMPUTE:
+    if role in CLAIM_ROLES:
         return {"persistentVolumeClaim": {"claimName": name}}
+    if role in DOOR_ROLES:
+        return {"emptyDir": {"medium": "Memory", "sizeLimit": format_size(volume.size)}}
     if volume.storage_class:
         return {"ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(volume)}}}
     return {"emptyDir": {}}
 
 
-def _probe(period: int, failures: int) -> Object:
+def _probe(period: int, failures: int, path: str = "/healthz") -> Object:
     return {
-        "httpGet": {"path": "/healthz", "port": Port.METRICS.value},
+        "httpGet": {"path": path, "port": Port.METRICS.value},
         "periodSeconds": period,
         "timeoutSeconds": 5,
         "failureThreshold": failures,
@@ -389,10 +422,8 @@ def _avoid_node(node: str) -> Object:
 
 
 def _tolerations(role: Role) -> list[Object]:
-    """A compute leaves an unreachable node at once, since it has no data there. Other members wait for the node with their
-    disk.
-    """
-    if role is not Role.COMPUTE:
+    """A member without data leaves an unreachable node at once. Other members wait for the node with their disk."""
+    if role in CLAIM_ROLES:
         return []
     return [
         {"key": f"node.kubernetes.io/{taint}", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}

@@ -12,6 +12,7 @@ PORTS: Mapping[Port, int] = {
     Port.ADMIN: 7004,
     Port.METRICS: 7005,
     Port.POSTGRES: 5432,
+    Port.READ_ONLY: 5433,
 }
 
 DATA = "/var/lib/lakebase"
@@ -31,6 +32,7 @@ class PodSite:
     superusers = ()
     """No user is listed: everything in a pod runs as one user, and a user ID that the cluster chose has no name."""
     operator_role = OPERATOR_ROLE
+    forwarder = ""
     has_volumes = True
     ends_with_term = True
     """A node that is cut off from the API server keeps sending clients to the old pod, which must not answer as a replica."""

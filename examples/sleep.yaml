@@ -1,0 +1,15 @@
+# A lakebase that has no compute while nobody uses it. The next connection starts one, and waits for it.
+# It needs the object store of objectstore.yaml.
+apiVersion: lakebase.dev/v1alpha1
+kind: LakebaseCluster
+metadata:
+  name: sleepy
+spec:
+  compute:
+    replicas: 0
+    sleepAfter: 10m
+    monitoringRoles: [exporter] # its sessions do not keep the lakebase awake
+  objectStorage:
+    url: s3://lakebase/sleepy
+    endpoint: http://objectstore:9000
+    credentials: {secretName: objectstore}

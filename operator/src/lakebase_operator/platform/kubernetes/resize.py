@@ -1,0 +1,194 @@
+"""Compares a pod with its declared template, and changes the processors and memory of a running compute.
+
+A pod keeps the template digest that it was created with. From its first resize on, an annotation says which resources that digest
+stands for, and which were asked for last, so the next operator can continue. The planner decides between resize and restart.
+"""
+
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime
+from http import HTTPStatus
+from itertools import product
+from typing import cast
+
+from pydantic import AwareDatetime, BaseModel, ValidationError
+
+from lakebase_operator import naming
+from lakebase_operator.api.container import Quantities, Resources
+from lakebase_operator.api.quantities import parse_quantity
+from lakebase_operator.plan.model import ObservedResize, ResizeMember, ResizeState
+from lakebase_operator.platform.kubernetes.api import ApiFailed
+from lakebase_operator.platform.kubernetes.apply_errors import is_refusal
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.ownership import own
+from lakebase_operator.platform.kubernetes.pods import container_of, process_of
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.pod import Template, resources
+from lakebase_operator.resources.site import Role
+
+_KINDS = ("requests", "limits")
+_MEMORY_LIMIT = ("limits", "memory")
+_MESSAGE_CHARACTERS = 200
+_CONDITIONS = ("PodResizePending", "PodResizeInProgress")
+
+_Size = Mapping[tuple[str, str], str]
+"""A container's quantities, by keys such as `("limits", "cpu")`."""
+
+
+class _Note(BaseModel, frozen=True):
+    """The value of `ANNOTATION_RESIZE`."""
+
+    started: Resources
+    """As declared when the pod was created."""
+    asked: Resources
+    answered_at: AwareDatetime | None = None
+    """None until the API server has accepted or refused `asked`."""
+    refusal: str = ""
+
+
+def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
+    """Returns whether a pod was created from this template, or has reached it by a resize."""
+    notes, note = annotations(pod), _note(pod)
+    if note is not None:
+        return _started_with(pod, declared) is not None and resize_of(pod, declared, now) is None
+    if notes.get(naming.ANNOTATION_IMAGE, declared.image) != declared.image:
+        # A pooler or a door keeps the image of an earlier operator, unless it cannot run with that.
+        process = process_of(pod, now)
+        if process.trouble or not process.running:
+            return False
+    return declared.is_noted_as(notes.get(naming.ANNOTATION_TEMPLATE, ""))
+
+
+def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize | None:
+    """Returns how far the resize of a compute is; None if it has the declared resources, or differs in more than those."""
+    started, note = _started_with(pod, declared), _note(pod)
+    if started is None or (note is None and started == declared.resources):
+        return None
+    revision = annotations(pod).get(naming.ANNOTATION_REVISION, "")
+    wanted, specified = _declared_size(declared.resources), _size(_container(pod))
+    if note is None or note.answered_at is None or note.asked != declared.resources:
+        limit, before = wanted.get(_MEMORY_LIMIT), specified.get(_MEMORY_LIMIT)
+        lowers = limit is not None and (before is None or parse_quantity(limit) < parse_quantity(before))
+        return ObservedResize(ResizeState.NOT_ASKED, revision, lowers_memory_limit=lowers)
+    if note.refusal:
+        return ObservedResize(ResizeState.REFUSED, revision, message=note.refusal)
+    # If a webhook or an autoscaler has specified another size, that stands, as it does in a new pod.
+    if _has(_size(container_of(pod)), wanted) or not _has(specified, wanted):
+        return None
+    conditions = cast("list[dict[str, str]]", cast("Object", pod.get("status") or {}).get("conditions") or [])
+    said = next((each for each in conditions if each["type"] in _CONDITIONS), dict[str, str]())
+    return ObservedResize(
+        ResizeState.REFUSED if said.get("reason") == "Infeasible" else ResizeState.PENDING,
+        revision,
+        pending_ms=max(0, round(1000 * (now - note.answered_at).total_seconds())),
+        message=said.get("message", "")[:_MESSAGE_CHARACTERS],
+    )
+
+
+async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -> None:
+    """Asks the API server for the declared resources, and notes its answer on the pod. Raises: ApiFailed."""
+    api, pod = writer.api, own(writer.objects, writer.owner, "Pod", step.name)
+    if pod is None or process_of(pod, api.now()).instance != step.instance:
+        return
+    started = _started_with(pod, declared)
+    if started is None:
+        return
+    # Note first: once the pod's spec has changed, nothing else tells what its digest stands for.
+    before = _note(pod) or _Note(started=started, asked=started)
+    pod = await _write_note(writer, pod, _Note(started=started, asked=before.asked))
+    resized, refusal = _resized(pod, before, declared.resources), ""
+    wanted, specified = _size(_container(resized)), _size(_container(pod))
+    try:
+        # A refused change that is taken back needs no request, which an old Kubernetes would refuse again.
+        if not (_has(wanted, specified) and _has(specified, wanted)):
+            await api.replace(resized, "resize")
+    except ApiFailed as error:
+        if error.status == HTTPStatus.NOT_FOUND:
+            refusal = "this Kubernetes cannot resize pods: that needs version 1.33"
+        elif is_refusal(error):
+            refusal = str(error)[:_MESSAGE_CHARACTERS] or f"the API server answered {error.status}"
+        else:
+            raise
+    answered = _Note(started=started, asked=declared.resources, answered_at=api.now(), refusal=refusal)
+    await _write_note(writer, pod, answered)
+
+
+async def _write_note(writer: ObjectWriter, pod: Object, note: _Note) -> Object:
+    """Returns the annotated pod. The UID makes the request fail if another pod has taken the name."""
+    meta, text = metadata(pod), note.model_dump_json(exclude_defaults=True)
+    changes: Object = {"metadata": {"uid": meta["uid"], "annotations": {naming.ANNOTATION_RESIZE: text}}}
+    written = await writer.api.merge("Pod", writer.owner.namespace, str(meta["name"]), changes)
+    writer.objects.put(written)
+    return written
+
+
+def _note(pod: Object) -> _Note | None:
+    text = annotations(pod).get(naming.ANNOTATION_RESIZE)
+    try:
+        return None if text is None else _Note.model_validate_json(text)
+    except ValidationError:
+        # A person has edited the annotation. The pod is judged by its digest, which costs a restart at worst.
+        return None
+
+
+def _started_with(pod: Object, declared: Template) -> Resources | None:
+    """Returns the resources that were declared when a compute's pod was created; None if no resize leads to the template."""
+    if labels(pod).get(naming.LABEL_ROLE) != Role.COMPUTE or _container(declared.overlay).get("resources"):
+        return None
+    note, digest = _note(pod), annotations(pod).get(naming.ANNOTATION_TEMPLATE, "")
+    if note is None and declared.is_noted_as(digest):
+        return declared.resources
+    possible = [note.started] if note is not None else _possibly_declared(_size(_container(pod)))
+    return next((each for each in possible if replace(declared, resources=each).is_noted_as(digest)), None)
+
+
+def _possibly_declared(size: _Size) -> list[Resources]:
+    """Returns the at most 16 declarations that lead to this size: each quantity was declared, or is a default of Kubernetes."""
+    requests, limits = (
+        [
+            Quantities.model_construct(cpu=cpu, memory=memory)
+            for cpu in {"", size.get((kind, "cpu"), "")}
+            for memory in {0, int(parse_quantity(size.get((kind, "memory"), "0")))}
+        ]
+        for kind in _KINDS
+    )
+    return [Resources(requests=asked, limits=limit) for asked, limit in product(requests, limits)]
+
+
+def _resized(pod: Object, before: _Note, declared: Resources) -> Object:
+    """Returns the pod with the declared quantities in place of those that were declared before."""
+    container, spec = _container(pod), cast("Object", pod["spec"])
+    earlier = {*_declared_size(before.started), *_declared_size(before.asked)}
+    size = {**{key: value for key, value in _size(container).items() if key not in earlier}, **_declared_size(declared)}
+    changed = {kind: {name: value for (of, name), value in size.items() if of == kind} for kind in _KINDS}
+    containers = [
+        {**each, "resources": changed} if each is container else each
+        for each in cast("list[Object]", spec["containers"])
+    ]
+    return {**pod, "spec": {**spec, "containers": containers}}
+
+
+def _container(pod: Mapping[str, object]) -> Object:
+    """Returns the compute's container in a pod or in an overlay, which may be malformed; empty if there is none."""
+    spec = pod.get("spec")
+    listed = cast("Object", spec).get("containers") if isinstance(spec, dict) else None
+    entries = cast("list[object]", listed) if isinstance(listed, list) else []
+    containers = [cast("Object", each) for each in entries if isinstance(each, dict)]
+    return next((each for each in containers if each.get("name") == Role.COMPUTE), Object())
+
+
+def _declared_size(declared: Resources) -> _Size:
+    """Returns the size that a new pod would get: a limit without a request is the request, too."""
+    size = _size({"resources": resources(declared)})
+    return {**{("requests", name): value for (kind, name), value in size.items() if kind == "limits"}, **size}
+
+
+def _size(container: Object) -> _Size:
+    """Returns the quantities in a container's spec or status."""
+    found = cast("dict[str, dict[str, str]]", container.get("resources") or {})
+    return {(kind, name): value for kind in _KINDS for name, value in found.get(kind, {}).items()}
+
+
+def _has(size: _Size, wanted: _Size) -> bool:
+    return all(key in size and parse_quantity(size[key]) == parse_quantity(value) for key, value in wanted.items())

@@ -1,0 +1,69 @@
+"""Translates between the planner's `Endpoints` and the three EndpointSlices of a lakebase."""
+
+from typing import cast
+
+from lakebase_operator import naming
+from lakebase_operator.api.cluster import Services
+from lakebase_operator.plan.model import Endpoints
+from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
+from lakebase_operator.platform.kubernetes.ownership import own
+from lakebase_operator.resources.kubernetes.endpoints import endpoints
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
+from lakebase_operator.resources.site import Port, Role
+
+
+def destinations(owner: Owner, led: Endpoints) -> dict[str, tuple[tuple[str, ...], Port]]:
+    """Returns the members that each Service leads to, and their port; the read-write Service first."""
+    read_write = (led.read_write,) if led.read_write else ()
+    readable = tuple(dict.fromkeys((*read_write, *led.read_only)))
+    return {
+        name: ((led.door,), at_door) if led.door and not computes else (computes, Port.POSTGRES)
+        for name, computes, at_door in (
+            (naming.read_write(owner.name), read_write, Port.POSTGRES),
+            (naming.read_only(owner.name), led.read_only, Port.READ_ONLY),
+            (naming.readable(owner.name), readable, Port.READ_ONLY),
+        )
+    }
+
+
+def read_endpoints(objects: Objects, owner: Owner, declared: Services) -> Endpoints:
+    """Returns the members that the Services lead to."""
+    entries = {
+        name: cast("list[Object]", (own(objects, owner, "EndpointSlice", name) or {}).get("endpoints") or [])
+        for name in destinations(owner, Endpoints())
+    }
+    pods = {name: [pod for each in listed if (pod := _pod(objects, owner, each))] for name, listed in entries.items()}
+
+    def members(service: str, *, are_doors: bool) -> tuple[str, ...]:
+        return _names([pod for pod in pods[service] if (labels(pod).get(naming.LABEL_ROLE) == Role.DOOR) == are_doors])
+
+    read_write, door = (
+        next(iter(members(naming.read_write(owner.name), are_doors=each)), "") for each in (False, True)
+    )
+    read_only = members(naming.read_only(owner.name), are_doors=False)
+    # The slices are written one by one, so an operator that ended in between has left them at odds.
+    is_led = all(
+        objects.is_in_place("EndpointSlice", owner.namespace, name)
+        and len(entries[name]) == len(wanted)
+        and _names(pods[name]) == wanted
+        for name, (wanted, _) in destinations(owner, Endpoints(read_write, read_only, door=door)).items()
+    )
+    # The manifest may have changed a Service, for example to a load balancer.
+    is_declared = all(objects.has(hashed(service)) for service in endpoints(owner, declared))
+    # Earlier versions of the operator did not write `nodeName`.
+    has_nodes = all("nodeName" in each for listed in entries.values() for each in listed)
+    return Endpoints(read_write, read_only, is_stale=not (is_led and is_declared and has_nodes), door=door)
+
+
+def _pod(objects: Objects, owner: Owner, entry: Object) -> Object | None:
+    """Returns the pod that an entry leads to; None if it is gone, or has another address, as a door after its node's reboot."""
+    reference = cast("dict[str, str]", entry.get("targetRef") or {})
+    pod = objects.get("Pod", owner.namespace, reference.get("name", ""))
+    if pod is None or metadata(pod)["uid"] != reference.get("uid"):
+        return None
+    has_moved = [cast("Object", pod.get("status") or {}).get("podIP")] != entry.get("addresses")
+    return None if has_moved and labels(pod).get(naming.LABEL_ROLE) == Role.DOOR else pod
+
+
+def _names(pods: list[Object]) -> tuple[str, ...]:
+    return tuple(str(metadata(pod)["name"]) for pod in pods)

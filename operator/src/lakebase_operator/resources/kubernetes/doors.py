@@ -1,0 +1,37 @@
+"""The objects that all poolers of a lakebase share, or its door: Service, disruption budget and network policy."""
+
+from lakebase_operator import naming
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.resources.kubernetes.endpoints import endpoint
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.network_policy import door_policy
+from lakebase_operator.resources.kubernetes.overlay import merged
+from lakebase_operator.resources.site import DOOR_ROLES, Role
+
+
+def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_policies: bool) -> list[Object]:
+    """Returns the objects that the members of a role need for their clients; none for the roles of the engine."""
+    found = [door_policy(owner, role)] if has_network_policies and role in DOOR_ROLES else []
+    if role is not Role.POOLER or spec.pooler is None:
+        return found
+    name, poolers = naming.pooler_service(owner.name), {**owner.labels, naming.LABEL_ROLE: role.value}
+    budget: Object = {
+        "apiVersion": "policy/v1",
+        "kind": "PodDisruptionBudget",
+        "metadata": metadata(owner, name, role=role.value),
+        "spec": {
+            # For `maxUnavailable`, Kubernetes would take the owner's scale, the read replicas, for the number of poolers.
+            "minAvailable": spec.pooler.instances - 1,
+            "unhealthyPodEvictionPolicy": "AlwaysAllow",
+            "selector": {"matchLabels": poolers},
+        },
+    }
+    # With a selector, Kubernetes takes a failed pooler out of the Service, also while the operator is down.
+    service = merged(endpoint(name, owner, spec.services.pooler), {"spec": {"selector": poolers}})
+    return [*found, service, budget]
+
+
+def undeclared(owner: Owner, spec: ClusterSpec) -> list[tuple[str, str]]:
+    """Returns kind and name of the shared objects that must not exist. Network policies stay: clients may still be connected."""
+    kinds = ("Service", "PodDisruptionBudget") if spec.pooler is None else ()
+    return [(kind, naming.pooler_service(owner.name)) for kind in kinds]

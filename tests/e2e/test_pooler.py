@@ -1,0 +1,180 @@
+"""TPC-B runs through the poolers during planned changes: no client gets an error, and no commit is lost."""
+
+import json
+import re
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+
+import pytest
+
+from lakebase_testing.examples import example_field
+from lakebase_testing.helm import USUAL, install
+from lakebase_testing.kubernetes import (
+    ENGINE_IMAGE,
+    Lakebase,
+    Namespace,
+    control_plane,
+    kubectl,
+    run_client,
+    sql,
+    wait_for,
+)
+
+Client = Callable[[str], str]
+
+SWITCHOVERS = 20
+# pgbench reports only when its time is up, so it runs in turns. The rate leaves processor time to the nodes.
+_TPCB = """
+cd /tmp && rm -f stop log pgbench_log.*
+{ until [ -e stop ]; do pgbench -n -M prepared -c 4 -R 20 -T 8 --log || echo "error $?"; done; echo ended; } > log 2>&1 &
+"""
+_LONGEST_MS = "awk '$3 - $7 > most { most = $3 - $7 } END { print int(most / 1000) }' /tmp/pgbench_log.*"
+
+
+@pytest.fixture(scope="module")
+def lakebase(namespace: Namespace) -> Lakebase:
+    """The poolers run on a node that is not drained: a pooler that ends takes its connections along."""
+    found = Lakebase(
+        namespace,
+        pooler=example_field("pooler.yaml", "pooler"),
+        compute={"replicas": 1, "resources": {"requests": {"cpu": "100m"}, "limits": {"memory": "1Gi"}}},
+        pageServers={"shards": 1},
+        overlay={"pooler": {"spec": {"nodeName": control_plane()}}},
+    )
+    found.wait_ready()
+    return found
+
+
+@pytest.fixture(scope="module")
+def client(lakebase: Lakebase) -> Client:
+    """Connects to the poolers' Service, and checks their certificates."""
+    settings = {"PGHOST": "demo-pooler", "PGSSLMODE": "verify-full", "PGSSLROOTCERT": "/tmp/ca.crt"}
+    found = run_client(lakebase, "tellers", settings)
+    authority = lakebase.namespace.kubectl("get", "secret", "demo-ca", "-o", r"jsonpath={.data.ca\.crt}")
+    found(f"echo {authority} | base64 -d > /tmp/ca.crt")
+    wait_for("the Service leads to a pooler", lambda: found("psql -AtXc 'SELECT 1'"), 60)
+    found("pgbench --initialize --quiet")
+    return found
+
+
+@contextmanager
+def unnoticed(lakebase: Lakebase, client: Client) -> Generator[None]:
+    """Runs TPC-B during the block. Asserts that no client failed, no pooler restarted, and each commit is there once."""
+
+    def committed() -> int:
+        return int(sql(lakebase, "SELECT count(*) FROM pgbench_history"))
+
+    before, poolers = committed(), lakebase.pods("pooler")
+    client(_TPCB)
+    try:
+        wait_for("TPC-B runs", lambda: committed() > before, 60)
+        yield
+    finally:
+        client("touch /tmp/stop")
+        log = wait_for("TPC-B has ended", lambda: client("grep -qx ended /tmp/log && cat /tmp/log"), 90)
+    acknowledged = sum(map(int, re.findall(r"actually processed: (\d+)", log)))
+    print(f"{acknowledged} transactions, the longest took {client(_LONGEST_MS)} ms")
+    assert re.findall(r"(?im)^.*(?:error|fatal|failed transactions: [^0]).*$", log) == []
+    assert committed() - before == acknowledged
+    assert lakebase.pods("pooler") == poolers
+
+
+def test_switchovers_fail_no_client(lakebase: Lakebase, client: Client) -> None:
+    """Each old primary comes back as a replica at another address."""
+    term = int(str(lakebase.status()["term"]))
+
+    with unnoticed(lakebase, client):
+        for _ in range(SWITCHOVERS):
+            lakebase.command("switchover")
+            lakebase.wait_ready()
+
+    assert lakebase.status()["term"] == term + SWITCHOVERS
+
+
+def test_drain_of_the_primarys_node_fails_no_client(lakebase: Lakebase, client: Client) -> None:
+    """The evicted primary serves until the poolers are paused."""
+    old = lakebase.pod(lakebase.primary())
+    assert old is not None
+
+    with unnoticed(lakebase, client):
+        try:
+            kubectl("drain", old.node, "--delete-emptydir-data", "--pod-selector=lakebase.dev/cluster=demo")
+        finally:
+            kubectl("uncordon", old.node)
+        lakebase.wait_ready()
+
+    assert lakebase.succession(old.name)["cause"] == "Switchover"
+
+
+def test_more_processors_and_memory_restart_nothing(lakebase: Lakebase, client: Client) -> None:
+    """Needs Kubernetes 1.33. The container's status has what the node has applied."""
+    before = lakebase.pods()
+
+    with unnoticed(lakebase, client):
+        lakebase.change(compute={"resources": {"requests": {"cpu": "200m"}, "limits": {"memory": "1536Mi"}}})
+        lakebase.wait_ready()
+
+    assert lakebase.pods() == before
+    for name in lakebase.pods("compute"):
+        path = "jsonpath={.status.containerStatuses[0].resources}"
+        applied = json.loads(lakebase.namespace.kubectl("get", "pod", name, "-o", path))
+        assert (applied["requests"]["cpu"], applied["limits"]["memory"]) == ("200m", "1536Mi")
+
+
+def test_resize_that_kubernetes_refuses_fails_no_client(lakebase: Lakebase, client: Client) -> None:
+    """A running pod cannot lose a limit, so the primary changes by a switchover."""
+    before = lakebase.pods("compute")
+
+    with unnoticed(lakebase, client):
+        lakebase.change(compute={"resources": {"limits": None}})
+        lakebase.wait_replaced("compute", before)
+
+
+def test_declared_role_follows_its_secret(lakebase: Lakebase, client: Client) -> None:
+    """The poolers look passwords up in the database, so they need no reload."""
+    namespace = lakebase.namespace
+
+    def log_in(password: str) -> str:
+        return client(f"PGUSER=ana PGPASSWORD={password} psql -AtXc 'SELECT current_user' 2>&1 || true")
+
+    namespace.kubectl("create", "secret", "generic", "ana", "--from-literal=password=first")
+    namespace.kubectl("label", "secret", "ana", "lakebase.dev/password-for=demo")
+    lakebase.change(roles=[{"name": "ana", "login": True, "passwordSecret": {"name": "ana"}}])
+    wait_for("the role logs in", lambda: log_in("first") == "ana", 60, lambda: log_in("first"))
+
+    namespace.kubectl("patch", "secret", "ana", "--patch", '{"stringData": {"password": "second"}}')
+
+    wait_for("the new password counts", lambda: log_in("second") == "ana", 60, lambda: log_in("second"))
+    assert "authentication failed" in log_in("first")
+
+
+@pytest.mark.usefixtures("usual_release")
+def test_update_of_engine_and_operator_fails_no_client(lakebase: Lakebase, client: Client) -> None:
+    """The images get their fully qualified names, which count as other images. Network policies begin to apply, too."""
+    before = {name: life for name, life in lakebase.pods().items() if "-pooler-" not in name}
+    engine = f"docker.io/{ENGINE_IMAGE}"
+    operator = engine.replace("/engine:", "/operator:")
+
+    with unnoticed(lakebase, client):
+        install(USUAL, f"images.engine={engine}", f"images.operator={operator}", "networkPolicies.enabled=true")
+        lakebase.wait_replaced("", before)
+
+
+def test_restart_of_the_only_compute_fails_no_client(lakebase: Lakebase, client: Client) -> None:
+    """Without a replica, clients wait for a new pod."""
+    lakebase.change(compute={"replicas": 0})
+    wait_for("the replica is gone", lambda: not lakebase.replicas(), 60)
+    before = lakebase.pods("compute")
+
+    with unnoticed(lakebase, client):
+        lakebase.change(postgres={"parameters": {"max_connections": "250"}})
+        lakebase.wait_replaced("compute", before)
+
+
+def test_poolers_go_with_their_objects(lakebase: Lakebase) -> None:
+    """A load balancer that stayed behind would cost money."""
+    listing = ["get", "pods,services,configmaps,secrets,poddisruptionbudgets", "--output=name"]
+
+    lakebase.change(pooler=None)
+
+    wait_for("nothing is left", lambda: "pooler" not in lakebase.namespace.kubectl(*listing), 60)

@@ -1,0 +1,124 @@
+"""A compute's pod is resized in place, against an in-memory API server. Each scene is a new operator, which remembers nothing."""
+
+import asyncio
+from typing import cast
+
+import pytest
+
+from lakebase_operator.plan.model import ObservedMember, ResizeMember, ResizeState, Result
+from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_testing.api_in_memory import ApiInMemory
+from lakebase_testing.operator_scene import LONG_AGO, SHOP, certified, scene
+
+NAME = "demo-1"
+POD = f"{SHOP}/pods/{NAME}"
+SMALL: Object = {"requests": {"cpu": "0.5"}, "limits": {"memory": "1Gi"}}
+LARGE: Object = {"requests": {"cpu": "2"}, "limits": {"memory": "2Gi"}}
+
+
+def specified(store: ApiInMemory) -> dict[str, dict[str, str]]:
+    """Returns the resources in the pod's spec."""
+    [container] = cast("dict[str, list[Object]]", store.objects[POD]["spec"])["containers"]
+    return cast("dict[str, dict[str, str]]", container["resources"])
+
+
+def apply_on_node(store: ApiInMemory) -> None:
+    """Reports that the container runs with the resources of the spec."""
+    container = {"name": "compute", "state": {"running": {"startedAt": LONG_AGO}}, "resources": specified(store)}
+    store.write(POD, {"metadata": {}, "status": {"phase": "Running", "containerStatuses": [container]}})
+
+
+@pytest.fixture(autouse=True)
+def small_compute(store: ApiInMemory) -> None:
+    """The pod has the API server's spelling and default request, and a limit from a LimitRange."""
+
+    async def make() -> None:
+        async with scene(store, compute={"resources": SMALL}) as found:
+            await found.observed()
+            assert await found.carry_out(found.making(NAME)) is Result.DONE
+
+    certified(store, NAME)
+    asyncio.run(make())
+    specified(store)["requests"] |= {"cpu": "500m", "memory": "1Gi"}
+    specified(store)["limits"]["cpu"] = "4"
+    apply_on_node(store)
+
+
+def seen(store: ApiInMemory, resources: Object, *, resizes: bool = False, overlay: object = None) -> ObservedMember:
+    """Returns the compute as observed with these resources declared; with `resizes`, after the step."""
+
+    async def observe() -> ObservedMember:
+        async with scene(store, compute={"resources": resources}, overlay={"compute": overlay or {}}) as found:
+            if resizes:
+                step = ResizeMember(NAME, (await found.observed()).members[NAME].instance)
+                assert await found.carry_out(step) is Result.DONE
+            return (await found.observed()).members[NAME]
+
+    return asyncio.run(observe())
+
+
+def state(member: ObservedMember) -> ResizeState | str:
+    """Returns the state of the resize, or else whether the pod is current or outdated."""
+    is_outdated = member.revision.endswith("(other pod)")
+    assert is_outdated or member.resize is None
+    return member.resize.state if member.resize else "outdated" if is_outdated else "current"
+
+
+def test_compute_is_current_once_its_node_has_applied_the_size(store: ApiInMemory) -> None:
+    """Afterwards the size that the pod was created with is a change like any other."""
+    assert [state(seen(store, each)) for each in (SMALL, LARGE)] == ["current", ResizeState.NOT_ASKED]
+
+    assert state(seen(store, LARGE, resizes=True)) is ResizeState.PENDING
+    apply_on_node(store)
+
+    assert [state(seen(store, each)) for each in (SMALL, LARGE)] == [ResizeState.NOT_ASKED, "current"]
+    assert specified(store)["limits"] == {"cpu": "4", "memory": "2Gi"}
+    assert specified(store)["requests"]["memory"] == "2Gi"
+    assert "ephemeral-storage" in specified(store)["requests"]
+
+
+@pytest.mark.parametrize(("code", "word"), [(404, "1.33"), (403, "no"), (422, "no")])
+def test_refusal_is_remembered_until_another_size_is_declared(store: ApiInMemory, code: int, word: str) -> None:
+    """An old Kubernetes, a chart without the right, and a change of the QoS class all end in a restart."""
+    store.refused, store.refusal = f"{POD}/resize", {"code": code, "message": "no"}
+
+    seen(store, LARGE, resizes=True)
+
+    resize = seen(store, LARGE).resize
+    assert resize is not None
+    assert resize.state is ResizeState.REFUSED
+    assert word in resize.message
+    assert state(seen(store, SMALL, resizes=True)) == "current"
+
+
+@pytest.mark.parametrize(
+    ("reason", "expected"), [("Infeasible", ResizeState.REFUSED), ("Deferred", ResizeState.PENDING)]
+)
+def test_node_without_room_is_reported(store: ApiInMemory, reason: str, expected: ResizeState) -> None:
+    """Only a deferred resize is worth waiting for."""
+    seen(store, LARGE, resizes=True)
+
+    cast("Object", store.objects[POD]["status"])["conditions"] = [
+        {"type": "PodResizePending", "status": "True", "reason": reason}
+    ]
+
+    assert state(seen(store, LARGE)) is expected
+
+
+@pytest.mark.parametrize(("limit", "lowers"), [("512Mi", True), ("1Gi", False), ("2Gi", False)])
+def test_lower_memory_limit_is_reported(store: ApiInMemory, limit: str, lowers: bool) -> None:
+    """The kernel would kill a PostgreSQL that uses more."""
+    resize = seen(store, {**LARGE, "limits": {"memory": limit}}).resize
+
+    assert resize is not None
+    assert resize.lowers_memory_limit is lowers
+
+
+@pytest.mark.parametrize("overlay", [{"spec": {"priorityClassName": "high"}}, {"spec": {"containers": [7]}}])
+def test_any_further_change_needs_a_new_pod(store: ApiInMemory, overlay: Object) -> None:
+    """This holds before and after a resize, and a malformed overlay does not stop the observation."""
+    assert state(seen(store, LARGE, overlay=overlay)) == "outdated"
+    seen(store, LARGE, resizes=True)
+    apply_on_node(store)
+
+    assert state(seen(store, LARGE, overlay=overlay)) == "outdated"
