@@ -53,7 +53,7 @@ def _time(written: object) -> object:
 Name = Annotated[str, Field(min_length=1, max_length=_NAME_BYTES_MAX), AfterValidator(_name)]
 """A name in PostgreSQL, as if written in double quotes."""
 _Owner = Annotated[Name, _other_than((), _OPERATOR_PREFIX)]
-_ConnectionLimit = Annotated[int, Field(ge=-1, lt=1 << 31)]
+_ConnectionLimit = Annotated[int, Field(ge=-1, le=(1 << 31) - 1)]
 
 
 class Ensure(StrEnum):

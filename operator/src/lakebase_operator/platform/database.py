@@ -263,6 +263,7 @@ def _present_passwords(previous: str) -> dict[str, str | None] | None:
 
 def _prepare(connect: Callable[[str], _Connection], connection: _Connection, start: FirstStart) -> None:
     first_start.stop_subscriptions(connection, start)
+    first_start.withdraw_logins(connection, start)
     jobs = first_start.database_of_jobs(connection) if start.kind is StartKind.BRANCH else None
     if jobs is not None:
         with connect(jobs) as of_jobs:

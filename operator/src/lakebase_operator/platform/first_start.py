@@ -9,6 +9,7 @@ import uuid
 import psycopg
 from psycopg import sql
 
+from lakebase_operator.api.pooler import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 
 Connection = psycopg.Connection[tuple[object, ...]]
@@ -78,6 +79,13 @@ def write_passwords(connection: Connection, passwords: dict[str, str | None]) ->
                 connection.execute(
                     sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(name), sql.Literal(passwords[name]))
                 )
+
+
+def withdraw_logins(connection: Connection, start: FirstStart) -> None:
+    """Removes the original's declared passwords, and locks its poolers out. `plan/roles.py` gives back what is declared here."""
+    write_passwords(connection, dict.fromkeys(start.without_password))
+    if connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [POOLER_ROLE]).fetchone() is not None:
+        connection.execute(sql.SQL("ALTER ROLE {} NOLOGIN").format(sql.Identifier(POOLER_ROLE)))
 
 
 def _body(start: FirstStart) -> str:
