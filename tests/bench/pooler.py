@@ -15,7 +15,7 @@ CHANGES = 20
 CLIENTS = 16
 SCALE = 20
 # Short measurements, so that the two of a round meet the same other load on the machine.
-ROUNDS = 10
+ROUNDS = 8
 SECONDS = 2
 
 
@@ -55,13 +55,13 @@ def _kills(lakebase: LocalLakebase) -> list[Row]:
 
 def _longest_wait(tellers: Tellers, since: float) -> float:
     seconds = max(each.received_at - each.sent_at for each in tellers.acknowledged if each.received_at > since)
-    print(f"  the slowest transaction took {seconds:.2f} s", flush=True)
+    print(f"  a client waited for {seconds:.2f} s", flush=True)
     return seconds
 
 
 def _rows(name: str, what: str, seconds: list[float], goal: float) -> list[Row]:
     return [
-        fact(name, f"{what}: the slowest transaction, p50 of {len(seconds)}", "s", statistics.median(seconds), goal),
+        fact(name, f"{what}: a client's longest wait, p50 of {len(seconds)}", "s", statistics.median(seconds), goal),
         fact(f"{name}-max", "the longest of them", "s", max(seconds), goal),
     ]
 

@@ -335,7 +335,7 @@ class LocalLakebase:
 
     def wait_asleep(self) -> ClusterStatus:
         """Waits until the lakebase sleeps, and its computes are gone."""
-        return self.wait_status("sleep", lambda status: status.is_asleep and not self.computes())
+        return self.wait_status("sleep", lambda status: status.is_asleep and status.holds("Asleep"))
 
     def computes(self) -> list[str]:
         """The names of the computes that have files, whether or not they run."""

@@ -1,11 +1,15 @@
 """A local lakebase behind its pooler, and the changes of its primary that tests and benchmarks make under load."""
 
 import time
+import uuid
 from collections.abc import Generator
 from contextlib import contextmanager
 
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.documents import write_request
+from lakebase_operator.platform.local.wake import wake
 from lakebase_testing.clients import Pgbench
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.tellers import Tellers
@@ -31,7 +35,11 @@ def switch_over(lakebase: LocalLakebase, tellers: Tellers) -> None:
     """Makes the replica the primary, and waits until every client has committed there."""
     before = wait_replica(lakebase)
     [replica] = [grant.name for grant in before.computes if grant.name != before.primary]
-    lakebase.command("switchover", "--to", replica)
+    # As the command does, whose start alone takes longer than a switchover.
+    request = Request(str(uuid.uuid4()), RequestKind.SWITCHOVER, replica, asked_ms=time.time_ns() // 1_000_000)
+    write_request(lakebase.directory, request)
+    wake(lakebase.directory.listener)
+    assert lakebase.wait_failover(before.term).to.primary == replica
     tellers.wait_commits()
 
 

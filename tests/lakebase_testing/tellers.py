@@ -42,6 +42,7 @@ class Tellers:
         self._threads = [threading.Thread(target=self._run, args=(seed,), daemon=True) for seed in range(threads)]
         self._last_begun_at = [0.0] * threads
         self.acknowledged: list[Acknowledgement] = []
+        """After an error, `sent_at` is the beginning of the transaction that failed: the client has waited since then."""
         self.failures: list[Failure] = []
 
     def __enter__(self) -> Self:
@@ -93,6 +94,7 @@ class Tellers:
 
     def _run(self, number: int) -> None:
         source = random.Random(number)
+        failed_at = None
         while not self._ended.wait(_THINKING_SECONDS):
             begun_at = None
             try:
@@ -100,9 +102,10 @@ class Tellers:
                     while not self._ended.wait(_THINKING_SECONDS):
                         transaction, begun_at = next(self._ids), time.monotonic()
                         _transfer(connection, source, transaction)
-                        self.acknowledged.append(Acknowledgement(transaction, begun_at, time.monotonic()))
-                        self._last_begun_at[number] = begun_at
+                        self.acknowledged.append(Acknowledgement(transaction, failed_at or begun_at, time.monotonic()))
+                        self._last_begun_at[number], failed_at = begun_at, None
             except psycopg.Error as error:
+                failed_at = failed_at or begun_at
                 self.failures.append(Failure(begun_at, str(error).strip()))
 
 

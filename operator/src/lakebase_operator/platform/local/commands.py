@@ -21,7 +21,7 @@ from pathlib import Path
 from rich.console import Console
 
 from lakebase_operator.api.object_storage import check_object_storage
-from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.status import ClusterStatus, FailoverCause
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.plan.writer import REFUSED
 from lakebase_operator.platform import (
@@ -38,7 +38,7 @@ from lakebase_operator.platform.local.branch_commands import run_backup, run_bra
 from lakebase_operator.platform.local.branches import all_branches, existing_branch, is_deleted
 from lakebase_operator.platform.local.copies import check_settled
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory, MemberNote
-from lakebase_operator.platform.local.documents import read_manifest, read_primary, read_status, write_request
+from lakebase_operator.platform.local.documents import asleep, read_manifest, read_primary, read_status, write_request
 from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.endpoints import forward
 from lakebase_operator.platform.local.engine import NotReady
@@ -504,11 +504,13 @@ def _submit(directory: Directory, request: Request) -> int:
     """Writes a request, and waits until the operator has carried it out or refused it."""
     if running_supervisor(directory.supervisor) is None:
         raise NotReady(f"nothing runs: start it with {directory.up}")
+    before = read_status(directory)
+    if request.to and before is not None and before.status.is_asleep:
+        raise asleep(directory)
     if request.to:
         target = MemberNote.read(directory.member(request.to))
         if target is None or target.role is not Role.COMPUTE:
             raise NotReady(f"there is no compute {request.to}: {directory.status_command} shows them")
-    before = read_status(directory)
     term = before.status.term if before is not None else 0
     asked_at = datetime.now(UTC)
     write_request(directory, request)
@@ -517,7 +519,11 @@ def _submit(directory: Directory, request: Request) -> int:
     while time.monotonic() < deadline:
         stored = read_status(directory)
         if stored is not None and stored.status.last_request == request.id and stored.status.failover is None:
-            done = [record for record in stored.status.failovers if record.to.term > term]
+            done = [
+                record
+                for record in stored.status.failovers
+                if record.to.term > term and record.cause is not FailoverCause.WAKE
+            ]
             if done:
                 _console().print(failovers(tuple(done[:1])), soft_wrap=True)
                 return 0

@@ -62,10 +62,15 @@ def read_primary(directory: Directory) -> str:
     """Returns the primary's name. Raises: NotReady if there is none; StatusUnreadable."""
     stored = read_status(directory)
     if stored is not None and stored.status.is_asleep:
-        raise NotReady(f"there is no primary during sleep: `{directory.command('psql')} -c ''` wakes one")
+        raise asleep(directory)
     if stored is None or not stored.status.primary:
         raise NotReady("there is no primary at present")
     return stored.status.primary
+
+
+def asleep(directory: Directory) -> NotReady:
+    """Returns the error of a command that is about a compute, while the lakebase has none."""
+    return NotReady(f"there is no compute during sleep: `{directory.command('psql')} -c ''` starts one")
 
 
 def read_request(directory: Directory) -> Request | None:

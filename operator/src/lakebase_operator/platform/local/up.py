@@ -351,7 +351,8 @@ def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
         missing.append("the login of a declared user")
     # The status may be from before `down`, so the port is tried too.
     if spec.pooler is not None and not (status.holds("Pooler") and _is_listening(pooler_port(directory))):
-        missing.append("a pooler that serves")
+        failed = status.reason("NoPoolerServes")
+        missing.append("a pooler that serves" if failed is None else f"the pooler ({failed.message})")
     return tuple(missing)
 
 

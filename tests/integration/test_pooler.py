@@ -1,0 +1,114 @@
+"""Clients behind the pooler of a local lakebase: planned changes cost no error, and a lost primary only open transactions."""
+
+import shutil
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from lakebase_operator.platform.local.directory import OPERATOR
+from lakebase_testing.local import LocalLakebase
+from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
+from lakebase_testing.tellers import Tellers
+from lakebase_testing.waiting import wait_for
+
+POOLER = "demo-pooler-0"
+
+
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """One lakebase for all tests. A busy machine must not make its primary look lost."""
+    with pooled_lakebase(detection="10s") as made:
+        yield made
+
+
+@contextmanager
+def unnoticed(lakebase: LocalLakebase) -> Generator[Tellers]:
+    """TPC-B through the pooler before, during and after the block, with no error and nothing lost."""
+    with Tellers(lakebase.dsn(pooler=True)) as tellers:
+        yield tellers
+        tellers.wait_commits()
+    assert tellers.failures == []
+    tellers.check_stored()
+
+
+def test_twenty_switchovers_cost_no_error(lakebase: LocalLakebase) -> None:
+    """Clients keep their connections and their prepared statements."""
+    term = lakebase.status().term
+
+    with unnoticed(lakebase) as tellers:
+        for _ in range(20):
+            switch_over(lakebase, tellers)
+
+    assert lakebase.status().term >= term + 20
+
+
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, replicas: int) -> None:
+    """Without a replica the only compute restarts, and clients wait for its cold start."""
+    lakebase.change_compute(replicas=replicas)
+    lakebase.up()
+    size = f"{40 + replicas}MB"
+
+    with unnoticed(lakebase):
+        lakebase.change(postgres={"parameters": {"shared_buffers": size}})
+        lakebase.up()
+
+    assert lakebase.command("psql", "--pooler", "-Atc", "show shared_buffers").stdout.strip() == size
+
+
+def test_update_of_the_engine_and_the_operator_costs_no_error(lakebase: LocalLakebase) -> None:
+    """A new operator that finds the engine at another path replaces the computes, and leaves the pooler running."""
+    engine, newer = lakebase.directory.settings().engine, lakebase.root / "newer"
+    newer.mkdir(mode=0o755)
+    program, library = (Path(shutil.copy(file, newer)) for file in (engine.lakebase, engine.vfs_library))
+    lakebase.environment |= {"LAKEBASE_BIN": str(newer), "LAKEBASE_VFS": str(library)}
+    before, pooler = wait_replica(lakebase), lakebase.process(POOLER)
+
+    with unnoticed(lakebase):
+        lakebase.up()
+        lakebase.kill(OPERATOR)
+        lakebase.wait_failover(before.term)
+        after = lakebase.wait_status("the end of the rollout", lambda s: s.phase == "Ready" and not s.not_in_force)
+
+    assert Path(f"/proc/{lakebase.process(after.primary).pid}/exe").readlink() == program
+    assert lakebase.process(POOLER) == pooler
+
+
+def test_killed_primary_fails_only_open_transactions(lakebase: LocalLakebase) -> None:
+    """A client between two transactions keeps its connection, and no login is refused."""
+    dsn = lakebase.dsn(pooler=True)
+    with Tellers(dsn) as tellers, psycopg.connect(dsn, autocommit=True) as idle, psycopg.connect(dsn) as busy:
+        idle.execute("select 1")
+        busy.execute("select 1")
+
+        deaths = [kill_primary(lakebase, tellers) for _ in range(3)]
+
+        assert idle.execute("select 1").fetchone() == (1,)
+        with pytest.raises(psycopg.OperationalError):
+            busy.execute("select 1")
+    assert tellers.unexplained(deaths) == []
+    tellers.check_stored()
+
+
+def test_pooler_keeps_its_address(lakebase: LocalLakebase) -> None:
+    """Applications have the address in their configuration: it outlives the pooler's removal, and `down`."""
+    dsn = lakebase.dsn(pooler=True)
+
+    lakebase.change(pooler=None)
+    lakebase.up()
+    wait_for("the pooler's removal", lambda: not lakebase.directory.member(POOLER).exists())
+    refused = lakebase.command("dsn", "--pooler", check=False)
+    lakebase.change(pooler={})
+    lakebase.up()
+    psycopg.connect(dsn).close()
+    lakebase.command("down")
+    lakebase.up()
+    psycopg.connect(dsn).close()
+
+    assert refused.returncode == 1
+    assert "has no pooler" in refused.stderr
+    assert lakebase.dsn(pooler=True) == dsn
+    assert POOLER in lakebase.command("status").stdout

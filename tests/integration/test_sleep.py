@@ -1,0 +1,135 @@
+"""A local lakebase with `sleepAfter`: what lets it sleep, what wakes it, and what its clients and commands see."""
+
+import signal
+import socket
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+
+from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.directory import LOOPBACK, OPERATOR, READ_WRITE
+from lakebase_testing.local import LocalLakebase
+from lakebase_testing.waiting import hold, wait_for
+
+SLEEP_SECONDS = 5
+CLIENTS = 100
+
+
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """One lakebase for all tests, with a replica, a pooler, and a row that has to outlive every sleep."""
+    made = LocalLakebase(replicas=1, shards=1, detection="10s", parameters={"max_connections": str(CLIENTS + 20)})
+    made.change_compute(sleepAfter=f"{SLEEP_SECONDS}s")
+    made.change(pooler={})
+    with made:
+        with psycopg.connect(made.dsn(), autocommit=True) as connection:
+            connection.execute("create table kept as select 'before sleep' as note")
+        yield made
+
+
+def has_the_row(dsn: str) -> bool:
+    """Reads the table in a session of its own."""
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        return connection.execute("select note from kept").fetchall() == [("before sleep",)]
+
+
+def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None:
+    """Asleep is healthy, also after `down` and `up`."""
+    before = lakebase.wait_asleep()
+
+    lakebase.command("down")
+    up = lakebase.up().stdout
+    with socket.create_connection((LOOPBACK, lakebase.directory.endpoint(READ_WRITE))):
+        lakebase.dsn(pooler=True)
+        shown = lakebase.command("status").stdout
+        killed = lakebase.command("kill", "primary", check=False)
+
+    assert "asleep until a client connects" in up
+    assert "asleep: " in shown
+    assert "no compute during sleep" in killed.stderr
+    after = lakebase.wait_status("health", lambda status: status.holds("Ready"))
+    assert (after.term, after.phase, lakebase.computes()) == (before.term, "Asleep", [])
+
+
+def test_frozen_operator_gives_the_client_a_sentence(lakebase: LocalLakebase) -> None:
+    """Only the operator starts a compute, so the client must not wait for ever."""
+    lakebase.wait_asleep()
+    operator = lakebase.process(OPERATOR)
+
+    assert procfs.send(operator, signal.SIGSTOP)
+    try:
+        with pytest.raises(psycopg.OperationalError, match="asleep, and its operator has not answered"):
+            psycopg.connect(lakebase.dsn(), connect_timeout=60)
+    finally:
+        procfs.send(operator, signal.SIGCONT)
+
+
+def test_branch_of_a_sleeping_lakebase_sleeps_and_wakes(lakebase: LocalLakebase) -> None:
+    """Regression: the branch could not inherit `sleepAfter`, and never started."""
+    before = lakebase.wait_asleep()
+
+    branch = lakebase.branch("preview")
+    wait_for("the branch to sleep", lambda: branch.status().holds("Asleep"))
+
+    assert has_the_row(branch.dsn())
+    assert lakebase.status().term == before.term
+    branch.delete()
+
+
+def test_hundred_connections_wake_one_compute(lakebase: LocalLakebase) -> None:
+    """All get their row from the same PostgreSQL, after one election. The replica follows."""
+    dsn, before = lakebase.dsn(), lakebase.wait_asleep()
+
+    def visit(_: int) -> tuple[object, int]:
+        with psycopg.connect(dsn, autocommit=True) as connection:
+            [(started_at,)] = connection.execute("select pg_postmaster_start_time() from kept").fetchall()
+            return started_at, lakebase.status().term
+
+    with ThreadPoolExecutor(CLIENTS) as clients:
+        seen = set(clients.map(visit, range(CLIENTS)))
+
+    assert [term for _, term in seen] == [before.term + 1]
+    with psycopg.connect(dsn):
+        lakebase.wait_status("the replica", lambda status: status.members.replicas == "1/1")
+
+
+def test_short_sessions_keep_it_awake(lakebase: LocalLakebase) -> None:
+    """They begin and end between two polls, as those of a web application without a pool do."""
+    dsn = lakebase.dsn()
+    assert has_the_row(dsn)
+    term, until = lakebase.status().term, time.monotonic() + SLEEP_SECONDS + 2
+
+    while time.monotonic() < until:
+        assert has_the_row(dsn)
+        hold(0.5)
+
+    status = lakebase.status()
+    assert (status.term, status.sleep) == (term, None)
+    assert "app" in next(each.message for each in status.conditions if each.type == "Asleep")
+
+
+def test_client_of_the_pooler_keeps_its_connection_through_sleep(lakebase: LocalLakebase) -> None:
+    """An application's idle pool neither prevents sleep nor notices it."""
+    with psycopg.connect(lakebase.dsn(pooler=True), autocommit=True) as connection:
+        connection.execute("select 1")
+        lakebase.wait_asleep()
+
+        assert connection.execute("select note from kept").fetchall() == [("before sleep",)]
+
+
+def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None:
+    """Its session ends with the compute, and a reader wakes the lakebase again."""
+    with psycopg.connect(lakebase.dsn(), autocommit=True) as connection:
+        lakebase.change_compute(monitoringRoles=["app"])
+        lakebase.up()
+
+        with pytest.raises(psycopg.OperationalError):
+            wait_for("the end of the session", lambda: connection.execute("select 1").fetchone() is None)
+
+    lakebase.wait_asleep()
+    lakebase.change_compute(monitoringRoles=[])
+    lakebase.up()
+    assert lakebase.command("psql", "--read-only", "-Atc", "table kept").stdout == "before sleep\n"
