@@ -27,7 +27,7 @@ def test_only_a_secret_with_the_lakebases_label_is_read_and_followed(namespace: 
         async with AsyncExitStack() as stack, asyncio.timeout(60):
             api = Api(find_access())
             stack.push_async_callback(api.close)
-            secrets = RoleSecrets(api, Owner("demo", namespace.name, "u"), poll_seconds=0)
+            secrets = RoleSecrets(api, Owner("demo", namespace.name, "u"), poll_seconds=0.5)
             stack.push_async_callback(secrets.close)
             for name in ("foreign", "plain", "missing"):
                 with pytest.raises(NoPassword, match=f"there is no Secret {name} with the label"):
@@ -39,10 +39,12 @@ def test_only_a_secret_with_the_lakebases_label_is_read_and_followed(namespace: 
                 namespace.kubectl(
                     "patch", "secret", "own", "--patch", json.dumps({"stringData": {"password": password}})
                 )
-                while (versions := secrets.versions(spec)) == known:  # noqa: ASYNC110  # Each call starts a poll.
+                while (versions := secrets.versions(spec)) == known:  # noqa: ASYNC110  # Only a call starts a poll.
                     await asyncio.sleep(0.02)
                 known = versions
                 assert (list(versions or ()), await secrets.read("own", "shop")) == (["own"], password)
+            # A poll that is cancelled in its TLS handshake leaves a socket open, which pytest takes for an error.
+            await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     asyncio.run(whole())
 

@@ -110,6 +110,17 @@ def test_memberships_follow_the_entry(scene: Scene) -> None:
     assert scene.sql(query) == [("hers", False), ("later", False)]
 
 
+def test_a_role_that_a_user_has_created_gets_no_privileges(scene: Scene) -> None:
+    """Regression: the user could become a superuser with SET ROLE, once a manifest declared one of that name."""
+    scene.sql("CREATE ROLE first CREATEROLE; SET ROLE first; CREATE ROLE dba ROLE first")
+
+    for entry in (role("dba", superuser=True), role("dba", inRoles=["pg_monitor"])):
+        assert "first has ADMIN on this role" in scene.apply(entry)["role dba"]
+        assert scene.sql("SELECT pg_has_role('dba', 'pg_monitor', 'MEMBER')") == [(False,)]
+    scene.sql("ALTER ROLE dba CREATEDB; GRANT pg_monitor TO dba")
+    assert scene.apply(role("dba", createdb=True, inRoles=["pg_monitor"])) == {}
+
+
 def test_only_a_changed_password_gets_a_new_verifier(scene: Scene) -> None:
     """A new salt would invalidate the keys with which a pooler logs in for its clients. The log gets no secret."""
     query, dsn = "SELECT rolpassword FROM pg_authid WHERE rolname = 'carl'", scene.server.dsn()
@@ -201,6 +212,12 @@ def test_only_the_pooler_gets_verifiers_and_only_of_roles_that_may_log_in(scene:
 
     for _ in range(2):
         assert scene.apply(PoolerRole(), user("gus", "any"), *barred) == {}
+
+    file = scene.files / POOLER_ROLE
+    password = file.read_text()
+    file.write_text("")
+    assert scene.apply(PoolerRole()), "an unreadable password is reported, and the old one stays"
+    file.write_text(password)
 
     assert scene.look_up("gus") == scene.sql("SELECT rolname, rolpassword FROM pg_authid WHERE rolname = 'gus'")
     assert [name for name in ("gus", "late", "off", "bare", "nobody", POOLER_ROLE) if scene.look_up(name)] == ["gus"]

@@ -90,7 +90,9 @@ class DeclaredRole(_Entry):
     """A PostgreSQL role. Attributes that are left out get their defaults, also in a role that exists already."""
 
     model_config = ConfigDict(
-        json_schema_extra=rules(("!(has(self.passwordSecret) && self.disablePassword)", _ONE_PASSWORD))
+        json_schema_extra=rules(
+            ("!(has(self.passwordSecret) && has(self.disablePassword) && self.disablePassword)", _ONE_PASSWORD)
+        )
     )
 
     name: Annotated[Name, _other_than(_RESERVED_ROLES, "pg_", _OPERATOR_PREFIX)] = Field(
@@ -144,7 +146,9 @@ class DeclaredExtension(_Entry):
 class DeclaredDatabase(_Entry):
     """A PostgreSQL database."""
 
-    model_config = ConfigDict(json_schema_extra=rules(("has(self.owner) || self.ensure == 'absent'", _NEEDS_OWNER)))
+    model_config = ConfigDict(
+        json_schema_extra=rules(("has(self.owner) || (has(self.ensure) && self.ensure == 'absent')", _NEEDS_OWNER))
+    )
 
     name: Annotated[Name, _other_than(_RESERVED_DATABASES)] = Field(
         json_schema_extra=_other_than_rule(_RESERVED_DATABASES)

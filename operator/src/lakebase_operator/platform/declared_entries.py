@@ -74,7 +74,8 @@ def _changes(
     present = [entry for entry in entries if entry.ensure is Ensure.PRESENT]
     absent = [entry for entry in entries if entry.ensure is Ensure.ABSENT]
     roles = [entry for entry in present if isinstance(entry, DeclaredRole)]
-    if (pooler := PoolerRole()) in present:
+    # Without its password the poolers' role stays as it is: a user may have made a role of that name, with another password.
+    if (pooler := PoolerRole()) in present and pooler.name in passwords:
         yield pooler, partial(declared_roles.ensure_pooler, passwords)
     yield from ((role, partial(declared_roles.ensure_role, role, passwords)) for role in roles)
     yield from ((role, partial(declared_roles.revoke_undeclared, role)) for role in roles)

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 
+import psycopg
 from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION, POOLER_ROLE
@@ -12,6 +13,10 @@ from lakebase_operator.platform.verifiers import set_password
 _MEMBERSHIPS = """
 SELECT pg_get_userbyid(roleid), pg_get_userbyid(member), pg_get_userbyid(grantor)
 FROM pg_auth_members, pg_roles AS own WHERE own.rolname = %s AND
+"""
+_GAINS = """
+SELECT 1 FROM pg_roles WHERE rolname = %s
+  AND (%s > rolsuper OR %s > rolcreatedb OR %s > rolcreaterole OR %s > rolreplication OR %s > rolbypassrls)
 """
 _LOOKUP_SCHEMA = LOOKUP_FUNCTION.partition(".")[0]
 _POOLER_NAMES = {
@@ -54,6 +59,9 @@ def ensure_role(role: DeclaredRole, passwords: Mapping[str, str | None], connect
     with connection.transaction():
         if not _exists(connection, role.name):
             connection.execute(SQL("CREATE ROLE {}").format(name))
+        privileges = [role.superuser, role.createdb, role.createrole, role.replication, role.bypassrls]
+        if connection.execute(_GAINS, [role.name, *privileges]).fetchone():
+            _refuse_if_administered(connection, role.name)
         connection.execute(SQL("ALTER ROLE {} {} CONNECTION LIMIT {}").format(name, words, role.connection_limit))
         # No statement sets the time back to null, and some drivers cannot read `infinity`: write it only where needed.
         expires = "SELECT 1 FROM pg_roles WHERE rolname = %s AND rolvaliduntil IS NOT NULL"
@@ -73,6 +81,8 @@ def revoke_undeclared(role: DeclaredRole, connection: Connection) -> None:
 
 def grant(role: DeclaredRole, group: str, connection: Connection) -> None:
     """Makes the role a member of a group."""
+    if all(row[0] != group for row in connection.execute(_MEMBERSHIPS + "member = own.oid", [role.name])):
+        _refuse_if_administered(connection, role.name)
     # Since PostgreSQL 16 the role's attribute is only the default for new memberships.
     statement = SQL("GRANT {} TO {} WITH INHERIT {}")
     connection.execute(statement.format(Identifier(group), Identifier(role.name), role.inherit))
@@ -87,8 +97,7 @@ def ensure_pooler(passwords: Mapping[str, str | None], connection: Connection) -
     """Creates the poolers' role and their function. connection: to `LOOKUP_DATABASE`."""
     role = DeclaredRole.model_construct(name=POOLER_ROLE, login=True, comment="Looks up passwords for the poolers.")
     with connection.transaction():
-        # The default removes a password that a user gave to a role of this name.
-        ensure_role(role, {POOLER_ROLE: passwords.get(POOLER_ROLE)}, connection)
+        ensure_role(role, passwords, connection)
         # A user with CREATEROLE who made the role first could set its password, and then read all verifiers.
         for row in connection.execute(_MEMBERSHIPS + "own.oid IN (member, roleid)", [POOLER_ROLE]).fetchall():
             _revoke(connection, row)
@@ -106,6 +115,15 @@ def drop_pooler(connection: Connection) -> None:
         if _exists(connection, POOLER_ROLE):
             connection.execute(SQL("REVOKE ALL ON DATABASE {database} FROM {role}").format(**_POOLER_NAMES))
             drop_role(POOLER_ROLE, connection)
+
+
+def _refuse_if_administered(connection: Connection, role: str) -> None:
+    """A user who has created a role can become it, and would get every privilege that a manifest gives to that name later."""
+    admins = "roleid = own.oid AND admin_option AND member IN (SELECT oid FROM pg_roles WHERE NOT rolsuper) ORDER BY 2"
+    if row := connection.execute(_MEMBERSHIPS + admins, [role]).fetchone():
+        raise psycopg.Error(
+            f"{row[1]} has ADMIN on this role, and would get its new privileges: drop the role, or grant them with SQL"
+        )
 
 
 def _exists(connection: Connection, role: str) -> bool:
