@@ -74,9 +74,11 @@ def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluste
             raise ManifestError([f"spec.{field}: pods do not see the directories of a machine: write a bucket's URL"])
     lines = manifest.spec.postgres.hba if manifest.spec.compute.sleep_after is not None else ()
     for line in filter(_depends_on_address, lines):
+        # The options of a method may hold a password.
+        beginning = " ".join(fields_of(line)[:4])
         raise ManifestError(
             [
-                f"spec.postgres.hba: {line!r} depends on the client's address, but a client that wakes the lakebase has "
+                f"spec.postgres.hba: {beginning!r} depends on the client's address, but a client that wakes the lakebase has "
                 "the door's: write `all`, and a method other than ident; or leave compute.sleepAfter out"
             ]
         )
