@@ -1784,6 +1784,10 @@ spec:
                     description: Unix time in milliseconds.
                     type: integer
                     format: int64
+                  isRepeated:
+                    description: An earlier pause for this change ran out, for example while the operator was away. There is no third
+                      one.
+                    type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
             type: object

@@ -315,7 +315,7 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: write either passwordSecret or disablePassword, not both
-                    rule: '!(has(self.passwordSecret) && self.disablePassword)'
+                    rule: '!(has(self.passwordSecret) && has(self.disablePassword) && self.disablePassword)'
                 maxItems: 100
                 type: array
                 x-kubernetes-list-map-keys:
@@ -436,7 +436,7 @@ spec:
                   type: object
                   x-kubernetes-validations:
                   - message: write the role that is to own the database as owner
-                    rule: has(self.owner) || self.ensure == 'absent'
+                    rule: has(self.owner) || (has(self.ensure) && self.ensure == 'absent')
                 maxItems: 100
                 type: array
                 x-kubernetes-list-map-keys:
@@ -2748,6 +2748,10 @@ spec:
                     description: Unix time in milliseconds.
                     type: integer
                     format: int64
+                  isRepeated:
+                    description: An earlier pause for this change ran out, for example while the operator was away. There is no third
+                      one.
+                    type: boolean
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
             type: object

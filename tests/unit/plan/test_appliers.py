@@ -15,7 +15,7 @@ from lakebase_operator.plan.model import EnsureMember, Observed, RemoveMember
 PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
     "kubernetes/apply.py": 25,
-    "kubernetes/apply_endpoints.py": 7,
+    "kubernetes/apply_endpoints.py": 6,
     "kubernetes/apply_errors.py": 3,
     "kubernetes/apply_members.py": 40,
     "kubernetes/apply_objects.py": 10,

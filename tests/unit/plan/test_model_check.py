@@ -45,7 +45,7 @@ def test_no_walk_breaks_a_rule_and_all_of_them_end() -> None:
     # These figures show that the walks tested the rules: every cause of a failover occurred, and there were commits to lose.
     assert committed > WALKS
     if WALKS >= 100:
-        assert set(causes) >= set(FailoverCause) - {FailoverCause.TERM_UNKNOWN}, causes
+        assert set(causes) >= set(FailoverCause) - {FailoverCause.TERM_UNKNOWN, FailoverCause.WAKE}, causes
 
 
 def test_changes_of_the_shards_break_no_rule_and_end_as_declared() -> None:

@@ -13,9 +13,10 @@ from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.plan.client_model import DoorReport, PoolerReport, PoolerState
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
+from lakebase_operator.plan.model import Observed, ObservedMember, Plan, Request, RequestKind
 from lakebase_operator.plan.pause import PAUSE_MS_MAX, WAIT_MS_MAX
 from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.resources.site import Role
 
 CHANGES: dict[str, Callable[[ClientWorld], None]] = {
     "switchover": lambda world: setattr(world, "request", Request("r", RequestKind.SWITCHOVER)),
@@ -50,13 +51,16 @@ def test_a_planned_change_happens_within_a_pause(change: str, replicas: int, has
 
 def test_the_switch_of_a_restore_waits_for_the_pause() -> None:
     """Clients go on with the old state until then, so it is a planned change."""
-    doors = {"demo-pooler-0": LastReport(DoorReport(pooler=PoolerReport(PoolerState.SERVING)))}
+    member = ObservedMember("demo-pooler-0", Role.POOLER, running=True)
+    doors = {member.name: LastReport(DoorReport(pooler=PoolerReport(PoolerState.SERVING)))}
     pooled, instead = demo(compute={"replicas": 1}, pooler={}), list[Plan]()
 
     def also_with_a_pooler(cluster: LakebaseCluster, observed: Observed) -> Plan:
         decided = plan(cluster, observed)
         if decided.status.restore is not None and decided.status.restore.phase is RestorePhase.COMMIT:
-            instead.append(plan(pooled, replace(observed, doors=doors)))
+            instead.append(
+                plan(pooled, replace(observed, doors=doors, members={**observed.members, member.name: member}))
+            )
         return decided
 
     world = ready(also_with_a_pooler)
@@ -66,6 +70,22 @@ def test_the_switch_of_a_restore_waits_for_the_pause() -> None:
     assert status.pause is not None
     assert status.restore is not None
     assert status.restore.phase is RestorePhase.START
+
+
+def test_an_operator_that_was_away_pauses_again_before_it_switches() -> None:
+    """The poolers have resumed by themselves, and a new operator does not even have their reports at first."""
+    world = ClientWorld(pooler={})
+    operator = world.operators[0]
+    CHANGES["switchover"](world)
+    world.until("paused", lambda: is_paused(world))
+    operator.crash()
+    world.tick(220)
+    operator.cut_off |= set(world.doors)
+    world.round(operator)
+    assert not is_paused(world)
+    operator.cut_off.clear()
+    world.until("begun", lambda: world.status.failover)
+    assert is_paused(world)
 
 
 def test_a_long_transaction_delays_a_change_for_a_bounded_time() -> None:

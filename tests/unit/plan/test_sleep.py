@@ -50,6 +50,7 @@ def closed() -> ClientWorld:
         (ActivityReport(5000, (Sessions("app", "client"),)), ["OpenSessions"]),
         (ActivityReport(5000, (Sessions("monitor", "replication"),)), ["Replication"]),
         (ActivityReport(5000, (Sessions("", "vacuum"),)), ["BackgroundWork"]),
+        (ActivityReport(5000, replication_slots=1), ["Replication"]),
         (ActivityReport(5000, subscriptions=1), ["Subscription"]),
         (ActivityReport(5000, scheduled_jobs=1), ["ScheduledJobs"]),
         (ActivityReport(5000, needs_vacuum=("app",)), ["VacuumNeeded"]),
@@ -198,12 +199,21 @@ def test_a_compute_that_cannot_start_is_named_to_clients_and_in_the_status() -> 
     """A client's error is often all that its developer sees."""
     world = asleep()
     world.waiting = 1
-    world.until("a pod", lambda: world.agents)
+    world.until("fenced", lambda: world.status.failover and world.status.failover.fenced)
     observed = look(world)
     members = {**observed.members, "demo-0": replace(observed.members["demo-0"], start_problem="no such image")}
     decided = plan(world.cluster, replace(observed, members=members, computes={}, now_ms=world.now + 11_000))
     assert [step.route.why for step in decided.steps if isinstance(step, SetRoute)] == ["demo-0: no such image"]
     assert conditions(decided)["Ready"].reason == "CannotWake"
+
+
+def test_an_earlier_compute_under_the_name_of_the_woken_one_is_replaced() -> None:
+    """Regression: a late step started it, it refused the term of the new writer, and the wake never ended."""
+    world = asleep()
+    world.waiting = 1
+    world.until("a pod", lambda: world.agents)
+    world.agents["demo-0"].writer, world.revisions["demo-0"] = world.id(), "earlier"
+    world.until("served", lambda: not world.waiting)
 
 
 def test_the_door_stays_while_it_relays_connections() -> None:

@@ -33,3 +33,5 @@ class PauseState(OperatorModel):
 
     started_ms: int
     """Unix time in milliseconds."""
+    is_repeated: bool = False
+    """An earlier pause for this change ran out, for example while the operator was away. There is no third one."""

@@ -43,6 +43,8 @@ def uses(reports: Sequence[ActivityReport], period_ms: int, monitoring_roles: Co
         yield Awake("Subscription", "a subscription is enabled")
     if any(report.scheduled_jobs for report in reports):
         yield Awake("ScheduledJobs", "pg_cron has active jobs")
+    if any(report.replication_slots for report in reports):
+        yield Awake("Replication", "there is a replication slot, which a sleep would lose")
     if followers := {each.role for each in sessions if each.kind == "replication"}:
         yield Awake("Replication", f"a replication connection of {_listed(followers)} is open")
     recent = {each.role for report in reports for each in report.recent if each.idle_ms < period_ms}

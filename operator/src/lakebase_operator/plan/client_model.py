@@ -83,6 +83,8 @@ class ActivityReport:
     scheduled_jobs: int = 0
     needs_vacuum: tuple[str, ...] = ()
     """Databases whose transaction ids are past autovacuum's freeze limit."""
+    replication_slots: int = 0
+    """The users' slots, which would be lost with the compute."""
 
 
 @dataclass(frozen=True)

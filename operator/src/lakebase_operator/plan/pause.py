@@ -10,6 +10,7 @@ from lakebase_operator.plan.client_model import DoorReport, PausePooler, PoolerS
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.resources.site import Role
 
 WAIT_MS_MAX = 5000
 """A change waits this long for open transactions, and then breaks them. The pod of an evicted primary waits 8 s."""
@@ -28,8 +29,8 @@ def pause_poolers(draft: Draft) -> bool:
     if declared is None or declared.mode is PoolMode.SESSION or not draft.has_clients or not poolers:
         return True
     draft.wants_pause = True
-    if pause is None:
-        draft.note(pause=PauseState(started_ms=draft.observed.now_ms))
+    if pause is None or _has_lapsed(draft, pause):
+        draft.note(pause=PauseState(started_ms=draft.observed.now_ms, is_repeated=pause is not None))
     elif draft.since_ms(pause.started_ms) >= WAIT_MS_MAX or all(_is_paused(it, pause) for it in poolers.values()):
         return True
     draft.wait("the change of the primary waits for the poolers' transactions to end")
@@ -56,6 +57,14 @@ def keep_pause(draft: Draft) -> None:
                 draft.do(ResumePooler(name))
 
 
+def _has_lapsed(draft: Draft, pause: PauseState) -> bool:
+    """Whether the wait of a first pause is over while a pooler is not known to hold its clients."""
+    is_held = all(
+        it.report and it.report.pooler and it.report.pooler.state in _HOLDING for it in _poolers(draft).values()
+    )
+    return not is_held and not pause.is_repeated and draft.since_ms(pause.started_ms) >= WAIT_MS_MAX
+
+
 def _key(draft: Draft, pause: PauseState | None) -> str:
     """The key that the poolers are to have now; empty if they are to serve."""
     if pause is None or draft.since_ms(pause.started_ms) >= PAUSE_MS_MAX:
@@ -80,11 +89,14 @@ def _serving(draft: Draft) -> str:
 
 def _poolers(draft: Draft) -> dict[str, LastReport[DoorReport]]:
     """The poolers that may have clients. One that has been silent for long would only keep the others' clients waiting."""
-    return {
-        name: last
-        for name, last in sorted(draft.observed.doors.items())
-        if last.report is not None
-        and last.report.pooler is not None
-        and last.report.pooler.state in (PoolerState.SERVING, *_HOLDING)
-        and last.silent_ms < draft.spec.failover.detection
-    }
+    found: dict[str, LastReport[DoorReport]] = {}
+    for name, member in sorted(draft.observed.members.items()):
+        if member.role is not Role.POOLER or not member.running or member.start_problem:
+            continue
+        last = draft.observed.doors.get(name, LastReport[DoorReport]())
+        pooler = last.report.pooler if last.report else None
+        # An operator that has just started has no report yet.
+        may_serve = pooler is None or pooler.state in (PoolerState.SERVING, *_HOLDING)
+        if may_serve and last.silent_ms < draft.spec.failover.detection:
+            found[name] = last
+    return found

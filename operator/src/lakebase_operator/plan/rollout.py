@@ -67,7 +67,10 @@ def roll_out(draft: Draft, log: Log) -> None:
         return
     if draft.stored.failover is not None:
         for manifest in outdated:
-            if cannot_start(current_report(draft, manifest.name)):
+            report = current_report(draft, manifest.name)
+            # A late step from before a sleep may have started an earlier compute under this name.
+            is_other_writer = report is not None and report.writer != manifest.labels["writer"]
+            if cannot_start(report) or is_other_writer:
                 # The new manifest may fix the start, and the change of the writer cannot finish while no compute starts.
                 draft.ensure(manifest)
             else:
