@@ -630,11 +630,18 @@ class _Activity(_Wire):
     recent: tuple[RecentUse, ...] = Field(fail_fast=True)
     subscriptions: int
     scheduled_jobs: int
+    replication_slots: int = 0
     needs_vacuum: tuple[str, ...] = Field(fail_fast=True)
 
     def parsed(self) -> ActivityReport:
         return ActivityReport(
-            self.running_ms, self.sessions, self.recent, self.subscriptions, self.scheduled_jobs, self.needs_vacuum
+            running_ms=self.running_ms,
+            sessions=self.sessions,
+            recent=self.recent,
+            subscriptions=self.subscriptions,
+            scheduled_jobs=self.scheduled_jobs,
+            replication_slots=self.replication_slots,
+            needs_vacuum=self.needs_vacuum,
         )
 
 

@@ -206,6 +206,7 @@ def test_the_members_of_a_branch_that_was_removed_by_hand_go_too(host: Directory
 
 def test_pooler_is_not_taken_for_a_branch(host: Directory) -> None:
     """`demo-pooler-0` is also what the compute of a branch `demo-pooler` would be called."""
+    branches.allow_branches(host)
     give_member(host, "demo-pooler-0", Role.POOLER)
     before = belongings(host)
 
