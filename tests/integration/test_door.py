@@ -1,5 +1,6 @@
 """A pooler and a door as they run in pods, with the rendered files, the real PgBouncer and a stock PostgreSQL."""
 
+import asyncio
 import http.client
 import json
 import os
@@ -22,7 +23,10 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.door import DoorReport, PoolerReport, PoolerState, Route, Target
 from lakebase_operator.api.pooler import PARAMETERS, POOLER_ROLE
 from lakebase_operator.api.status import Identity
+from lakebase_operator.door import console
+from lakebase_operator.door.config import read_config
 from lakebase_operator.door.greeting import PROBE
+from lakebase_operator.door.pgbouncer import PgBouncer
 from lakebase_operator.platform.declared_roles import ensure_pooler
 from lakebase_operator.resources import access
 from lakebase_operator.resources import pooler as rendering
@@ -432,3 +436,31 @@ def test_pooler_follows_a_new_authority_and_stops_gently(scene: Scene) -> None:
             os.kill(member.process.pid, signal.SIGTERM)
             wait_for("the pod to leave its Service", lambda: member.page("/readyz") != "ok\n")
         member.process.wait_end()
+
+
+def test_a_hung_pgbouncer_is_replaced_and_the_last_pause_holds(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    """One machine has no liveness probe. And the operator resumes each pause that it has not asked for."""
+    monkeypatch.setattr(console, "_ANSWER_SECONDS", 0.5)
+    member = Member(scene, "demo-pooler-3", Role.POOLER)
+    config = read_config(member.directory / "door.toml")
+    config.data_dir.mkdir()
+
+    async def story() -> None:
+        assert config.pooler is not None
+        pooler = PgBouncer(config, config.pooler, member.directory)
+
+        async def reach(state: PoolerState) -> None:
+            await asyncio.to_thread(wait_for, state.value, lambda: pooler.report().state is state)
+
+        async with asyncio.TaskGroup() as group:
+            running = group.create_task(pooler.run())
+            await reach(PoolerState.SERVING)
+            pooler._signal(signal.SIGSTOP)  # pyright: ignore[reportPrivateUsage]  # Only the agent knows its child.
+            await reach(PoolerState.FAILED)
+            await reach(PoolerState.SERVING)
+            await pooler.pause_for_good()
+            pooler.resume()
+            await reach(PoolerState.PAUSED)
+            running.cancel()
+
+    asyncio.run(story())

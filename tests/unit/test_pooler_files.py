@@ -90,3 +90,10 @@ def test_old_or_missing_pgbouncer_is_refused(tmp_path: Path, monkeypatch: pytest
     program.chmod(0o755)
     with pytest.raises(PgBouncerMissing, match=r"is PgBouncer 1\.9\.0: install"):
         find_pgbouncer()
+
+
+def test_a_refused_line_is_quoted_without_its_options() -> None:
+    """The message goes to the status and to the operator's log."""
+    problem = check_behind_pooler("host all +staff all ldap ldapserver=ldap ldapbindpasswd=secret")
+    assert "+staff" in problem
+    assert "secret" not in problem

@@ -365,7 +365,7 @@ def test_the_number_of_waiting_connections_is_limited(tmp_path: Path, monkeypatc
         await it.set([], [])
         connections = [await it.connect(Port.READ_WRITE) for _ in range(4)]
         connections[3][1].write(START)
-        assert b"has no primary at present" in await connections[3][0].read(-1)
+        assert b"3 connections already wait" in await connections[3][0].read(-1)
         await it.set([it.a.target], [])
         assert [await reader.readline() for reader, _ in connections[:3]] == [b"a\n"] * 3
 

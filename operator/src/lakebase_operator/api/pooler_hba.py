@@ -31,7 +31,9 @@ def check_behind_pooler(line: str) -> str:
     fields = _translate(line)
     if all(fields) or fields[-1] != "reject":
         return ""
-    return f"{line!r}: a pooler knows no groups, patterns, files or host names: list the databases, users and networks"
+    # The options are left out, since they may have a password for LDAP.
+    shown = " ".join(fields_of(line)[:4])
+    return f"{shown!r}: a pooler knows no groups, patterns, files or host names: list the databases, users and networks"
 
 
 def _translate(line: str) -> list[str]:

@@ -137,8 +137,7 @@ class Agent:
                     break
                 await asyncio.sleep(_POLL_SECONDS)
         if self.pooler is not None:
-            # Lets open transactions end. PgBouncer's own shutdown would fail clients that are logging in.
-            await self.pooler.pause("stop")
+            await self.pooler.pause_for_good()
 
     async def _page(self, path: str) -> tuple[int, str]:
         """Returns the status and the text of a page of the metrics port."""

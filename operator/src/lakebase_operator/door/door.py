@@ -19,7 +19,7 @@ from typing import Protocol
 
 from lakebase_operator.api.door import Route, Target
 from lakebase_operator.door import tcp
-from lakebase_operator.door.greeting import PROBE_USER, begins_login, cancel_request, refuse, unanswered
+from lakebase_operator.door.greeting import PROBE, begins_login, cancel_request, refuse, unanswered
 from lakebase_operator.door.handover import EARLIER_BYTES_MAX
 
 _log = logging.getLogger("lakebase.door")
@@ -27,7 +27,7 @@ _log = logging.getLogger("lakebase.door")
 # A new client's first bytes are looked for this soon, and then with each check.
 _FIRST_BYTES_SECONDS = 0.002
 _FIRST_BYTES = 64
-# When this many clients wait, further clients are refused at once.
+# When this many clients wait, further ones are refused at once. When as many are being refused, further ones are reset.
 _WAITING_MAX = 4096
 # How often waiting clients are checked, and a PostgreSQL that refused a connection is retried.
 _PAUSE_SECONDS = 0.05
@@ -241,7 +241,13 @@ class Door:
             connection.setblocking(False)
             address = f"[{host}]:{number}" if ":" in host else f"{host}:{number}"
             client = _Client(connection, address, port, time.monotonic())
-            if not self._offer(client):
+            if len(self._offered) < _WAITING_MAX and self._offer(client):
+                continue
+            if len(self._refusals) >= _WAITING_MAX:
+                self._reset(client)
+            elif len(self._waiting) + len(self._offered) >= _WAITING_MAX:
+                self._refuse(client, f"{_WAITING_MAX} connections already wait for {self._title}: try again later")
+            else:
                 self._wait(client)
 
     def _accept_again(self, port: Port, listener: socket.socket) -> None:
@@ -328,7 +334,7 @@ class Door:
     # --- Waiting -----------------------------------------------------------------------------------------------------------
 
     def _wait(self, client: _Client) -> None:
-        if self._is_fenced_out(client) or len(self._waiting) >= _WAITING_MAX:
+        if self._is_fenced_out(client):
             self._refuse(client)
             return
         self._waiting[client] = None
@@ -383,9 +389,11 @@ class Door:
 
     # --- Ends --------------------------------------------------------------------------------------------------------------
 
-    def _refuse(self, client: _Client) -> None:
+    def _refuse(self, client: _Client, reason: str = "") -> None:
         self.refused += begins_login(_first_bytes(client))
-        task = asyncio.ensure_future(refuse(client.socket, self.reason(client.port), client.earlier, self.tls))
+        task = asyncio.ensure_future(
+            refuse(client.socket, reason or self.reason(client.port), client.earlier, self.tls)
+        )
         self._refusals.add(task)
         task.add_done_callback(self._refusals.discard)
 
@@ -407,7 +415,7 @@ def _finish(connection: socket.socket) -> None:
 
 def _is_probe(client: _Client) -> bool:
     """Whether a waiting client is the operator's probe, which needs an immediate answer."""
-    return PROBE_USER.encode() in _first_bytes(client)
+    return _first_bytes(client) == PROBE
 
 
 def _first_bytes(client: _Client) -> bytes:

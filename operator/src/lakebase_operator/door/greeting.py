@@ -9,7 +9,7 @@ import struct
 from lakebase_operator.api.pooler import POOLER_ROLE
 
 # No role has this name, but PostgreSQL reveals that only after the password exchange.
-PROBE_USER = "lakebase_probe"
+_PROBE_USER = "lakebase_probe"
 
 # PostgreSQL's MAX_STARTUP_PACKET_LENGTH.
 _START_BYTES_MAX = 10_000
@@ -29,14 +29,14 @@ def startup_packet(user: str, database: str) -> bytes:
     return struct.pack("!II", len(parameters) + 8, _PROTOCOL_3_0) + parameters
 
 
-PROBE = startup_packet(PROBE_USER, "postgres")
+PROBE = startup_packet(_PROBE_USER, "postgres")
 """Asks whether a PostgreSQL takes connections."""
 
 
 def begins_login(first: bytes) -> bool:
     """Whether a client that sent these bytes first wants a session, unlike a health check, a probe or a cancel request."""
     # Every packet begins with a small length. 0x16 begins a handshake, with `sslnegotiation=direct`.
-    return first.startswith((b"\0", b"\x16")) and cancel_request(first) is None and PROBE_USER.encode() not in first
+    return first.startswith((b"\0", b"\x16")) and cancel_request(first) is None and first != PROBE
 
 
 def unanswered(read: bytes, bytes_sent: int) -> bytes | None:

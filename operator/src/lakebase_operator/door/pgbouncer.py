@@ -27,6 +27,8 @@ _POLL_SECONDS = 1.0
 _HURRY_SECONDS = 0.005
 # PgBouncer counts as failed if its console does not answer this long after its start.
 _START_SECONDS = 10.0
+# PgBouncer is killed and started again after its console has timed out this often in a row.
+_TIMEOUTS_MAX = 3
 _SERVER_COLUMNS = ("sv_active", "sv_being_canceled", "sv_idle", "sv_used", "sv_tested", "sv_login")
 
 
@@ -48,7 +50,8 @@ class PgBouncer:
         self._process: Process | None = None
         self._started_at = 0.0
         self._loaded: tuple[dict[str, str], tuple[bytes, ...]] | None = None
-        self._answers = False
+        self._answers = self._is_stopping = False
+        self._timeouts = 0
         self._failure = self._reload_failure = ""
         self._pause = ""
         self._pause_ends_at = 0.0
@@ -72,8 +75,15 @@ class PgBouncer:
         self.wake()
         await wait_until(self._drained, PAUSE_ANSWER_MS / 1000)
 
+    async def pause_for_good(self) -> None:
+        """Lets open transactions end before the process does. PgBouncer's own shutdown would fail clients that log in."""
+        self._is_stopping = True
+        await self.pause("stop")
+
     def resume(self) -> None:
-        """Ends a pause, if there is one."""
+        """Ends a pause, unless it is the last one."""
+        if self._is_stopping:
+            return
         self._pause = ""
         self._drained.clear()
         self.wake()
@@ -116,8 +126,11 @@ class PgBouncer:
                 self._fail(f"PgBouncer cannot start: {error}")
             elif self._answers or time.monotonic() > self._started_at + _START_SECONDS:
                 self._fail(f"PgBouncer does not answer: {str(error) or 'timeout'}")
+            self._timeouts = self._timeouts + 1 if isinstance(error, TimeoutError) else 0
+            if self._timeouts >= _TIMEOUTS_MAX:
+                self._signal(signal.SIGKILL)
         else:
-            self._answers, self._failure = True, ""
+            self._answers, self._failure, self._timeouts = True, "", 0
 
     def _fail(self, failure: str) -> None:
         if failure != self._failure:
