@@ -61,6 +61,15 @@ def test_the_operator_the_agent_and_failed_logins_are_no_use(computes: tuple[Wri
     assert all(entry["idle_ms"] >= before[entry["role"]] + 200 for entry in after["recent"])
 
 
+def test_a_slot_without_a_client_is_reported(computes: tuple[Writer, Writer]) -> None:
+    """A sleep would lose the slot of a subscriber that is away."""
+    primary, _ = computes
+    assert activity(primary)["replication_slots"] == 0
+    with primary.connect() as connection:
+        connection.execute("select pg_create_physical_replication_slot('away')")
+    assert activity(primary)["replication_slots"] == 1
+
+
 def test_old_transaction_ids_and_subscriptions_are_reported(computes: tuple[Writer, Writer]) -> None:
     """Both are work that PostgreSQL does without a client."""
     primary, _ = computes

@@ -5,7 +5,10 @@ use std::{path::PathBuf, time::Duration};
 use serde::Serialize;
 use vfs_abi::answers::{AGENT_APPLICATION, Answers, OWN_APPLICATIONS};
 
-use crate::session::{Session, SessionError, number, text, within};
+use crate::{
+    local_standby::SLOT,
+    session::{Session, SessionError, number, text, within},
+};
 
 /// How long each session with PostgreSQL may take.
 const SESSION_MAX: Duration = Duration::from_secs(5);
@@ -27,6 +30,8 @@ const SERVER: &str = "
         (select count(*) from pg_subscription where subenabled),
         (select datname from pg_database where datname = current_setting('cron.database_name', true) and datallowconn)";
 
+const SLOTS: &str = "select slot_name from pg_replication_slots";
+
 /// From these ages on PostgreSQL vacuums by itself, even with `autovacuum = off`. It skips a half-dropped database (-2).
 const NEEDS_VACUUM: &str = "
     select datname from pg_database
@@ -42,6 +47,7 @@ pub struct Activity {
     recent: Vec<LastAnswer>,
     subscriptions: u64,
     scheduled_jobs: u64,
+    replication_slots: usize,
     needs_vacuum: Vec<String>,
 }
 
@@ -89,6 +95,7 @@ impl ActivityReader {
             running_ms: number(&running_ms)?,
             subscriptions: number(&subscriptions)?,
             scheduled_jobs: if cron_database.is_empty() { 0 } else { self.scheduled_jobs(&cron_database)? },
+            replication_slots: session.query(SLOTS)?.iter().filter(|[name]| name != SLOT.as_bytes()).count(),
             needs_vacuum: session.query(NEEDS_VACUUM)?.iter().map(|[name]| text(name)).collect(),
             // In this order, a session that ends between the two queries is not missed.
             sessions: open_sessions(&mut session)?,
