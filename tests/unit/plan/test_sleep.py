@@ -232,3 +232,14 @@ def test_no_walk_through_sleep_loses_a_commit_or_gets_stuck(has_forwarder: bool)
     """Two operators, late calls, restored statuses and failing members meet every phase of sleep and of a pause."""
     worlds = [run(draw(seed, 60, CLIENT_ACTS), has_forwarder=has_forwarder) for seed in range(12)]
     assert sum(writer == NOBODY for world in worlds for _, writer in world.recorded) > 1.5 * len(worlds)
+
+
+def test_a_silent_pooler_keeps_the_endpoints_open() -> None:
+    """Regression: it never confirmed its route, so direct clients were sent to the door again and again."""
+    world = ClientWorld(compute=SLEEPY, pooler={"instances": 2})
+    world.operators[0].cut_off.add("demo-pooler-1")
+    for _ in range(20):
+        world.round(world.operators[0])
+        world.tick(20)
+        assert world.status.sleep is None
+    assert [each.reason for each in world.status.conditions if each.type == "Asleep"] == ["NoDoor"]

@@ -154,6 +154,10 @@ def _committed(draft: Draft, log: Log) -> Lsn:
     report = current_report(draft, draft.stored.primary)
     if report is not None and is_primary(report, draft.stored.term):
         return max(report.commit_lsn, log.commit_lsn)
+    sleep = draft.stored.sleep
+    if sleep is not None and (draft.stored.is_waking or log.commit_lsn < parse_lsn(sleep.commit_lsn)):
+        # Safekeepers that restarted during the sleep may have forgotten the last commits, until a writer confirms them.
+        return NO_LSN
     return log.commit_lsn if log.majority_answers() else NO_LSN
 
 

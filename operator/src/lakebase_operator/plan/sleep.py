@@ -114,6 +114,9 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
         yield Awake("Unavailable", "the primary or a majority of the safekeepers does not answer")
     if not draft.site.forwarder and not usable_door(draft):
         yield Awake("NoDoor", f"{naming.door(draft.name)} does not answer, so no client could wake the lakebase")
+    for name, door in sorted(draft.observed.doors.items()):
+        if door.report is not None and door.failures and not draft.site.forwarder:
+            yield Awake("NoDoor", f"{name} does not answer, so its clients cannot be held")
 
 
 def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]:
