@@ -38,6 +38,7 @@ class Here:
 
     postgres_parameters: Mapping[str, str] = MappingProxyType({})
     operator_role = ""
+    forwarder = ""
     has_volumes = True
     ends_with_term = False
     object_storage_url = "file:///objects"

@@ -93,6 +93,7 @@ def test_a_safekeepers_file_has_its_number_but_no_membership() -> None:
 
     assert file["member"] == 2
     assert set(file) == {"member", "data_dir", "listen", "tls", "archive"}
+    assert manifest.resource is not None
     assert manifest.resource.spec.model_dump() == {"cluster": "demo", "member": 2}
 
 
