@@ -24,8 +24,10 @@ def wait_well(lakebase: LocalLakebase) -> None:
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
-    """One lakebase with a replica for all tests."""
-    with LocalLakebase(replicas=1) as lakebase:
+    """One lakebase with a replica and a pooler for all tests."""
+    with LocalLakebase(replicas=1, up=False) as lakebase:
+        lakebase.change(pooler={})
+        lakebase.up()
         with lakebase.connect() as connection:
             create_table(connection)
         wait_well(lakebase)
