@@ -10,15 +10,13 @@ from control_plane.acceptor import Refused
 from control_plane.clusters import demo
 from control_plane.walk import ACTS, Acts, Walk
 from control_plane.world import Operator, Violation, World
-from lakebase_operator.api.door import PAUSE_LEASE_MS
+from lakebase_operator.api.door import PAUSE_LEASE_MS, PoolerReport, PoolerState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.activity import activity_age_ms_max
 from lakebase_operator.plan.client_model import (
     ActivityReport,
     DoorReport,
     PausePooler,
-    PoolerReport,
-    PoolerState,
     RecentUse,
     ResumePooler,
     Route,

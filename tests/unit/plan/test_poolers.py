@@ -9,9 +9,10 @@ from control_plane.branching.walk import ready, until
 from control_plane.clients import ClientWorld
 from control_plane.clusters import demo
 from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.door import PoolerReport, PoolerState
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import RestorePhase
-from lakebase_operator.plan.client_model import DoorReport, PoolerReport, PoolerState
+from lakebase_operator.plan.client_model import DoorReport
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.model import Observed, ObservedMember, Plan, Request, RequestKind
 from lakebase_operator.plan.pause import PAUSE_MS_MAX, WAIT_MS_MAX

@@ -1,7 +1,8 @@
 """The planner's types for what stands between clients and computes: poolers, doors, and the activity that prevents sleep."""
 
 from dataclasses import dataclass
-from enum import StrEnum
+
+from lakebase_operator.api.door import PoolerReport
 
 
 @dataclass(frozen=True)
@@ -15,28 +16,6 @@ class Route:
     """New clients wait, but open connections are not reset: if there is one, the lakebase stays awake."""
     why: str = ""
     """Why there is no primary, for a client whose time is up."""
-
-
-class PoolerState(StrEnum):
-    """What PgBouncer is doing."""
-
-    STARTING = "starting"
-    SERVING = "serving"
-    PAUSING = "pausing"
-    """New transactions wait, and some earlier ones are still open."""
-    PAUSED = "paused"
-    FAILED = "failed"
-
-
-@dataclass(frozen=True)
-class PoolerReport:
-    """A pooler's report on its PgBouncer."""
-
-    state: PoolerState
-    pause: str = ""
-    """The key of the last PausePooler, while the pause lasts."""
-    problem: str = ""
-    clients: int = 0
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,8 @@ These members have no state, so the status grants nothing for them: their names 
 from collections.abc import Collection
 
 from lakebase_operator import naming
-from lakebase_operator.plan.client_model import DoorReport, PoolerState, Route, SetRoute
+from lakebase_operator.api.door import PoolerState
+from lakebase_operator.plan.client_model import DoorReport, Route, SetRoute
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.endpoints import is_closed_for_sleep, why_no_primary
 from lakebase_operator.plan.model import PointEndpoints, RemoveMember

@@ -4,9 +4,10 @@ A recipe calls `pause_poolers` in each round until it may go on. `keep_pause` ru
 """
 
 from lakebase_operator.api.client_status import PauseState
+from lakebase_operator.api.door import PoolerState
 from lakebase_operator.api.pooler import PoolMode
 from lakebase_operator.api.status import FailoverPhase, RestorePhase
-from lakebase_operator.plan.client_model import DoorReport, PausePooler, PoolerState, ResumePooler
+from lakebase_operator.plan.client_model import DoorReport, PausePooler, ResumePooler
 from lakebase_operator.plan.computes import current_report, is_primary
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.reports import LastReport

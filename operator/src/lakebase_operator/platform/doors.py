@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from lakebase_operator.api import door as wire
-from lakebase_operator.plan.client_model import DoorReport, PoolerReport, PoolerState, Route
+from lakebase_operator.plan.client_model import DoorReport, Route
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
@@ -25,7 +25,7 @@ async def door_report(clients: Clients, name: str, wait_ms: int = 0) -> DoorRepo
         route=status.route and _named(clients, status.route),
         waiting=status.waiting,
         connections=status.connections,
-        pooler=pooler and PoolerReport(PoolerState(pooler.state), pooler.pause, pooler.problem, pooler.clients),
+        pooler=pooler,
     )
 
 
