@@ -255,6 +255,29 @@ def test_restarts_behind_a_pause_fail_no_client(scene: Scene, pooler: Member) ->
     assert pooler.ask("select count(*) from t") == sum(commits)
 
 
+def test_pause_waits_for_a_login_to_postgres(scene: Scene, pooler: Member) -> None:
+    """Regression: PgBouncer took a login that the pause had cut off for a failed one, and failed the next client."""
+    logging_in = "select count(*) from pg_locks where not granted"
+    with scene.server.connect() as direct, pooler.connect() as first, pooler.connect() as second:
+        wait_for("empty pools", lambda: pooler.pause("empty").state is PoolerState.PAUSED)
+        pooler.call("POST", "/v1/resume")
+        with ThreadPoolExecutor() as threads:
+            with direct.transaction():
+                # Every login reads this catalog.
+                direct.execute("lock pg_db_role_setting")
+                waiting = threads.submit(value, first, "select 1")
+                wait_for("PgBouncer's login", lambda: value(direct, logging_in))
+                threads.submit(pooler.pause, "login")
+                wait_for("the request", lambda: pooler.pgbouncer().pause == "login")
+                hold(0.1)
+                assert pooler.pgbouncer().state is PoolerState.PAUSING
+            wait_for("the pause", lambda: pooler.pause("login").state is PoolerState.PAUSED)
+            pooler.call("POST", "/v1/resume")
+            assert (value(second, "select 2"), waiting.result()) == (2, 1)
+        with first.transaction():
+            assert value(first, "select pg_backend_pid()") != value(second, "select pg_backend_pid()"), "pools grow"
+
+
 def test_pause_waits_for_transactions_and_ends_by_itself(pooler: Member) -> None:
     """An operator that freezes during a switchover must not stop the clients for good."""
     with pooler.connect() as connection:

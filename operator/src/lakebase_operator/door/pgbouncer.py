@@ -29,6 +29,10 @@ _HURRY_SECONDS = 0.005
 _START_SECONDS = 10.0
 # PgBouncer is killed and started again after its console has timed out this often in a row.
 _TIMEOUTS_MAX = 3
+# A pause cuts off PgBouncer's own logins to PostgreSQL, and PgBouncer then fails clients until another login has succeeded. So
+# the pools first stop growing, and logins that are under way get this long to end.
+_LOGIN_SECONDS = 2.0
+_NO_GROWTH = ("default_pool_size = 1", "reserve_pool_size = 0", "min_pool_size = 0")
 _SERVER_COLUMNS = ("sv_active", "sv_being_canceled", "sv_idle", "sv_used", "sv_tested", "sv_login")
 
 
@@ -50,11 +54,11 @@ class PgBouncer:
         self._process: Process | None = None
         self._started_at = 0.0
         self._loaded: tuple[dict[str, str], tuple[bytes, ...]] | None = None
-        self._answers = self._is_stopping = False
+        self._answers = self._is_stopping = self._are_pools_limited = False
         self._timeouts = 0
         self._failure = self._reload_failure = ""
         self._pause = ""
-        self._pause_ends_at = 0.0
+        self._pause_began_at = self._pause_ends_at = 0.0
         self._drained = asyncio.Event()
         self._woken = asyncio.Event()
 
@@ -71,6 +75,8 @@ class PgBouncer:
 
     async def pause(self, key: str) -> None:
         """Begins or extends a pause; returns when no connection to PostgreSQL is left, or after `PAUSE_ANSWER_MS`."""
+        if not self._pause:
+            self._pause_began_at = time.monotonic()
         self._pause, self._pause_ends_at = key, time.monotonic() + PAUSE_LEASE_MS / 1000
         self.wake()
         await wait_until(self._drained, PAUSE_ANSWER_MS / 1000)
@@ -119,8 +125,8 @@ class PgBouncer:
                     # The operator writes the file when it creates the role.
                     return
                 await self._start()
-            await self._steer()
             await self._reload()
+            await self._steer()
         except (OSError, EOFError, ConsoleError) as error:
             if self._process is None:
                 self._fail(f"PgBouncer cannot start: {error}")
@@ -170,18 +176,30 @@ class PgBouncer:
         if is_paused and not self._pause:
             await self._console.execute("RESUME")
             is_paused = False
-        elif self._pause and not is_paused:
+        elif self._pause and not is_paused and await self._finish_logins():
             # Unlike the command PAUSE, the signal leaves the console free while transactions end.
             self._signal(signal.SIGUSR1)
         self.pools, self.stats = await self._show("POOLS"), await self._show("STATS")
         if self._pause and is_paused and not total(self.pools, *_SERVER_COLUMNS):
             self._drained.set()
 
+    async def _finish_logins(self) -> bool:
+        """Keeps the pools from growing until the next reload. Returns whether the pause may begin."""
+        if self._is_stopping or time.monotonic() > self._pause_began_at + _LOGIN_SECONDS:
+            return True
+        self._are_pools_limited = True
+        for setting in _NO_GROWTH:
+            await self._console.execute(f"SET {setting}")
+        return not total(await self._show("POOLS"), "sv_login")
+
     async def _show(self, what: str) -> list[Row]:
         return [row for row in await self._console.execute(f"SHOW {what}") if row["database"] != CONSOLE]
 
     async def _reload(self) -> None:
         try:
+            if self._are_pools_limited and not self._pause:
+                self._are_pools_limited = False
+                await self._console.execute("RELOAD")
             if self._write_files():
                 await self._console.execute("RELOAD")
             self._reload_failure = ""

@@ -15,8 +15,8 @@ _WAIT_SECONDS = 30
 """How long a client waits at the door of a pod."""
 _SERVER_IDLE_SECONDS_MAX = 30
 """With `sleepAfter`. To the compute, an unused connection of the pooler is a session like any other."""
-_LOOKUP_CONNECTIONS = 2
-"""A burst of logins must not take a whole pool of PostgreSQL's `max_connections`."""
+_LOOKUP_CONNECTIONS = 1
+"""A burst of logins must not take a whole pool of PostgreSQL's `max_connections`, nor grow this one before a pause."""
 _DEFAULTS = {
     "max_client_conn": "1000",
     # JDBC sends it, and PgBouncer refuses parameters that it does not know.
