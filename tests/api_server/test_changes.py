@@ -40,7 +40,9 @@ def test_invalid_overlay_stops_no_pod_and_reports_the_api_servers_error(
 
     wait_for("the status has its words", is_told, 30, tell=lambda: json.dumps(lakebase.status()))
     hold(_ROUNDS_SECONDS)
-    assert lakebase.condition("Degraded").startswith("CannotStart: demo-")
+    wait_for(
+        "the refusal to be named still", lambda: lakebase.condition("Degraded").startswith("CannotStart: demo-"), 30
+    )
     assert lakebase.pods() == present
     lakebase.change(overlay=None)
     lakebase.wait_ready()

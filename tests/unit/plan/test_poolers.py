@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from control_plane.acceptor import Refused
 from control_plane.branching.walk import ready, until
 from control_plane.clients import ClientWorld
 from control_plane.clusters import demo
@@ -14,7 +15,16 @@ from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.plan.client_model import DoorReport
 from lakebase_operator.plan.cluster import plan
-from lakebase_operator.plan.model import Observed, ObservedMember, Plan, Request, RequestKind
+from lakebase_operator.plan.model import (
+    EnsureMember,
+    Observed,
+    ObservedMember,
+    Outcome,
+    Plan,
+    Request,
+    RequestKind,
+    Step,
+)
 from lakebase_operator.plan.pause import PAUSE_MS_MAX, WAIT_MS_MAX
 from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.resources.site import Role
@@ -48,6 +58,37 @@ def test_a_planned_change_happens_within_a_pause(change: str, replicas: int, has
     assert world.agents[world.endpoints.read_write].role == "primary"
     world.settle()
     assert world.status.pause is None
+
+
+def test_clients_do_not_wait_for_a_pod_that_is_refused() -> None:
+    """Regression: the poolers were paused for 30 s at a time, and not during the restart that followed."""
+
+    class Refusing(ClientWorld):
+        refusals = 0
+
+        def _carry_out(self, step: Step, grants_seen: int) -> Outcome:
+            if self.refusals and isinstance(step, EnsureMember) and step.manifest.role is Role.COMPUTE:
+                self.refusals -= 1
+                raise Refused("quota")
+            return super()._carry_out(step, grants_seen)
+
+    world = Refusing(pooler={}, compute={"replicas": 0})
+    before, world.refusals = world.agents["demo-0"].instance, 20
+    CHANGES["setting"](world)
+    world.until("paused", lambda: is_paused(world))
+    assert (world.refusals, world.agents["demo-0"].instance) == (0, before)
+    world.until("resumed", lambda: not is_paused(world))
+    assert world.agents["demo-0"].instance != before
+
+
+def test_clients_are_not_resumed_onto_a_primary_that_stops() -> None:
+    """Regression: one round without the safekeepers' answers ended the pause."""
+    world = ClientWorld(pooler={}, compute={"replicas": 0})
+    CHANGES["eviction"](world)
+    world.until("paused", lambda: is_paused(world))
+    world.operators[0].cut_off.update(grant.name for grant in world.status.safekeepers)
+    world.round(world.operators[0])
+    assert is_paused(world)
 
 
 def test_the_switch_of_a_restore_waits_for_the_pause() -> None:

@@ -18,7 +18,7 @@ from lakebase_operator.plan.branching import committed_now
 from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions, SetRoute
 from lakebase_operator.plan.cluster import plan
 from lakebase_operator.plan.draft import Draft
-from lakebase_operator.plan.model import Fence, Observed, Plan, RemoveMember, Request, RequestKind
+from lakebase_operator.plan.model import EnsureMember, Fence, Observed, Plan, RemoveMember, Request, RequestKind
 from lakebase_operator.plan.quorum import NOBODY, observe_log
 from lakebase_operator.plan.reports import LastReport
 
@@ -214,6 +214,15 @@ def test_an_earlier_compute_under_the_name_of_the_woken_one_is_replaced() -> Non
     world.until("a pod", lambda: world.agents)
     world.agents["demo-0"].writer, world.revisions["demo-0"] = world.id(), "earlier"
     world.until("served", lambda: not world.waiting)
+
+
+def test_an_outdated_door_gets_its_certificate_during_a_sleep() -> None:
+    """It must not restart, since only the door can take the client that wakes the lakebase."""
+    world = asleep()
+    observed = look(world)
+    due = replace(observed.members["demo-door-0"], revision="earlier", digest="")
+    steps = plan(world.cluster, replace(observed, members={**observed.members, due.name: due})).steps
+    assert [(it.manifest.name, it.restarts) for it in steps if isinstance(it, EnsureMember)] == [(due.name, False)]
 
 
 def test_the_door_stays_while_it_relays_connections() -> None:

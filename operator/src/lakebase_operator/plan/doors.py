@@ -10,7 +10,7 @@ from lakebase_operator.api.door import PoolerState
 from lakebase_operator.plan.client_model import DoorReport, Route, SetRoute
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.endpoints import is_closed_for_sleep, why_no_primary
-from lakebase_operator.plan.model import PointEndpoints, RemoveMember
+from lakebase_operator.plan.model import EnsureMember, PointEndpoints, RemoveMember
 from lakebase_operator.plan.pause import keep_pause
 from lakebase_operator.plan.quorum import Log
 from lakebase_operator.plan.reports import LastReport
@@ -85,8 +85,12 @@ def _restart_one(draft: Draft, outdated: list[Manifest]) -> None:
     if poolers and (poolers[0].name in problems or (not problems and _is_calm(draft))):
         draft.ensure(poolers[0])
     for manifest in outdated:
+        member = draft.observed.members[manifest.name]
         if manifest.role is Role.DOOR and _is_unused(draft, manifest.name):
             draft.ensure(manifest)
+        elif manifest.role is Role.DOOR and not member.digest:
+            # A sleep can outlast the door's certificate.
+            draft.do(EnsureMember(manifest, member.instance))
     lines = {name: f"{name} is yet to get its changed files" for name in pooler_names(draft) if name in draft.unwritten}
     lines |= problems | {it.name: f"{it.name} is yet to be restarted with what is declared" for it in poolers}
     if draft.differences is not None:

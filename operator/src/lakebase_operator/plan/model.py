@@ -385,7 +385,8 @@ class EnsureMember:
     replaces: str = ""
     """The process that the plan observed. If a later one has ended meanwhile, the next plan decides about starting again."""
     restarts: bool = False
-    """Stop a running process of another revision. Without this, such a process and its files are left alone."""
+    """Stop a running process of another revision. Without this, such a process and its files are left alone: Kubernetes
+    only renews its certificate, and refuses the step if it would refuse the next pod."""
     abandons_generation: int | None = None
     """With `restarts`: if the page server to be stopped still has this shard generation, do not wait for its end, and delete its
     volume. Set only where the site has volumes."""

@@ -8,9 +8,11 @@ from lakebase_operator.api.door import PoolerState
 from lakebase_operator.api.pooler import PoolMode
 from lakebase_operator.api.status import FailoverPhase, RestorePhase
 from lakebase_operator.plan.client_model import DoorReport, PausePooler, ResumePooler
-from lakebase_operator.plan.computes import current_report, is_primary
+from lakebase_operator.plan.computes import current_report, is_leaving, is_primary
 from lakebase_operator.plan.draft import Draft
+from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 WAIT_MS_MAX = 5000
@@ -25,10 +27,9 @@ _HOLDING = (PoolerState.PAUSING, PoolerState.PAUSED)
 
 def pause_poolers(draft: Draft) -> bool:
     """Asks for a pause. Returns whether the change may go on: no pooler has an open transaction, or the wait is over."""
-    declared, pause, poolers = draft.spec.pooler, draft.stored.pause, _poolers(draft)
-    # In session mode a pause would wait for all clients to disconnect.
-    if declared is None or declared.mode is PoolMode.SESSION or not draft.has_clients or not poolers:
+    if not _can_pause(draft):
         return True
+    pause, poolers = draft.stored.pause, _poolers(draft)
     draft.wants_pause = True
     if pause is None or _has_lapsed(draft, pause):
         draft.note(pause=PauseState(started_ms=draft.observed.now_ms, is_repeated=pause is not None))
@@ -36,6 +37,21 @@ def pause_poolers(draft: Draft) -> bool:
         return True
     draft.wait("the change of the primary waits for the poolers' transactions to end")
     return False
+
+
+def pause_for_restart(draft: Draft, primary: Manifest) -> bool:
+    """`pause_poolers`, once the platform has accepted the primary's next process: clients must not wait for a refusal."""
+    pause = draft.stored.pause
+    if pause is not None and not _key(draft, pause) and _serving(draft):
+        # The pause has expired and the primary still serves: let `keep_pause` drop it, and begin anew.
+        return False
+    if pause is None and _can_pause(draft):
+        trial = EnsureMember(primary, draft.observed.members[primary.name].instance)
+        if not any(it.step == trial and it.outcome.result is Result.DONE for it in draft.outcomes(EnsureMember)):
+            draft.do(trial)
+            draft.wait(f"{primary.name}: restart waits until its next start is known to be accepted")
+            return False
+    return pause_poolers(draft)
 
 
 def keep_pause(draft: Draft) -> None:
@@ -56,6 +72,14 @@ def keep_pause(draft: Draft) -> None:
             target = (report.route or draft.observed.endpoints).read_write
             if not serving or target in ("", serving):
                 draft.do(ResumePooler(name))
+
+
+def _can_pause(draft: Draft) -> bool:
+    declared = draft.spec.pooler
+    # In session mode a pause would wait for all clients to disconnect.
+    if declared is None or declared.mode is PoolMode.SESSION:
+        return False
+    return draft.has_clients and bool(_poolers(draft))
 
 
 def _has_lapsed(draft: Draft, pause: PauseState) -> bool:
@@ -85,7 +109,8 @@ def _serving(draft: Draft) -> str:
         return ""
     if status.failover is not None:
         return status.failover.target if status.failover.phase is FailoverPhase.SWITCH else ""
-    return status.primary if is_primary(current_report(draft, status.primary), status.term) else ""
+    serves = is_primary(current_report(draft, status.primary), status.term) and not is_leaving(draft, status.primary)
+    return status.primary if serves else ""
 
 
 def _poolers(draft: Draft) -> dict[str, LastReport[DoorReport]]:

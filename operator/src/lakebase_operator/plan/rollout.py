@@ -30,7 +30,7 @@ from lakebase_operator.plan.disks import has_failed
 from lakebase_operator.plan.draft import Draft
 from lakebase_operator.plan.membership import is_disk_lost
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
-from lakebase_operator.plan.pause import pause_poolers
+from lakebase_operator.plan.pause import pause_for_restart, pause_poolers
 from lakebase_operator.plan.preparation import holds_jobs, is_sealed
 from lakebase_operator.plan.quorum import Log, is_majority
 from lakebase_operator.plan.resize import resize_in_place
@@ -238,7 +238,7 @@ def _restart_one(draft: Draft, log: Log, outdated: list[Manifest]) -> None:
         elif pause_poolers(draft):
             record(draft, log, targets[0], FailoverCause.SWITCHOVER)
         return
-    if first.name != draft.stored.primary or pause_poolers(draft):
+    if first.name != draft.stored.primary or pause_for_restart(draft, first):
         draft.ensure(first)
 
 

@@ -71,10 +71,14 @@ class MemberApplier:
             self._unborn.add(name)
             self._exits.forget(name)
         live = None if present is None or _has_ended(present, role, now) else present
+        kept, reached_by = retains(owner, cluster.spec), [name, *leading_to(role, owner)]
         if live is not None and not _matches(live, manifest, declared, now):
-            await self._stop_outdated(step, declared, live)
+            if step.restarts:
+                await self._stop_outdated(step, declared, live)
+            else:
+                await self._authority.ensure(manifest.cluster, manifest, reached_by, kept=kept)
+                await self._dry_run(manifest, declared, live)
             return
-        kept = retains(owner, cluster.spec)
         if role in CLAIM_ROLES:
             claim = volume_claim(name, owner, role, declared.volume, manifest.labels, kept)
             if not await self._writer.ensure_claim(claim, declared.volume):
@@ -83,7 +87,7 @@ class MemberApplier:
                     await self._dry_run(manifest, declared, present)
                     await self._delete_pod(present)
                 return
-        await self._authority.ensure(manifest.cluster, manifest, [name, *leading_to(role, owner)], kept=kept)
+        await self._authority.ensure(manifest.cluster, manifest, reached_by, kept=kept)
         for document in companions(manifest, owner):
             await self._writer.put(document)
         if live is None:
@@ -107,9 +111,7 @@ class MemberApplier:
         self._unborn.discard(name)
 
     async def _stop_outdated(self, step: EnsureMember, declared: Template, live: Object) -> None:
-        """Stops a pod of another revision in the way that the step says, or leaves it running."""
-        if not step.restarts:
-            return
+        """Stops a pod of another revision in the way that the step says."""
         await self._dry_run(step.manifest, declared, live)
         # Comparing the generation makes a late step harmless: another operator may have started a newer owner meanwhile.
         if step.abandons_generation is not None and step.abandons_generation == self._generation(step.manifest.name):
