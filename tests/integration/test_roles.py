@@ -115,10 +115,23 @@ def test_a_role_that_a_user_has_created_gets_no_privileges(scene: Scene) -> None
     scene.sql("CREATE ROLE first CREATEROLE; SET ROLE first; CREATE ROLE dba ROLE first")
 
     for entry in (role("dba", superuser=True), role("dba", inRoles=["pg_monitor"])):
-        assert "first has ADMIN on this role" in scene.apply(entry)["role dba"]
+        assert "first has ADMIN on dba" in scene.apply(entry)["role dba"]
         assert scene.sql("SELECT pg_has_role('dba', 'pg_monitor', 'MEMBER')") == [(False,)]
+    for owned in ({"owner": "dba"}, {"owner": "first", "schemas": [{"name": "part", "owner": "dba"}]}):
+        assert "first has ADMIN on dba" in scene.apply(database("taken", **owned))["database taken"]
     scene.sql("ALTER ROLE dba CREATEDB; GRANT pg_monitor TO dba")
     assert scene.apply(role("dba", createdb=True, inRoles=["pg_monitor"])) == {}
+
+
+def test_an_earlier_password_opens_no_new_privileges(scene: Scene) -> None:
+    """A user may have made the role, and know its password."""
+    scene.sql("CREATE ROLE known LOGIN PASSWORD 'known'")
+    entry, query = user("known", "known", superuser=True), "SELECT rolsuper FROM pg_roles WHERE rolname = 'known'"
+    (scene.files / "known").write_text("")
+    assert "role known" in scene.apply(entry)
+    assert scene.sql(query) == [(False,)]
+    (scene.files / "known").write_text("declared")
+    assert (scene.apply(entry), scene.sql(query)) == ({}, [(True,)])
 
 
 def test_only_a_changed_password_gets_a_new_verifier(scene: Scene) -> None:

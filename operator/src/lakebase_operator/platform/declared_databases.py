@@ -5,8 +5,11 @@ from collections.abc import Callable
 from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
+from lakebase_operator.platform.declared_roles import refuse_if_administered
 from lakebase_operator.platform.statements import Connection
 
+_DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
+_SCHEMA_OWNER = "SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = %s"
 _COPY_TIMEOUT = "30min"
 """CREATE DATABASE copies its template, which may take longer than the operator's other statements are given."""
 
@@ -18,7 +21,10 @@ def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connect
         connection.execute(SQL("DROP DATABASE IF EXISTS {}").format(name))
         return
     assert database.owner is not None, "the model demands an owner of a database that is present"
-    if connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [database.name]).fetchone() is None:
+    present = connection.execute(_DATABASE_OWNER, [database.name]).fetchone()
+    if present != (database.owner,):
+        refuse_if_administered(connection, database.owner)
+    if present is None:
         _create(connection, database)
     connection.execute(SQL("ALTER DATABASE {} OWNER TO {}").format(name, Identifier(database.owner)))
     connection.execute(SQL("ALTER DATABASE {} CONNECTION LIMIT {}").format(name, database.connection_limit))
@@ -44,6 +50,8 @@ def _create(connection: Connection, database: DeclaredDatabase) -> None:
 def _ensure_contents(connection: Connection, database: DeclaredDatabase, owner: str) -> None:
     for schema in database.schemas:
         if schema.ensure is Ensure.PRESENT:
+            if schema.owner and connection.execute(_SCHEMA_OWNER, [schema.name]).fetchone() != (schema.owner,):
+                refuse_if_administered(connection, schema.owner)
             statement = SQL("CREATE SCHEMA IF NOT EXISTS {0}; ALTER SCHEMA {0} OWNER TO {1}")
             connection.execute(statement.format(Identifier(schema.name), Identifier(schema.owner or owner)))
     for extension in database.extensions:

@@ -18,6 +18,7 @@ _GAINS = """
 SELECT 1 FROM pg_roles WHERE rolname = %s
   AND (%s > rolsuper OR %s > rolcreatedb OR %s > rolcreaterole OR %s > rolreplication OR %s > rolbypassrls)
 """
+_HAS_PASSWORD = "SELECT 1 FROM pg_authid WHERE rolname = %s AND rolpassword IS NOT NULL"
 _LOOKUP_SCHEMA = LOOKUP_FUNCTION.partition(".")[0]
 _POOLER_NAMES = {
     "role": Identifier(POOLER_ROLE),
@@ -61,7 +62,10 @@ def ensure_role(role: DeclaredRole, passwords: Mapping[str, str | None], connect
             connection.execute(SQL("CREATE ROLE {}").format(name))
         privileges = [role.superuser, role.createdb, role.createrole, role.replication, role.bypassrls]
         if connection.execute(_GAINS, [role.name, *privileges]).fetchone():
-            _refuse_if_administered(connection, role.name)
+            refuse_if_administered(connection, role.name)
+            lacks_secret = role.password_secret is not None and role.name not in passwords
+            if lacks_secret and connection.execute(_HAS_PASSWORD, [role.name]).fetchone():
+                raise psycopg.Error("it gets new privileges only with its declared password: correct its Secret")
         connection.execute(SQL("ALTER ROLE {} {} CONNECTION LIMIT {}").format(name, words, role.connection_limit))
         # No statement sets the time back to null, and some drivers cannot read `infinity`: write it only where needed.
         expires = "SELECT 1 FROM pg_roles WHERE rolname = %s AND rolvaliduntil IS NOT NULL"
@@ -82,7 +86,7 @@ def revoke_undeclared(role: DeclaredRole, connection: Connection) -> None:
 def grant(role: DeclaredRole, group: str, connection: Connection) -> None:
     """Makes the role a member of a group."""
     if all(row[0] != group for row in connection.execute(_MEMBERSHIPS + "member = own.oid", [role.name])):
-        _refuse_if_administered(connection, role.name)
+        refuse_if_administered(connection, role.name)
     # Since PostgreSQL 16 the role's attribute is only the default for new memberships.
     statement = SQL("GRANT {} TO {} WITH INHERIT {}")
     connection.execute(statement.format(Identifier(group), Identifier(role.name), role.inherit))
@@ -104,6 +108,12 @@ def ensure_pooler(passwords: Mapping[str, str | None], connection: Connection) -
         foreign = "SELECT 1 FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = %s AND NOT rolsuper"
         if connection.execute(foreign, [_LOOKUP_SCHEMA]).fetchone():
             connection.execute(SQL("DROP SCHEMA {schema}").format(**_POOLER_NAMES))
+        is_new = connection.execute("SELECT 1 WHERE to_regproc(%s) IS NULL", [LOOKUP_FUNCTION]).fetchone()
+        if is_new:
+            # A session from before the role was the poolers' may be a user's.
+            connection.execute(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = %s", [POOLER_ROLE]
+            )
         connection.execute(SQL(_LOOKUP).format(name=POOLER_ROLE, **_POOLER_NAMES))
 
 
@@ -117,12 +127,12 @@ def drop_pooler(connection: Connection) -> None:
             drop_role(POOLER_ROLE, connection)
 
 
-def _refuse_if_administered(connection: Connection, role: str) -> None:
+def refuse_if_administered(connection: Connection, role: str) -> None:
     """A user who has created a role can become it, and would get every privilege that a manifest gives to that name later."""
     admins = "roleid = own.oid AND admin_option AND member IN (SELECT oid FROM pg_roles WHERE NOT rolsuper) ORDER BY 2"
     if row := connection.execute(_MEMBERSHIPS + admins, [role]).fetchone():
         raise psycopg.Error(
-            f"{row[1]} has ADMIN on this role, and would get its new privileges: drop the role, or grant them with SQL"
+            f"{row[1]} has ADMIN on {role}, and would get its new privileges: drop the role, or grant them with SQL"
         )
 
 
