@@ -28,6 +28,10 @@ use crate::{
 /// for a merge. Otherwise every new branch would at once copy its parent's newest layers, even if it is never written to.
 const INHERITED_FACTOR: u64 = 4;
 
+/// A read within a merged layer may need this many times [`Limits::chain_max`] values. Only branches and lagging replicas read
+/// there, and an image of a hot page takes as much room as a hundred of its records.
+pub const HISTORY_CHAIN_FACTOR: u32 = 16;
+
 /// The limits at which compaction starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
@@ -38,7 +42,8 @@ pub struct Limits {
     /// A band stays unmerged while all newer ones together have less than 1/`band_ratio` of its bytes; at least 1. A higher ratio
     /// gives fewer bands, and values are written more often.
     pub band_ratio: u32,
-    /// Values of one key that a read may need from compacted layers. Where a merge finds more, it writes an image of the page.
+    /// Values of one key that a read of its newest version may need from compacted layers.
+    /// Where a merge finds more, it writes an image of the page.
     pub chain_max: u32,
     /// Layers that one merge reads at most.
     pub merge_layers_max: u32,
@@ -270,7 +275,8 @@ fn first_to_merge(bands: &[&LayerDescription], is_high: bool, limits: &Limits) -
 
 impl MergeTask {
     /// The positions at which the merged layers get an image of `key` instead of a record, oldest first: where a read would
-    /// otherwise need more than [`Limits::chain_max`] values. Read the page as of these positions ([`LayerMap::plan_read`]).
+    /// otherwise need more than [`Limits::chain_max`] values at the end of the layers, or [`HISTORY_CHAIN_FACTOR`] times as many
+    /// within them. Read the page as of these positions ([`LayerMap::plan_read`]).
     ///
     /// Pages of `pg_xact` get no images: their records say when each transaction ended, and are kept as long as the history is.
     ///
@@ -282,17 +288,19 @@ impl MergeTask {
         }
         let below = map.plan_kept(key, self.lsns.after, Lsn::INVALID, indexes)?;
         let mut chain = below.value_count() as u32;
-        let mut due = Vec::new();
+        let (mut due, mut newest) = (Vec::new(), None);
         for layer in &self.layers {
             let index = indexes.index(layer.id).ok_or(PlanError::IndexNeeded(layer.id))?;
             for value in index.values_of(key).take_while(|value| layer.covers(key, value.lsn)) {
                 chain = if value.kind.starts_page() { 1 } else { chain + 1 };
-                if chain > self.chain_max.max(1) {
+                newest = Some(value.lsn);
+                if chain > self.chain_max.max(1).saturating_mul(HISTORY_CHAIN_FACTOR) {
                     due.push(value.lsn);
                     chain = 1;
                 }
             }
         }
+        due.extend(newest.filter(|_| chain > self.chain_max.max(1)));
         Ok(due)
     }
 }

@@ -21,7 +21,7 @@ pub struct ImagesBetween<'a> {
     /// The positions at which `key` gets an image; the next one is last.
     due: Vec<Lsn>,
     /// The values from which the next image is made: those of `key` since the last one that starts the page, oldest first. Empty
-    /// if no such value was seen, or if no image is due. At most `chain_max` + 1.
+    /// if no such value was seen, or if no image is due. [`MergeTask::images_due`] bounds their number.
     chain: Vec<Entry>,
     /// Whether the last image failed. No further one is tried before a value that starts the page: each attempt would apply all
     /// values since the last one.

@@ -1,6 +1,6 @@
 //! The cost of a read does not grow with the history.
 
-use layers::{LayerDescription, LayerKind, Limits, ValueKind};
+use layers::{HISTORY_CHAIN_FACTOR, LayerDescription, LayerKind, Limits, ValueKind};
 use pgtypes::Lsn;
 
 use crate::support::{ORIGIN, Shard, key};
@@ -82,6 +82,25 @@ fn cost_of(records: u64, limits: &Limits) -> Cost {
 fn end_of_compacted(shard: &Shard) -> Lsn {
     let is_compacted = |layer: &&LayerDescription| layer.level > 0;
     shard.map.layers().filter(is_compacted).map(|layer| layer.lsns.through).max().unwrap()
+}
+
+/// Regression: an image for every 16 records of TPC-B's few hot pages took more room than all records together.
+#[test]
+fn hot_page_gets_few_images_and_one_at_the_end() {
+    let (mut shard, limits) = (Shard::new(), Limits::DEFAULT);
+    let lsns = || (1..=1000).map(|number| Lsn(ORIGIN.0 + number));
+    for (number, lsn) in lsns().enumerate() {
+        let kind = if number == 0 { ValueKind::Image } else { ValueKind::Record };
+        shard.open.put(key(7), lsn, kind, vec![number as u8; 40]).unwrap();
+        if number % 200 == 199 {
+            shard.freeze();
+        }
+    }
+    assert!(shard.compact(&limits));
+    let needed = |lsn| shard.map.plan_read(key(7), lsn, Lsn::INVALID, &shard.indexes).unwrap().value_count();
+    let chains: Vec<usize> = lsns().map(needed).collect();
+    assert_eq!(Some(&((limits.chain_max * HISTORY_CHAIN_FACTOR) as usize)), chains.iter().max());
+    assert_eq!((5, Some(&1)), (chains.iter().filter(|values| **values == 1).count(), chains.last()));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use layers::{Key, LayerDescription, LayerKind, Limits, ValueKind};
+use layers::{HISTORY_CHAIN_FACTOR, Key, LayerDescription, LayerKind, Limits, ValueKind};
 use pgtypes::Lsn;
 use proptest::prelude::*;
 
@@ -71,7 +71,8 @@ fn check_bounds(shard: &Shard) {
             let plan = shard.map.plan_read(key, lsn, Lsn::INVALID, &shard.indexes).unwrap();
             assert!(plan.layers_visited <= LIMITS.level0_max + LIMITS.bands_max + 1, "{plan:?}");
             if lsn <= compacted {
-                assert!(plan.value_count() <= LIMITS.chain_max as usize, "{plan:?}");
+                let factor = if lsn == compacted { 1 } else { HISTORY_CHAIN_FACTOR };
+                assert!(plan.value_count() <= (factor * LIMITS.chain_max) as usize, "{plan:?}");
             }
         }
     }

@@ -198,7 +198,8 @@ impl Simulated {
                 held.images += newer.images;
                 held.chain = if newer.starts_page() { newer.chain } else { held.chain + newer.chain };
                 while held.chain > u64::from(task.chain_max) {
-                    held.chain -= u64::from(task.chain_max);
+                    held.chain =
+                        held.chain.saturating_sub(u64::from(task.chain_max * layers::HISTORY_CHAIN_FACTOR)).max(1);
                     held.records -= 1;
                     held.images += 1;
                 }
