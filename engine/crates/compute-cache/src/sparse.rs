@@ -127,6 +127,9 @@ fn make_file(path: &Path, bytes: u64, user: Option<&User>) -> io::Result<()> {
     if let Some(user) = user {
         fchown(&file, Some(user.uid), Some(user.gid))?;
     }
+    if bytes == 0 {
+        return Ok(());
+    }
     let length = libc::off_t::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
     // SAFETY: no pointers.
     match unsafe { libc::ftruncate(file.as_raw_fd(), length) } {

@@ -103,6 +103,7 @@ pub(super) fn make_room_at_once(cache: &Cache) {
 /// Evicts about `wanted` blocks; returns how many.
 fn evict(cache: &Cache, hand: &mut ClockHand, wanted: u64, hurry: bool, error_log: &mut ErrorLog) -> u64 {
     let map = cache.setup.blocks.map();
+    cache.around.take();
     let mut given = 0;
     while given < wanted {
         let Some(mut candidate) = map.next_candidate(hand, hurry) else { break };

@@ -4,7 +4,7 @@
 //! Neighbouring blocks share a request if they were requested together; none waits for more to come. `queues.rs` limits how many
 //! are on their way.
 
-use std::{io, os::unix::fs::FileExt, pin::pin, rc::Rc, time::Duration};
+use std::{io, ops::Range, os::unix::fs::FileExt, pin::pin, rc::Rc, time::Duration};
 
 use compute_postgres::Futex;
 use futures_util::future::select;
@@ -148,11 +148,15 @@ fn request_read_ahead(cache: &Cache) -> bool {
     let piece = cache.ahead.borrow_mut().poll_piece(was_read, has_room, driver::now());
     let Some((file, blocks)) = piece else { return false };
     map.forget_reads(file, blocks.start, blocks.end);
-    if let Err(error) = map.request(file, blocks.start, blocks.end, Purpose::Prefetch, &Futex) {
+    prefetch(cache, file, blocks);
+    true
+}
+
+fn prefetch(cache: &Cache, file: FileRef, blocks: Range<u32>) {
+    if let Err(error) = cache.setup.blocks.map().request(file, blocks.start, blocks.end, Purpose::Prefetch, &Futex) {
         // A process that reads these blocks later gets the same error, so a debug line is enough here.
         tracing::debug!(%error, "nothing is read ahead");
     }
-    true
 }
 
 /// Takes all requests from the ring, as far as there is room. Returns whether prefetches were among them.
@@ -186,7 +190,10 @@ fn send(cache: &Rc<Cache>, group: Group) {
     let (shard, first, count) = (*shard, &requests[0], requests.len() as u32);
     let (began, blocks) = (driver::now(), first.block..first.block + count);
     let reader = if !first.prefetch {
-        cache.ahead.borrow_mut().note(first.file, blocks, began);
+        let may_add = count == 1 && cache.queues.borrow().has_room(shard);
+        let run_end = if may_add { request_neighbours(cache, first) } else { None };
+        // A scan that reads block by block misses next behind the run.
+        cache.ahead.borrow_mut().note(first.file, blocks.start..run_end.unwrap_or(blocks.end), began);
         None
     } else if cache.queues.borrow().takes_prefetches(shard) {
         cache.ahead.borrow_mut().note_begin(first.file, blocks)
@@ -197,6 +204,13 @@ fn send(cache: &Rc<Cache>, group: Group) {
     };
     cache.queues.borrow_mut().push(shard, Fill { group, began, reader }, count);
     begin_fills(cache, shard);
+}
+
+/// Requests the blocks around a missed one, if `read_around.rs` says so, and returns their end. They get fills of their own.
+fn request_neighbours(cache: &Cache, missed: &FillRequest) -> Option<u32> {
+    let run = cache.around.borrow_mut().as_mut()?.note_miss(missed.file, missed.block)?;
+    prefetch(cache, missed.file, run.clone());
+    Some(run.end)
 }
 
 /// After the shard map was replaced: moves each queued fill to the queue of the shard that has its first block now. In the queue

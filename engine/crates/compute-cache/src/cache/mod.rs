@@ -11,6 +11,7 @@ mod lease;
 mod outage;
 mod queues;
 mod read_ahead;
+mod read_around;
 #[cfg(test)]
 mod tests;
 mod warming;
@@ -31,10 +32,12 @@ use futures_util::future::select;
 use pageclient::{PageClient, ShardAddress};
 
 pub use self::lease::LEASE_SECONDS;
-use self::{files::OpenFiles, fills::Fill, outage::Outages, queues::Queues, read_ahead::ReadAhead};
+use self::{
+    files::OpenFiles, fills::Fill, outage::Outages, queues::Queues, read_ahead::ReadAhead, read_around::ReadAround,
+};
 use crate::{
     backpressure::Lag,
-    limits::{CacheLimits, LagLimits},
+    limits::{CacheLimits, Evict, LagLimits},
     view::CacheView,
 };
 
@@ -70,6 +73,8 @@ pub struct Cache {
     files: RefCell<OpenFiles>,
     outages: RefCell<Outages>,
     ahead: RefCell<ReadAhead>,
+    /// `None` once the cache has been full: blocks that nobody asked for must not drive out others.
+    around: RefCell<Option<ReadAround>>,
     queues: RefCell<Queues<Fill>>,
     /// Number of fills that have ended.
     answers: Cell<u64>,
@@ -91,6 +96,9 @@ impl Cache {
             files: RefCell::new(OpenFiles::new(&setup.pgdata, setup.user.as_ref())),
             outages: RefCell::new(Outages::default()),
             ahead: RefCell::new(ReadAhead::new(setup.limits.cache_bytes)),
+            around: RefCell::new(
+                (setup.limits.evict == Evict::AsNeeded).then(|| ReadAround::new(setup.limits.cache_bytes)),
+            ),
             setup,
             client,
             queues: RefCell::default(),

@@ -301,6 +301,18 @@ fn every_block_of_a_large_read_arrives() {
 }
 
 #[test]
+fn frequent_misses_bring_their_neighbours() {
+    on_core(async {
+        let (_server, address) = Server::start(|_| Say::Pages);
+        let fixture = Fixture::new(&address, 4096, 0, Duration::from_secs(60));
+        (0..64).chain([100]).for_each(|miss| fixture.request(miss * 10, miss * 10 + 1));
+        wait_for("the run", || fixture.kinds(992..1024).iter().all(|kind| *kind == Kind::Present)).await;
+        assert!((992..1024).all(|block| fixture.first_byte(block) == block as u8));
+        assert_eq!(vec![Kind::Absent; 3], fixture.kinds([631, 991, 1024]));
+    });
+}
+
+#[test]
 fn lost_page_does_not_fail_its_neighbours() {
     on_core(async {
         let lost = |get: &GetPages| (get.first_block..get.first_block + u32::from(get.count)).contains(&7);
