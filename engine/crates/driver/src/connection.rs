@@ -134,9 +134,14 @@ fn send_now<B: Bytes>(stream: &TcpStream, buffers: &[B], mut skip: usize) -> io:
             break;
         }
     }
+    send_slices_now(stream, &slices)
+}
+
+/// Like [`send_now`], for at most [`BUFFERS_MAX`] slices.
+pub(crate) fn send_slices_now(stream: &TcpStream, slices: &[IoSlice<'_>]) -> io::Result<usize> {
     // SAFETY: all-zero bytes are a message without address, buffers and control data.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
-    message.msg_iov = slices.as_mut_ptr().cast();
+    message.msg_iov = slices.as_ptr().cast_mut().cast();
     message.msg_iovlen = slices.len() as _;
     loop {
         // SAFETY: an `IoSlice` is an `iovec`; they and what they lead to are valid during the call.

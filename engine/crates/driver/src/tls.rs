@@ -9,7 +9,7 @@ use compio::net::TcpStream;
 
 use crate::{
     Event,
-    connection::{receive, send},
+    connection::{receive, send, send_slices_now},
     file::Bytes,
 };
 
@@ -50,6 +50,23 @@ impl Drop for Sending<'_> {
             self.tls.cut.set(true);
         }
         self.tls.idle.set();
+    }
+}
+
+/// Lets rustls send its records from where they are. Takes 0 bytes if the socket's buffer is full.
+struct Direct<'a>(&'a TcpStream);
+
+impl Write for Direct<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        send_slices_now(self.0, slices)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }
 
@@ -229,6 +246,8 @@ impl Tls {
             let mut output = Vec::new();
             {
                 let mut session = self.session.borrow_mut();
+                while session.wants_write() && session.write_tls(&mut Direct(stream))? > 0 {}
+                // The rest has to wait for room, in a buffer that the runtime can own.
                 while session.wants_write() {
                     session.write_tls(&mut output)?;
                 }

@@ -9,7 +9,7 @@ use identity::Call;
 use layers::{Key, KeyKind};
 use pgtypes::Lsn;
 use redo::{PAGE_BYTES, Page};
-use shard::{Advisory, Presence, StripeOf, is_kept_by_itself};
+use shard::{Advisory, Presence, StripeOf, is_kept_by_itself, rebuild_page};
 use shardstore::Standing;
 use wal::{Fork, RelFileLocator};
 use wire::page::{
@@ -23,7 +23,8 @@ use crate::{
     layer_files::LayerFault,
     metrics::ReasonLabels,
     owner::Owner,
-    read::ReadFault,
+    page_checksum::set_page_checksum,
+    read::{Found, ReadFault},
     server::{ANSWERS_BYTES_MAX, Session, check_term},
     state::KeyClass,
 };
@@ -243,25 +244,13 @@ async fn pages(owner: &Owner, session: &Session, request: GetPages) -> Result<()
     if let Some(size) = size.filter(|_| keys.len() > 1) {
         owner.prefetch(&keys, lsn, size.floor).await;
     }
-    let mut bytes = vec![0; keys.len() * PAGE_BYTES];
-    for (some, keys) in bytes.chunks_mut(PAGES_AT_A_TIME * PAGE_BYTES).zip(keys.chunks(PAGES_AT_A_TIME)) {
-        let reads = some.chunks_mut(PAGE_BYTES).zip(keys).map(|(to, key)| async move {
-            let mut page = Page::ZERO;
-            let presence = owner.page(*key, lsn, size, &mut page).await?;
-            to.copy_from_slice(&page.0);
-            Ok::<Presence, ReadFault>(presence)
-        });
-        let done = futures_util::future::join_all(reads).await;
-        for (number, result) in done.into_iter().enumerate() {
-            let Some(Ok(wal_block)) = keys.get(number).map(|key| key.kind()) else { continue };
-            let KeyKind::Block { block, .. } = wal_block else { continue };
-            let presence = result.map_err(|fault| describe(&fault, relation, fork, block, lsn))?;
-            if presence == Presence::Present && owner.checksums {
-                let page = some.chunks_exact_mut(PAGE_BYTES).nth(number).and_then(|page| page.try_into().ok());
-                if let Some(page) = page {
-                    pgformat::set_page_checksum(page, block);
-                }
-            }
+    let mut bytes = Vec::with_capacity(keys.len() * PAGE_BYTES);
+    for (keys, first) in keys.chunks(PAGES_AT_A_TIME).zip((first_block..=u32::MAX).step_by(PAGES_AT_A_TIME)) {
+        let found = futures_util::future::join_all(keys.iter().map(|key| owner.find_page(*key, lsn, size))).await;
+        // Pages are made outside the futures: a page within a future is copied whenever that future moves.
+        for ((key, found), block) in keys.iter().zip(found).zip(first..=u32::MAX) {
+            let made = found.and_then(|found| append_page(owner, *key, block, &found, &mut bytes));
+            made.map_err(|fault| describe(&fault, relation, fork, block, lsn))?;
         }
         if keys.len() == PAGES_AT_A_TIME {
             driver::yield_now().await;
@@ -276,6 +265,17 @@ async fn pages(owner: &Owner, session: &Session, request: GetPages) -> Result<()
     }
     session.outbox.push_encoded(head, bytes);
     metrics.read_seconds.observe(driver::now().since(begun).as_secs_f64());
+    Ok(())
+}
+
+/// Makes a page of its values, and appends it with its checksum.
+fn append_page(owner: &Owner, key: Key, block: u32, found: &Found, bytes: &mut Vec<u8>) -> Result<(), ReadFault> {
+    let mut page = Page::ZERO;
+    let presence = rebuild_page(key, found.values(), &mut page).map_err(|error| owner.poisoned(error))?;
+    if presence == Presence::Present && owner.checksums {
+        set_page_checksum(&mut page.0, block);
+    }
+    bytes.extend_from_slice(&page.0);
     Ok(())
 }
 

@@ -43,6 +43,7 @@ mod outbox;
 mod owner;
 mod ownership;
 mod page_cache;
+mod page_checksum;
 mod process;
 mod progress;
 mod read;

@@ -7,8 +7,7 @@ use std::{rc::Rc, sync::Arc};
 
 use layers::{Index, Key, KeyKind, LayerId, PlanError, ValueEntry, ValueKind};
 use pgtypes::Lsn;
-use redo::Page;
-use shard::{CopiedBlock, Presence, RebuildError, Rebuilt, StripeSize, rebuild, rebuild_page, stripe_size_key_of};
+use shard::{CopiedBlock, RebuildError, Rebuilt, StripeSize, rebuild, stripe_size_key_of};
 
 use crate::{
     layer_files::LayerFault,
@@ -257,7 +256,7 @@ impl Owner {
     }
 
     /// Counts a poisoned value, and returns the error for it.
-    fn poisoned(&self, error: RebuildError) -> ReadFault {
+    pub fn poisoned(&self, error: RebuildError) -> ReadFault {
         self.count_poisoned(&error.poisoned());
         error.into()
     }
@@ -316,17 +315,11 @@ impl Owner {
         Ok(())
     }
 
-    /// Makes the page of a block as of `lsn` in `page`, without its checksum.
+    /// Finds the values that the page of a block is made of, as of `lsn`.
     ///
     /// # Errors
     /// [`ReadFault`].
-    pub async fn page(
-        &self,
-        key: Key,
-        lsn: Lsn,
-        stripe: Option<StripeSize>,
-        page: &mut Page,
-    ) -> Result<Presence, ReadFault> {
+    pub async fn find_page(&self, key: Key, lsn: Lsn, stripe: Option<StripeSize>) -> Result<Found, ReadFault> {
         let Ok(KeyKind::Block { block, .. }) = key.kind() else {
             return Err(ReadFault::Internal(format!("{key:?} is no block")));
         };
@@ -335,7 +328,7 @@ impl Owner {
         let found = self.find(key, lsn, floor).await?;
         self.check_beginning(key, &found).await?;
         self.count_page(&found);
-        rebuild_page(key, found.values(), page).map_err(|error| self.poisoned(error))
+        Ok(found)
     }
 
     /// Returns an error if the length of the page's stripe is lost. Then the stripe's floor is unknown, and the values might

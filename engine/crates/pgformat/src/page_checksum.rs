@@ -63,6 +63,7 @@ fn round(sums: &mut [u32; SUMS], words: &[u32; SUMS]) {
 /// do not matter.
 ///
 /// A new page (all zeros) has no checksum: see [`is_new_page`].
+#[inline(always)]
 pub fn page_checksum(page: &[u8; PAGE_BYTES], block: u32) -> u16 {
     let mut sums = OFFSETS;
     let (rows, _) = page.as_chunks::<{ 4 * SUMS }>();
@@ -94,6 +95,8 @@ pub fn is_new_page(page: &[u8; PAGE_BYTES]) -> bool {
 }
 
 /// Sets the checksum of the page as block `block`; leaves a new page unchanged (`PageSetChecksumInplace`).
+/// Inlined, so that a caller can compile it for wider instructions.
+#[inline(always)]
 pub fn set_page_checksum(page: &mut [u8; PAGE_BYTES], block: u32) {
     if !is_new_page(page) {
         let checksum = page_checksum(page, block);

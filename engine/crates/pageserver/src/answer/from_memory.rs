@@ -14,6 +14,7 @@ use wire::page::{GetPages, PageMessage, Pages, encode};
 use crate::{
     owner::Owner,
     page_cache::FinishedPage,
+    page_checksum::set_page_checksum,
     server::{Session, check_term},
 };
 
@@ -52,7 +53,7 @@ fn finish(owner: &Owner, key: Key, lsn: Lsn, floor: Lsn) -> Option<Rc<FinishedPa
     let FinishedPage { page, checksum } = Rc::get_mut(&mut finished)?;
     let presence = rebuild_page(key, found.values(), page).ok()?;
     if presence == Presence::Present && owner.checksums {
-        pgformat::set_page_checksum(&mut page.0, block);
+        set_page_checksum(&mut page.0, block);
     }
     *checksum = wal::crc32c(0, &page.0);
     owner.count_page(&found);
