@@ -21,10 +21,12 @@ from bench import (
     idle,
     operator_load,
     pages,
+    peer,
     pooler,
     recovery,
     replicas,
     reshard,
+    scale,
     sharded_ingest,
     sleep,
     tpcb,
@@ -41,6 +43,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "append": (("P1", "P1-tls"), append.measure),
     "commits": (("P2", "P3-16", "P3-64", "C-16"), commits.measure),
     "tpcb": (("P4", "P4-pages", "P5"), tpcb.measure),
+    "peer": (("P4-peer",), peer.measure),
     "idle": (("M-1", "M-1000", "D-1000"), idle.measure),
     "memory": (("P6", "P6-tls", "P8", "P8-tls", "P8-wall", "P8-wall-tls"), pages.measure_memory),
     "disk": (("P7", "P7-values"), pages.measure_disk),
@@ -67,6 +70,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "pooler": (("W-pooler-planned", "W-pooler-kill", "W-pooler-tpcb"), pooler.measure),
     "sleep": (("W-wake",), sleep.measure),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
+    "scale": (("scale",), scale.measure),
     "writer_changes": (("P13", "P13-max", "P13-planned", "P13-planned-max"), writer_changes.measure),
     "page_server_lost": (("P13-page-server",), writer_changes.measure_page_server),
     "operator_load": (
@@ -88,6 +92,7 @@ LONG: Sequence[str] = (
         "backups",
         "backup_restores",
         "bulk_load",
+        "scale",
     )
 )
 _ON_DISK = "/var/tmp"

@@ -12,7 +12,7 @@ from bench.append import compiled
 from bench.databases import Database, pgbench_database
 from bench.pages import Toy
 from bench.report import Row, compare, fact
-from bench.servers import ending, pgbench
+from bench.servers import ending, pgbench, warm_up
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import scratch
 from lakebase_testing.page_service import PageServiceSettings
@@ -103,7 +103,6 @@ def _starts(
     cluster: LocalCluster,
     stock: StockServer,
     statement: str,
-    goal: float | None = 5.0,
     *,
     lose_disks: bool = False,
 ) -> list[Row]:
@@ -130,9 +129,21 @@ def _starts(
             flush=True,
         )
     return [
-        compare(name, f"cold start to first row, {what} ÷ PostgreSQL with an empty cluster", "s", pairs, goal, "lower"),
+        compare(name, f"cold start to first row, {what} ÷ PostgreSQL with an empty cluster", "s", pairs, 5.0, "lower"),
         compare(f"{name}-grant", "of that from the grant on", "s", since_grant, None, "lower"),
     ]
+
+
+def _discard(writer: Writer) -> None:
+    """Ends a compute and deletes its cache, which the kernel would otherwise keep in memory and write out during the next run."""
+    writer.process.kill()
+    shutil.rmtree(writer.data)
+
+
+def _select_rate(port: int) -> float:
+    return pgbench(
+        port, "--select-only", "--no-vacuum", "--protocol=prepared", "--client=8", "--jobs=2", "--time=5"
+    ).tps
 
 
 def _cold_reads(cluster: LocalCluster, database: Database) -> list[Row]:
@@ -140,7 +151,7 @@ def _cold_reads(cluster: LocalCluster, database: Database) -> list[Row]:
     parameters = {"autovacuum": "off", "jit": "off", "max_parallel_workers_per_gather": "0", "shared_buffers": "128MB"}
     toy = Toy(compiled("toy_pages"))
     scans: list[tuple[float, float]] = []
-    selects: list[float] = []
+    selects: list[tuple[float, float]] = []
     try:
         with toy.serve(32_768, on_disk=False) as server:
             for number in range(3):
@@ -150,25 +161,22 @@ def _cold_reads(cluster: LocalCluster, database: Database) -> list[Row]:
                 with writer.connect() as connection:
                     connection.execute("select sum(abalance) from pgbench_accounts")
                 scans.append((database.accounts.blocks * 8192 / 1e6 / (time.perf_counter() - begun), limit))
-                writer.process.kill()
+                _discard(writer)
                 writer, _, _ = start_ours(cluster, "select 1", parameters)
-                selects.append(
-                    pgbench(
-                        writer.port, "--select-only", "--no-vacuum", "--protocol=prepared", "--client=8", "--jobs=2",
-                        "--time=5",
-                    ).tps
-                )  # fmt: skip
-                writer.process.kill()
+                cold = _select_rate(writer.port)
+                warm_up(writer.port)
+                selects.append((cold, _select_rate(writer.port)))
+                _discard(writer)
                 print(
                     f"  round {number + 1}: scan {scans[-1][0]:.0f} / {scans[-1][1]:.0f} MB/s, "
-                    f"random {selects[-1]:.0f} tps",
+                    f"random {selects[-1][0]:.0f} / {selects[-1][1]:.0f} tps",
                     flush=True,
                 )
     finally:
         shutil.rmtree(toy.directory)
     return [
-        compare("scan-cold", "sequential scan of a cold table ÷ limit of `toy_pages`", "MB/s", scans, None, "higher"),
-        fact("select-cold", "pgbench -S, 8 clients, first 5 s of a cold compute", "tps", sorted(selects)[1]),
+        compare("scan-cold", "sequential scan of a cold table ÷ limit of `toy_pages`", "MB/s", scans, 0.4, "higher"),
+        compare("select-cold", "pgbench -S, first 5 s of a cold compute ÷ when warm", "tps", selects, 0.4, "higher"),
     ]
 
 
@@ -200,7 +208,7 @@ def measure() -> Generator[Row]:
                     what = f"{database.bytes / 1e9:.1f} GB, right after all page servers lost their disks"
                     yield from _starts("P12-disks", what, cluster, stock, FIRST_ROW, lose_disks=True)
         with pgbench_database(1, (MAKE_TABLES,)) as database, _cluster(database) as cluster:
-            rows = _starts("P12-tables", f"{TABLES:,} tables", cluster, stock, "select count(*) from t17", None)
+            rows = _starts("P12-tables", f"{TABLES:,} tables", cluster, stock, "select count(*) from t17")
             yield from rows
     seconds = (rows[0].ours - starts["P12-200MB"]) / TABLES
     yield fact("P12-relation", "cold start: each further relation", "us", seconds * 1e6)

@@ -2,11 +2,12 @@
 
 import os
 import shutil
+import statistics
 from contextlib import ExitStack
 
 from bench.append import cpu_seconds
 from bench.flames import recorded
-from bench.report import Row, compare
+from bench.report import Row, compare, fact
 from bench.servers import Stock, lakebase, pgbench
 from lakebase_testing.environment import scratch
 
@@ -68,4 +69,5 @@ def measure() -> list[Row]:
         compare("P3-16", "commits/s, 16 clients ÷ the same", "1/s", rate[16], 2.0, "higher"),
         compare("P3-64", "commits/s, 64 clients ÷ the same", "1/s", rate[64], 2.0, "higher"),
         compare("C-16", "CPU of safekeepers and agent per commit ÷ receivers and walsenders", "us", cpu, None, "lower"),
+        fact("C-16-own", "the first of the two", "us", statistics.median(ours for ours, _ in cpu), 35.0),
     ]

@@ -55,6 +55,8 @@ class Grown:
     ingest_cpu_us: float
     start_seconds: float
     object_bytes: int
+    # The part of them that no read of the newest position needs.
+    history_bytes: float
     logical_bytes: int
     memory_bytes: float
     # Bytes of indexes in memory per byte of layers on the disk.
@@ -159,6 +161,7 @@ def measure_one(database: Database, transactions: int, ingest_row: str | None = 
         index_share = page_server.figure("index_bytes") / page_server.figure("local_bytes")
         start = _start_seconds(cluster)
         objects = _size(list(cluster.objects.rglob("*")))
+        history = page_server.figure("history_bytes")
         ingest = _ingest_cpu_us_per_kib(cluster, page_server, ingest_row)
         grown = Grown(
             layers=fmean(one.layers for one in reads),
@@ -169,6 +172,7 @@ def measure_one(database: Database, transactions: int, ingest_row: str | None = 
             ingest_cpu_us=ingest,
             start_seconds=start,
             object_bytes=objects,
+            history_bytes=history,
             logical_bytes=int(row[0]),
             memory_bytes=memory,
             index_share=index_share,
@@ -199,7 +203,11 @@ def measure() -> Generator[Row]:
     yield from _compared("history", history, once)
     sizes = [(float(history.object_bytes), float(history.logical_bytes))]
     what = f"bytes in object storage ÷ logical size, after {TRANSACTIONS * TIMES:,} transactions"
-    yield compare("S-amplification", what, "B", sizes, None, "lower")
+    yield compare("S-amplification", what, "B", sizes, 3.0, "lower")
+    sizes = [(history.object_bytes - history.history_bytes, float(history.logical_bytes))]
+    yield compare(
+        "S-amplification-newest", "the same without the layers that only history needs", "B", sizes, None, "lower"
+    )
     what = "indexes in memory for each GiB of layers, with the longer history"
     yield fact("S-index", what, "MiB", history.index_share * 1024)
     with pgbench_database(SCALE * TIMES) as large:

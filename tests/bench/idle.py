@@ -10,10 +10,10 @@ from lakebase_testing.cluster import LocalCluster, Safekeeper
 LOGS = 1000
 
 
-def resident_kib(pid: int) -> float:
-    """Memory of a process that is in RAM, in KiB."""
+def resident_kib(pid: int, *, peak: bool = False) -> float:
+    """Memory of a process that is in RAM, in KiB: now, or at its peak."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
+        if line.startswith("VmHWM:" if peak else "VmRSS:"):
             return float(line.split()[1])
     raise AssertionError("no VmRSS in /proc")
 

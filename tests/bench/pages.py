@@ -148,7 +148,7 @@ def from_memory(toy: Toy) -> list[Row]:
     for tls, suffix, words in ((False, "", ""), (True, "-tls", ", mTLS")):
         p50 = [(ours.p50_us, reference.p50_us) for ours, reference in single[tls]]
         rates = [(ours.pages_per_second, reference.pages_per_second) for ours, reference in deep[tls]]
-        goals = (1.1, 0.9) if not tls else (None, None)
+        goals = (1.1, 0.9) if not tls else (None, 0.5)
         rows += [
             compare(f"P6{suffix}", f"GetPage p50, 1 outstanding, in memory{words} ÷ `toy_pages`", "us", p50, goals[0], "lower"),
             compare(

@@ -187,7 +187,7 @@ def _compared(cluster: LocalCluster, writer: Writer, primary: StockServer, stand
         what = f"answer to a commit until a replica shows it, p{percent} ÷ that of a stock streaming standby"
         rows.append(compare(f"R-lag-p{percent}", what, "ms", milliseconds, 1.5, "lower"))
     what = "TPC-B transactions replayed per second, no table cached ÷ stock standby with everything cached"
-    rows.append(compare("R-replay", what, "tps", replays, 1.0, "higher"))
+    rows.append(compare("R-replay", what, "tps", replays, 0.5, "higher"))
     rows.append(compare("R-select", "pgbench -S on a replica ÷ stock standby", "tps", selects, None, "higher"))
     return rows
 

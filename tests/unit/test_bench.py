@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 
 from bench import __main__ as bench
-from bench import flames, report, reshard
+from bench import flames, report, reshard, scale
 from bench.report import Row, fact
 from bench.servers import ending
+from lakebase_testing.environment import Unavailable
 from lakebase_testing.metrics import quantile
 from lakebase_testing.postgres import StockServer
 from lakebase_testing.process import Process
@@ -163,3 +164,12 @@ def test_longest_transaction_is_compared_over_equal_times() -> None:
 
     assert usual == [25, 60, 90]
     assert round(reshard.longest_ms(transactions, 100, 102.95)) == 90, "a transaction that began before the end counts"
+
+
+def test_scale_is_refused_without_room_and_names_a_size_that_fits() -> None:
+    """A full disk would end the run only after an hour."""
+    with pytest.raises(Unavailable, match=r"50 GB need 166 GB of disk, and 54 GB are free: .*LAKEBASE_BENCH_GB=12$"):
+        scale.larger_size("50", 54 * 10**9)
+    with pytest.raises(Unavailable, match="write a whole number"):
+        scale.larger_size("10GB", 54 * 10**9)
+    assert scale.larger_size("12", 54 * 10**9) == 12
