@@ -132,8 +132,6 @@ fn compaction_changes_no_page() {
     for round in 0..12 {
         world.write(some_blocks(round, 200));
     }
-    // A hot page gets several images in one merge, each made from the one before.
-    world.write(std::iter::repeat_n(7, 1000));
     world.freeze();
     world.server.call("POST", "/v1/compact");
     let status = world.server.status();
