@@ -17,6 +17,7 @@ use alloc::{
 use pgtypes::Lsn;
 
 use crate::{
+    filter::KeyHash,
     identity::{LayerDescription, LayerId, LayerKind, LsnRange, PieceId},
     index::Values,
     key::{Key, KeyKind, KeyRange, Slru},
@@ -289,8 +290,12 @@ impl MergeTask {
         let below = map.plan_kept(key, self.lsns.after, Lsn::INVALID, indexes)?;
         let mut chain = below.value_count() as u32;
         let (mut due, mut newest) = (Vec::new(), None);
+        let hash = KeyHash::of(key);
         for layer in &self.layers {
             let index = indexes.index(layer.id).ok_or(PlanError::IndexNeeded(layer.id))?;
+            if !index.may_have(hash) {
+                continue;
+            }
             for value in index.values_of(key).take_while(|value| layer.covers(key, value.lsn)) {
                 chain = if value.kind.starts_page() { 1 } else { chain + 1 };
                 newest = Some(value.lsn);

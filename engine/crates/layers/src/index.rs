@@ -510,9 +510,44 @@ impl<'a> Iterator for Keys<'a> {
 
     fn next(&mut self) -> Option<(Key, Values<'a>)> {
         let values = self.enter()?;
-        let mut behind = values.clone();
-        behind.by_ref().for_each(drop);
-        (self.body_at, self.place) = (behind.body_at, behind.place);
+        // Only a group's last key can have more than `GROUP_VALUES` values, and the next group says where they end.
+        let end = values.place.value + values.left;
+        (self.body_at, self.place) = match self.index.groups.get(self.next_group) {
+            Some(group) if group.place.value == end => (group.body_at as usize, group.place),
+            None if self.index.values == end => (self.index.body.len(), Place::default()),
+            _ => {
+                let mut behind = values.clone();
+                behind.by_ref().for_each(drop);
+                (behind.body_at, behind.place)
+            }
+        };
         Some((Key::from_bytes(self.key), values))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each search for an absent page decoded the thousands of values of a neighbour, the length of a growing table.
+    /// That took a fifth of all processor time in a load of 5 GB.
+    #[test]
+    fn search_does_not_decode_the_values_of_a_busy_neighbour() {
+        let keys = [1, 2, 3].map(Key::first_of_hash);
+        let mut index = Index::new(1, Lsn(10));
+        for (key, count) in keys.into_iter().zip([1000, 1, 1000]) {
+            (0..count).for_each(|value| index.push(key, Lsn(11 + value), ValueKind::Record, index.values, 1));
+        }
+        index.end_block(ByteRange { offset: index.blocks_end, bytes: 7 }, index.values);
+        index.complete(LayerKind::Delta);
+
+        // A search that decodes these bytes loses its place.
+        for busy in [keys[0], keys[2]] {
+            let begin = index.values_of(busy).body_at;
+            index.body[begin..begin + 100].fill(0);
+            index.body[begin..begin + 4].fill(0x80);
+        }
+
+        assert_eq!(keys[..], index.keys_from(Key::MIN).map(|(key, _)| key).collect::<Vec<_>>());
     }
 }

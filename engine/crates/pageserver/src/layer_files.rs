@@ -6,7 +6,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     io,
     ops::Range,
     rc::Rc,
@@ -21,6 +21,7 @@ use crate::{
     block_cache::BlockCache,
     data_dir::{LayerDirectory, free_bytes},
     metrics::Metrics,
+    page_cache::QuickMap,
 };
 
 /// Files that are fetched at once in the background. Until a file has arrived, reads get their blocks from object storage.
@@ -118,7 +119,7 @@ pub struct LayerFiles {
     /// Limit for local copies; 0 means no limit.
     local_bytes_max: u64,
     kept_free: u64,
-    entries: RefCell<HashMap<LayerId, Entry>>,
+    entries: RefCell<QuickMap<LayerId, Entry>>,
     local_bytes: Cell<u64>,
     clock: Cell<u64>,
     lost: RefCell<BTreeMap<LayerId, String>>,
@@ -648,7 +649,7 @@ impl LayerFiles {
 }
 
 /// Closes the least recently used file descriptors. Reads in progress have their own references to the files.
-fn close_some(entries: &mut HashMap<LayerId, Entry>) {
+fn close_some(entries: &mut QuickMap<LayerId, Entry>) {
     let mut open: Vec<_> = entries.iter().filter(|(_, e)| e.open.is_some()).map(|(id, e)| (e.used, *id)).collect();
     if open.len() > OPEN_FILES_MAX {
         open.sort_unstable();

@@ -24,7 +24,7 @@ pub struct FinishedPage {
 }
 
 /// A fast hash function for tables that are searched for every page: one multiplication for each 8 bytes (like Firefox's hash
-/// tables). The keys are existing pages and blocks, so no attacker can choose them to collide.
+/// tables). The keys are existing pages, blocks and layers, so no attacker can choose them to collide.
 #[derive(Default)]
 pub struct QuickHasher(u64);
 

@@ -5,7 +5,7 @@
 
 use std::{
     cell::Cell,
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeSet, VecDeque},
     rc::Rc,
     sync::Arc,
 };
@@ -17,7 +17,7 @@ use layers::{
 use pgtypes::{FrameSummary, Lsn};
 use shard::{CopiedBlock, DatabaseCopy, PendingCopies};
 
-use crate::page_cache::{FinishedPage, PageCache};
+use crate::page_cache::{FinishedPage, PageCache, QuickMap};
 
 /// A layer that takes no more values, and is not written to a file yet.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ struct Kept {
 /// they are needed. A read that needs several at once holds them in [`HeldIndexes`].
 #[derive(Debug)]
 pub struct IndexTable {
-    kept: HashMap<LayerId, Kept>,
+    kept: QuickMap<LayerId, Kept>,
     bytes: u64,
     bytes_max: u64,
     clock: Cell<u64>,
@@ -48,7 +48,7 @@ pub struct IndexTable {
 impl IndexTable {
     /// An empty table for `bytes_max` bytes of indexes.
     pub fn new(bytes_max: u64) -> IndexTable {
-        IndexTable { kept: HashMap::new(), bytes: 0, bytes_max, clock: Cell::new(0) }
+        IndexTable { kept: QuickMap::default(), bytes: 0, bytes_max, clock: Cell::new(0) }
     }
 
     fn tick(&self) -> u64 {
