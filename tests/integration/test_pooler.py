@@ -78,7 +78,7 @@ def test_update_of_the_engine_and_the_operator_costs_no_error(lakebase: LocalLak
 
 
 def test_killed_primary_fails_only_open_transactions(lakebase: LocalLakebase) -> None:
-    """A client between two transactions keeps its connection, and no login is refused."""
+    """A client between two transactions keeps its connection, and a login after the primary's death waits."""
     dsn = lakebase.dsn(pooler=True)
     with Tellers(dsn) as tellers, psycopg.connect(dsn, autocommit=True) as idle, psycopg.connect(dsn) as busy:
         idle.execute("select 1")

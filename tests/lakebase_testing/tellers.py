@@ -25,8 +25,8 @@ _TELLERS = 10
 class Failure:
     """An error that a client got."""
 
-    begun_at: float | None
-    """When the client sent BEGIN (CLOCK_MONOTONIC); None if its login failed."""
+    begun_at: float
+    """When the client began the transaction or the login that failed (CLOCK_MONOTONIC)."""
     message: str
 
 
@@ -71,14 +71,16 @@ class Tellers:
             raise
 
     def unexplained(self, deaths: Sequence[tuple[float, float]]) -> list[Failure]:
-        """Returns the errors of logins, and of transactions that no dying primary can have had.
+        """Returns the errors of transactions that no dying primary can have had.
+
+        A login counts as a transaction: PgBouncer looks the password up by a query, which it does not repeat.
 
         deaths: for each kill, a time before the last commit of every client, and one when the primary's processes were gone.
         """
         return [
             failure
             for failure in self.failures
-            if failure.begun_at is None or not any(before <= failure.begun_at < gone for before, gone in deaths)
+            if not any(before <= failure.begun_at < gone for before, gone in deaths)
         ]
 
     def check_stored(self) -> None:
@@ -96,7 +98,7 @@ class Tellers:
         source = random.Random(number)
         failed_at = None
         while not self._ended.wait(_THINKING_SECONDS):
-            begun_at = None
+            begun_at = time.monotonic()
             try:
                 with psycopg.connect(self._dsn, autocommit=True) as connection:
                     while not self._ended.wait(_THINKING_SECONDS):
