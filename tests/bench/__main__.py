@@ -7,6 +7,7 @@ import tempfile
 import time
 import traceback
 from collections.abc import Callable, Iterable, Sequence
+from pathlib import Path
 
 from bench import (
     append,
@@ -96,6 +97,8 @@ LONG: Sequence[str] = (
     )
 )
 _ON_DISK = "/var/tmp"
+# A stolen core stalls every process that waits for it: with a sixth of the time stolen, TPC-B ran at a third of its rate.
+_STOLEN_SHARE_MAX = 0.03
 
 
 def use_disk() -> None:
@@ -106,6 +109,12 @@ def use_disk() -> None:
         print(f"{place} is in memory: files are in {_ON_DISK}")
         # The environment variable is for the programs that we start.
         os.environ["TMPDIR"] = tempfile.tempdir = _ON_DISK
+
+
+def _stolen_seconds() -> float:
+    """The mean time since boot in which a core of this virtual machine waited for its host (`steal` in proc_stat(5))."""
+    ticks = int(Path("/proc/stat").read_text().split()[8])
+    return ticks / os.sysconf("SC_CLK_TCK") / (os.cpu_count() or 1)
 
 
 def _is_of(row: str, name: str) -> bool:
@@ -152,7 +161,7 @@ def main(wanted: Sequence[str]) -> int:
     for name in parts:
         ids, measure = PARTS[name]
         print(f"--- {estimate}; {name}: {' '.join(ids)}", flush=True)
-        begun = time.monotonic()
+        begun, stolen_before = time.monotonic(), _stolen_seconds()
         try:
             for row in measure():
                 # perf slows down the servers that it records, so these figures are no result.
@@ -174,7 +183,10 @@ def main(wanted: Sequence[str]) -> int:
             return 130
         finally:
             remove_templates()
-        estimate.took(name, time.monotonic() - begun)
+        seconds = time.monotonic() - begun
+        estimate.took(name, seconds)
+        if (stolen := (_stolen_seconds() - stolen_before) / seconds) > _STOLEN_SHARE_MAX:
+            print(f"  the hypervisor took {stolen:.0%} of the processor time: measure {name} again", flush=True)
     print("\n".join([table(rows), *left_out]))
     if not wanted and LONG:
         long = " ".join(row for part in LONG for row in PARTS[part][0])

@@ -4,7 +4,6 @@ import os
 import shutil
 import statistics
 import subprocess
-import threading
 import time
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,10 +19,11 @@ from lakebase_operator.platform.local.jobs import BACKUP_RATE_MIB, WHEN_IDLE
 from lakebase_testing.environment import environment, scratch
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import number
+from lakebase_testing.waiting import hold
 
 ROUNDS = 5
-COMMIT_ROUNDS = 12
-COMMIT_SECONDS = 8
+COMMIT_SECONDS = 240
+WARM_UP_SECONDS = 5
 
 
 def measure() -> Iterator[Row]:
@@ -43,7 +43,7 @@ def measure() -> Iterator[Row]:
         pairs = [_copy_rates(lakebase) for _ in range(ROUNDS)]
         what = "a first backup without a limit ÷ `cp` and `sync` of the same objects"
         yield compare("K-first", what, "MB/s", pairs, None, "higher")
-        pairs = [_commit_rates(lakebase, is_backup_first=n % 2 == 0) for n in range(COMMIT_ROUNDS)]
+        pairs = _commit_rates(lakebase)
         what = f"TPC-B while a first backup runs, at the default of {BACKUP_RATE_MIB} MiB/s ÷ without"
         yield compare("K-commits", what, "tps", pairs, 0.95, "higher", statistics.fmean)
 
@@ -85,25 +85,30 @@ def _copy_rates(lakebase: LocalLakebase) -> tuple[float, float]:
     return megabytes / (backed_up_at - began_at), megabytes / (copied_at - backed_up_at)
 
 
-def _commit_rates(lakebase: LocalLakebase, *, is_backup_first: bool) -> tuple[float, float]:
-    """Transactions each second with a backup, and without. The order alternates, since the database changes as it is written."""
-    ended = threading.Event()
+def _commit_rates(lakebase: LocalLakebase) -> list[tuple[float, float]]:
+    """Transactions each second during a full copy, and for as long without one, in turn under one unbroken load."""
+    options = ["--renew-after-days=0", "--keep-last=1", f"--max-rate-mib={BACKUP_RATE_MIB}"]
+    pairs: list[tuple[float, float]] = []
+    with ThreadPoolExecutor(1) as thread, lakebase.connect() as connection:
 
-    def copy_again_and_again() -> None:
-        while not ended.is_set():
-            options = ["--renew-after-days=0", "--keep-last=1", f"--max-rate-mib={BACKUP_RATE_MIB}"]
+        def progress() -> tuple[float, int]:
+            return time.monotonic(), number(connection, "select txid_snapshot_xmax(txid_current_snapshot())")
+
+        ends_at = time.monotonic() + COMMIT_SECONDS
+        load = thread.submit(_commit_rate, lakebase, COMMIT_SECONDS)
+        hold(WARM_UP_SECONDS)
+        while True:
+            began_at, before = progress()
             _back_up(lakebase, lakebase.root / "beside", *options)
-
-    without = None if is_backup_first else _commit_rate(lakebase, COMMIT_SECONDS)
-    with ThreadPoolExecutor(1) as thread:
-        copying = thread.submit(copy_again_and_again)
-        try:
-            beside = _commit_rate(lakebase, COMMIT_SECONDS)
-        finally:
-            ended.set()
-        copying.result()
-    os.sync()
-    return beside, without or _commit_rate(lakebase, COMMIT_SECONDS)
+            copied_at, between = progress()
+            if copied_at + (copied_at - began_at) > ends_at:
+                break
+            hold(copied_at - began_at)
+            rested_at, after = progress()
+            pairs.append(((between - before) / (copied_at - began_at), (after - between) / (rested_at - copied_at)))
+            print(f"  a copy of {copied_at - began_at:.1f} s: {pairs[-1][0]:.0f} / {pairs[-1][1]:.0f} tps", flush=True)
+        load.result()
+    return pairs
 
 
 def _commit_rate(lakebase: LocalLakebase, seconds: int) -> float:

@@ -11,8 +11,9 @@ from bench.report import Row, compare, fact
 from bench.servers import Stock, lakebase, pgbench
 from lakebase_testing.environment import scratch
 
-ROUNDS = 3
-SECONDS = 8
+# The latency of a shared disk drifts within seconds, so short rounds in turn compare better than long ones.
+ROUNDS = 9
+SECONDS = 3
 REFERENCE = "PostgreSQL with `ANY 2` of three `pg_receivewal --synchronous`"
 # The statement only commits: 100 bytes of WAL, and it touches no page.
 STATEMENT = f"select pg_logical_emit_message(true, 'bench', '{'x' * 100}');\n"
