@@ -5,9 +5,10 @@ import shutil
 import statistics
 import subprocess
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -24,6 +25,10 @@ from lakebase_testing.waiting import hold
 ROUNDS = 5
 COMMIT_SECONDS = 240
 WARM_UP_SECONDS = 5
+# The disk's work right after a copy must not slow the reference.
+AFTERMATH_SECONDS = 1
+COPIES_MIN = 5
+_NEXT_TRANSACTION = "select txid_snapshot_xmax(txid_current_snapshot())"
 
 
 def measure() -> Iterator[Row]:
@@ -86,28 +91,32 @@ def _copy_rates(lakebase: LocalLakebase) -> tuple[float, float]:
 
 
 def _commit_rates(lakebase: LocalLakebase) -> list[tuple[float, float]]:
-    """Transactions each second during a full copy, and for as long without one, in turn under one unbroken load."""
+    """Transactions each second during each full copy, and in the rests around it, under one unbroken load."""
     options = ["--renew-after-days=0", "--keep-last=1", f"--max-rate-mib={BACKUP_RATE_MIB}"]
     pairs: list[tuple[float, float]] = []
     with ThreadPoolExecutor(1) as thread, lakebase.connect() as connection:
 
-        def progress() -> tuple[float, int]:
-            return time.monotonic(), number(connection, "select txid_snapshot_xmax(txid_current_snapshot())")
+        def rate_and_seconds(work: Callable[[], None]) -> tuple[float, float]:
+            began_at, before = time.monotonic(), number(connection, _NEXT_TRANSACTION)
+            work()
+            seconds = time.monotonic() - began_at
+            return (number(connection, _NEXT_TRANSACTION) - before) / seconds, seconds
 
         ends_at = time.monotonic() + COMMIT_SECONDS
         load = thread.submit(_commit_rate, lakebase, COMMIT_SECONDS)
         hold(WARM_UP_SECONDS)
+        earlier, _ = rate_and_seconds(partial(hold, WARM_UP_SECONDS))
         while True:
-            began_at, before = progress()
-            _back_up(lakebase, lakebase.root / "beside", *options)
-            copied_at, between = progress()
-            if copied_at + (copied_at - began_at) > ends_at:
+            beside, seconds = rate_and_seconds(partial(_back_up, lakebase, lakebase.root / "beside", *options))
+            if time.monotonic() + AFTERMATH_SECONDS + seconds > ends_at:
                 break
-            hold(copied_at - began_at)
-            rested_at, after = progress()
-            pairs.append(((between - before) / (copied_at - began_at), (after - between) / (rested_at - copied_at)))
-            print(f"  a copy of {copied_at - began_at:.1f} s: {pairs[-1][0]:.0f} / {pairs[-1][1]:.0f} tps", flush=True)
+            hold(AFTERMATH_SECONDS)
+            later, _ = rate_and_seconds(partial(hold, seconds))
+            pairs.append((beside, (earlier + later) / 2))
+            earlier = later
+            print(f"  a copy of {seconds:.1f} s: {beside:.0f} / {pairs[-1][1]:.0f} tps", flush=True)
         load.result()
+    assert len(pairs) >= COPIES_MIN, f"only {len(pairs)} copies ended within {COMMIT_SECONDS} s: too few to compare"
     return pairs
 
 

@@ -7,15 +7,14 @@ from statistics import fmean
 
 import psycopg
 
-from bench.append import cpu_seconds
 from bench.flames import recorded
 from bench.report import Row, compare
 from bench.servers import ending, pgbench
-from lakebase_operator import naming
+from bench.settling import wait_idle_page_server
 from lakebase_testing.environment import scratch
-from lakebase_testing.local import NAME, LocalLakebase
+from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import StockServer, base_backup, number, parse_lsn, run_as_postgres, value
-from lakebase_testing.waiting import hold, wait_for
+from lakebase_testing.waiting import wait_for
 
 SCALE = 20
 ROUNDS = 8
@@ -36,10 +35,14 @@ def measure() -> list[Row]:
         for side in (ours, peer):
             run_as_postgres("pgbench", "--initialize", f"--scale={SCALE}", "--quiet", side[0], timeout_seconds=900)
             _rate(*side)
+        # A checkpoint that the load has started would run on into the other side's turns.
+        with psycopg.connect(peer[0], autocommit=True) as connection:
+            connection.execute("checkpoint")
+        wait_idle_page_server(lakebase)
         for done in range(ROUNDS):
             with recorded("P4-peer"):
                 rate = _rate(*ours)
-            _wait_idle(lakebase.process(naming.page_server(NAME, 0)).pid)
+            wait_idle_page_server(lakebase)
             pairs.append((rate, _rate(*peer)))
             print(f"  round {done + 1}: {pairs[-1][0]:.0f} / {pairs[-1][1]:.0f} tps", flush=True)
     what = "TPC-B, 16 clients, through `dsn`, a page server, two replicas ÷ PostgreSQL with `ANY 1` of two standbys"
@@ -73,17 +76,6 @@ def _rate(primary: str, *replicas: str) -> float:
     end = _position(primary, "pg_current_wal_flush_lsn")
     wait_for("the replicas", lambda: all(_position(dsn, "pg_last_wal_replay_lsn") >= end for dsn in replicas))
     return rate
-
-
-def _wait_idle(page_server: int) -> None:
-    """Ingest and compaction must not run on into the other side's turn."""
-
-    def is_idle() -> bool:
-        before = cpu_seconds(page_server)
-        hold(0.3)
-        return cpu_seconds(page_server) - before < 0.02
-
-    wait_for("an idle page server", is_idle, 120)
 
 
 def _position(dsn: str, function: str) -> int:

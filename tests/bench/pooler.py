@@ -49,7 +49,8 @@ def _kills(lakebase: LocalLakebase) -> list[Row]:
     unexplained = tellers.unexplained(deaths)
     assert not unexplained, f"errors outside of open transactions: {unexplained}"
     tellers.check_stored()
-    print(f"  {len(tellers.failures)} open transactions failed", flush=True)
+    lookups = sum(failure.is_login for failure in tellers.failures)
+    print(f"  {len(tellers.failures)} open transactions failed, {lookups} of them lookups of a password", flush=True)
     return _rows("W-pooler-kill", "kill -9 of the primary behind the pooler, only open transactions fail", seconds, 3.0)
 
 

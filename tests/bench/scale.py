@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from bench.idle import resident_kib
 from bench.report import Row, compare
 from bench.servers import pgbench
+from bench.settling import wait_idle_page_server
 from lakebase_operator import naming
 from lakebase_testing.environment import Unavailable
 from lakebase_testing.local import NAME, LocalLakebase, time_of_first_write
@@ -84,15 +85,18 @@ def _figures(gb: float) -> Figures:
         lakebase.up()
         dsn = lakebase.dsn()
 
-        def initialise(steps: str) -> None:
+        def initialise(steps: str) -> float:
             options = ["--initialize", "--quiet", f"--init-steps={steps}", f"--scale={scale}"]
-            run_as_postgres("pgbench", *options, dsn, timeout_seconds=LIMIT_SECONDS)
+            seconds = _seconds(lambda: run_as_postgres("pgbench", *options, dsn, timeout_seconds=LIMIT_SECONDS))
+            wait_idle_page_server(lakebase, idle_seconds=3, limit_seconds=LIMIT_SECONDS)
+            os.sync()
+            return seconds
 
         def scan() -> None:
             with lakebase.connect() as connection:
                 assert number(connection, "select count(abalance) from pgbench_accounts") == scale * ROWS_PER_SCALE
 
-        load, keys = _seconds(lambda: initialise("dtgv")), _seconds(lambda: initialise("p"))
+        load, keys = initialise("dtgv"), initialise("p")
         rate = pgbench(dsn, "--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2", "--time=20").tps
         failover = statistics.median(_kill(lakebase, replicas=1) for _ in range(KILLS))
         lakebase.change_compute(replicas=0)
@@ -115,7 +119,7 @@ def _kill(lakebase: LocalLakebase, replicas: int) -> float:
     return time_of_first_write(lakebase.dsn(), _WRITE, 600)
 
 
-def _seconds(work: Callable[[], None]) -> float:
+def _seconds(work: Callable[[], object]) -> float:
     began_at = time.monotonic()
     work()
     return time.monotonic() - began_at

@@ -5,6 +5,8 @@ import uuid
 from collections.abc import Generator
 from contextlib import contextmanager
 
+import psycopg
+
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.local import procfs
@@ -45,12 +47,15 @@ def switch_over(lakebase: LocalLakebase, tellers: Tellers) -> None:
 
 def kill_primary(lakebase: LocalLakebase, tellers: Tellers) -> tuple[float, float]:
     """Kills the primary, and waits until every client has committed again. Returns a death for `Tellers.unexplained`."""
+    dsn = lakebase.dsn(pooler=True)
     before, began_at = wait_replica(lakebase), time.monotonic()
     tellers.wait_commits()
     processes = lakebase.postgres(before.primary)
     lakebase.kill(before.primary)
     wait_for("the end of PostgreSQL", lambda: not any(map(procfs.is_alive, processes)))
     gone_at = time.monotonic()
+    # A new client has to wait for the next primary, and must not be refused.
+    psycopg.connect(dsn).close()
     lakebase.wait_failover(before.term)
     tellers.wait_commits()
     return began_at, gone_at

@@ -19,6 +19,8 @@ _THINKING_SECONDS = 0.02
 # The rows of pgbench's tables at scale 1.
 _ACCOUNTS = 100_000
 _TELLERS = 10
+# What a client gets if PgBouncer loses the connection on which it looks the password up (`unlink_server`, objects.c).
+_LOOKUP_FAILED = "bouncer config error"
 
 
 @dataclass(frozen=True)
@@ -27,6 +29,7 @@ class Failure:
 
     begun_at: float
     """When the client began the transaction or the login that failed (CLOCK_MONOTONIC)."""
+    is_login: bool
     message: str
 
 
@@ -73,14 +76,15 @@ class Tellers:
     def unexplained(self, deaths: Sequence[tuple[float, float]]) -> list[Failure]:
         """Returns the errors of transactions that no dying primary can have had.
 
-        A login counts as a transaction: PgBouncer looks the password up by a query, which it does not repeat.
+        PgBouncer's query for a client's password counts as a transaction. Any other error of a login is unexplained.
 
         deaths: for each kill, a time before the last commit of every client, and one when the primary's processes were gone.
         """
         return [
             failure
             for failure in self.failures
-            if not any(before <= failure.begun_at < gone for before, gone in deaths)
+            if (failure.is_login and _LOOKUP_FAILED not in failure.message)
+            or not any(before <= failure.begun_at < gone for before, gone in deaths)
         ]
 
     def check_stored(self) -> None:
@@ -98,9 +102,10 @@ class Tellers:
         source = random.Random(number)
         failed_at = None
         while not self._ended.wait(_THINKING_SECONDS):
-            begun_at = time.monotonic()
+            begun_at, is_login = time.monotonic(), True
             try:
                 with psycopg.connect(self._dsn, autocommit=True) as connection:
+                    is_login = False
                     while not self._ended.wait(_THINKING_SECONDS):
                         transaction, begun_at = next(self._ids), time.monotonic()
                         _transfer(connection, source, transaction)
@@ -108,7 +113,7 @@ class Tellers:
                         self._last_begun_at[number], failed_at = begun_at, None
             except psycopg.Error as error:
                 failed_at = failed_at or begun_at
-                self.failures.append(Failure(begun_at, str(error).strip()))
+                self.failures.append(Failure(begun_at, is_login, str(error).strip()))
 
 
 def _transfer(connection: Connection, source: random.Random, transaction: int) -> None:
