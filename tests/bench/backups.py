@@ -28,6 +28,7 @@ WARM_UP_SECONDS = 5
 # The disk's work right after a copy must not slow the reference.
 AFTERMATH_SECONDS = 1
 COPIES_MIN = 5
+SLOW_RATE_MIB = 15
 _NEXT_TRANSACTION = "select txid_snapshot_xmax(txid_current_snapshot())"
 
 
@@ -48,9 +49,18 @@ def measure() -> Iterator[Row]:
         pairs = [_copy_rates(lakebase) for _ in range(ROUNDS)]
         what = "a first backup without a limit ÷ `cp` and `sync` of the same objects"
         yield compare("K-first", what, "MB/s", pairs, None, "higher")
-        pairs = _commit_rates(lakebase)
+        pairs = _commit_rates(lakebase, BACKUP_RATE_MIB)
         what = f"TPC-B while a first backup runs, at the default of {BACKUP_RATE_MIB} MiB/s ÷ without"
         yield compare("K-commits", what, "tps", pairs, 0.95, "higher", statistics.fmean)
+
+
+def measure_slow() -> list[Row]:
+    """K-commits with a lower limit. It has its own lakebase, because minutes of load make each full copy too long."""
+    with pgbench_lakebase(SCALE) as lakebase:
+        _commit_rate(lakebase, 60)
+        pairs = _commit_rates(lakebase, SLOW_RATE_MIB)
+    what = f"TPC-B while a first backup runs, with `maxRateMib: {SLOW_RATE_MIB}` ÷ without"
+    return [compare("K-commits-slow", what, "tps", pairs, 0.95, "higher", statistics.fmean)]
 
 
 def measure_restores() -> list[Row]:
@@ -90,9 +100,9 @@ def _copy_rates(lakebase: LocalLakebase) -> tuple[float, float]:
     return megabytes / (backed_up_at - began_at), megabytes / (copied_at - backed_up_at)
 
 
-def _commit_rates(lakebase: LocalLakebase) -> list[tuple[float, float]]:
+def _commit_rates(lakebase: LocalLakebase, rate_mib: int) -> list[tuple[float, float]]:
     """Transactions each second during each full copy, and in the rests around it, under one unbroken load."""
-    options = ["--renew-after-days=0", "--keep-last=1", f"--max-rate-mib={BACKUP_RATE_MIB}"]
+    options = ["--renew-after-days=0", "--keep-last=1", f"--max-rate-mib={rate_mib}"]
     pairs: list[tuple[float, float]] = []
     with ThreadPoolExecutor(1) as thread, lakebase.connect() as connection:
 
