@@ -54,7 +54,7 @@ def measure() -> list[Row]:
         ("keys", "primary keys, for each GB", "s", large.keys_per_gb, small.keys_per_gb, 1.15),
         ("tpcb", "time for 1,000 transactions of TPC-B", "s", 1e3 * large.transaction, 1e3 * small.transaction, 1.15),
         ("failover", "kill of the primary until the next write", "s", large.failover, small.failover, 1.15),
-        ("start", "the same without a replica: a cold start", "s", large.cold_start, small.cold_start, 1.15),
+        ("start", "a kill without a replica: a cold start", "s", large.cold_start, small.cold_start, 1.15),
         ("scan", "cold scan, for each GB", "s", large.scan_per_gb, small.scan_per_gb, 1.15),
         ("page-server", "peak memory of the page server", "MiB", large.page_server_memory, small.page_server_memory, None),
         ("safekeeper", "peak memory of a safekeeper", "MiB", large.safekeeper_memory, small.safekeeper_memory, None),
