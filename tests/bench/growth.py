@@ -205,9 +205,7 @@ def measure() -> Generator[Row]:
     what = f"bytes in object storage ÷ logical size, after {TRANSACTIONS * TIMES:,} transactions"
     yield compare("S-amplification", what, "B", sizes, 3.0, "lower")
     sizes = [(history.object_bytes - history.history_bytes, float(history.logical_bytes))]
-    yield compare(
-        "S-amplification-newest", "the same without the layers that only history needs", "B", sizes, None, "lower"
-    )
+    yield compare("S-amplification-newest", "S-amplification without the layers of history", "B", sizes, None, "lower")
     what = "indexes in memory for each GiB of layers, with the longer history"
     yield fact("S-index", what, "MiB", history.index_share * 1024)
     with pgbench_database(SCALE * TIMES) as large:
