@@ -296,6 +296,19 @@ def test_archived_copies_are_named_and_made_again(site: Site, bucket: CloudBucke
     assert "is archived: exempt backups from the lifecycle rule" in said.splitlines()[-1]
 
 
+def test_vanished_copies_are_named_and_made_again(site: Site, bucket: CloudBucket) -> None:
+    """Regression: a lifecycle rule could expire the layers of older backups for months, and no backup said so."""
+    site.back_up()
+    expired = [key for key in bucket.objects if "/copies/" in key]
+    for key in expired:
+        del bucket.objects[key]
+
+    assert f"{len(expired)} layers of the last backup had vanished" in site.back_up()["warning"]
+
+    assert site.restored_rows() == ROWS[:1]
+    assert site.back_up()["warning"] == ""
+
+
 @pytest.mark.parametrize("locked_records", [1, 18])
 def test_backups_whose_lock_has_ended_go_and_locked_ones_stay_whole(
     site: Site, bucket: CloudBucket, locked_records: int

@@ -41,6 +41,8 @@ pub(crate) struct Copier<'a> {
     /// What this process has compared or copied, so that a further round need not.
     matches: BTreeMap<LayerId, Match>,
     archived: BTreeSet<CopyName>,
+    /// Copies of the last backup that the store no longer had.
+    vanished: BTreeSet<CopyName>,
 }
 
 impl<'a> Copier<'a> {
@@ -54,6 +56,7 @@ impl<'a> Copier<'a> {
             copied_bytes: AtomicU64::new(0),
             matches: BTreeMap::new(),
             archived: BTreeSet::new(),
+            vanished: BTreeSet::new(),
         }
     }
 
@@ -61,11 +64,19 @@ impl<'a> Copier<'a> {
         self.copied_bytes.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn warning(&self) -> Option<String> {
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
         let count = self.archived.len();
-        (count > 0).then(|| {
+        let archived = (count > 0).then(|| {
             format!("older backups cannot be restored while {count} of their layers are archived; this one has new copies: {ADVICE}")
-        })
+        });
+        let count = self.vanished.len();
+        let vanished = (count > 0).then(|| {
+            format!(
+                "{count} layers of the last backup had vanished from the store, so older backups may not restore; this one is \
+                 whole: look for a lifecycle rule or a job that deletes objects there"
+            )
+        });
+        archived.into_iter().chain(vanished)
     }
 
     /// Returns the copies of backup `number`, in the order of the layers. Repairs those that are missing or marked.
@@ -81,6 +92,8 @@ impl<'a> Copier<'a> {
         // Listed before any layer is read: an object that changes in between is then read again by the next backup.
         let versions = self.versions(&wanted)?;
         let (stored, marked) = (self.backups.list::<CopyName>(COPIES)?, self.backups.list::<CopyName>(MARKS)?);
+        let named = last.into_iter().flat_map(Record::copies).map(|copy| copy.name);
+        self.vanished.extend(named.filter(|name| !stored.contains_key(name)));
         let is_sound =
             |copy: &StoredCopy| stored.get(&copy.name) == Some(&copy.bytes) && !marked.contains_key(&copy.name);
         let reusable = last.map(|last| self.reusable(last, &marked)).transpose()?.unwrap_or_default();

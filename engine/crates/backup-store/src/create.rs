@@ -97,7 +97,7 @@ impl Backups {
         Ok(Created {
             record,
             copied_bytes: copier.copied_bytes(),
-            warnings: copier.warning().into_iter().chain(unmarked).chain(failure).collect(),
+            warnings: copier.warnings().chain(unmarked).chain(failure).collect(),
         })
     }
 
