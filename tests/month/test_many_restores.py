@@ -1,11 +1,10 @@
-"""More restores in a day than the status has records for, on the planner's model."""
+"""More restores in a day than states can be kept, on the planner's model."""
 
 import pytest
 
 from control_plane.scenes import serving
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.model import RequestKind
-from lakebase_operator.plan.operations.restore.phases import RECORDS_MAX
 from lakebase_operator.plan.operations.restore.requests import KEPT_MAX
 
 pytestmark = pytest.mark.soak
@@ -28,7 +27,7 @@ def test_restores_stop_at_the_most_kept_states_until_those_expire() -> None:
     status = world.host.status
     assert status.restore_answer is not None
     assert "wait until one expires" in status.restore_answer.problem
-    assert (len(status.kept), len(status.restores)) == (KEPT_MAX, RECORDS_MAX)
+    assert (len(status.kept), len(status.restores)) == (KEPT_MAX, KEPT_MAX)
 
     world.now += 25 * 3_600_000
     world.converge()
