@@ -390,6 +390,9 @@ def test_a_restored_lakebase_outlives_its_status_its_safekeepers_and_its_first_s
             assert (marks(lakebase), [state.branch for state in kept]) == ([1, 3], [restored.from_branch])
             # Regression: without the status, this restore succeeded with one of the two rows of that time.
             assert "restore --undo first" in lakebase.command("restore", "--to", left, "--yes", check=False).stderr
+            # Regression: an export gave the rows of the restore's target instead.
+            export = lakebase.command("export", str(lakebase.root / "left"), "--at", left, check=False)
+            assert "restore --undo first" in export.stderr
 
         lakebase.command("kill", "demo-sk-1", "--lose-disk")
         for database in (lakebase, branch):

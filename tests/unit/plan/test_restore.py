@@ -14,7 +14,7 @@ from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, ReshardPhase, RestorePhase
 from lakebase_operator.plan.client_model import ActivityReport
-from lakebase_operator.plan.cluster import branching
+from lakebase_operator.plan.cluster import left_moments
 from lakebase_operator.plan.core.computes import highest_commit_lsn_seen
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import observe_log
@@ -233,7 +233,7 @@ def test_a_branch_at_a_time_does_not_wait_for_the_primary_of_a_fenced_lakebase(w
 
 def test_a_time_before_the_oldest_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: the times that a restore had left were accepted again once its record was dropped."""
-    for module in (branching, restoring, restore_records):
+    for module in (left_moments, restoring, restore_records):
         monkeypatch.setattr(module, "RECORDS_MAX", 1)
     world = serving()
     target_ms, left_ms = a_while(world), a_while(world)

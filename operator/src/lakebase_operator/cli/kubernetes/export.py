@@ -8,6 +8,7 @@ from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.kubectl import follow
 from lakebase_operator.cli.kubernetes.lakebase import Lakebase
 from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.verbs.history import refuse_left_time
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.documents import owner_of
@@ -47,6 +48,8 @@ async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
     found, cluster, status = await lakebase.find(), await lakebase.manifest(), await lakebase.status()
     if status.identity is None or not status.shards:
         raise CommandFailed(f"{lakebase.name} has no data yet")
+    if at:
+        refuse_left_time(status, at)
     shards = [grant.shard for grant in status.serving_shards]
     server = naming.page_server(lakebase.name, shards[0])
     pod = await lakebase.api.get("Pod", lakebase.namespace, server)

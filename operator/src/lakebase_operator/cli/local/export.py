@@ -6,7 +6,7 @@ from pathlib import Path
 from lakebase_operator import naming
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.verbs.history import find_target
+from lakebase_operator.cli.verbs.history import find_target, refuse_left_time
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory
@@ -29,5 +29,6 @@ def export(directory: Directory, *, to: Path, at: str | None) -> None:
         port = directory.ports.member(server, Role.PAGE_SERVER)[Port.PAGES]
         words.append(f"--shard={grant.shard}={directory.where(server).host}:{port}")
     if at is not None and (moment := find_target(target.page_servers, Person(0), "--at", at)):
+        refuse_left_time(status, moment)
         words.append(f"--at={moment}")
     os.execv(settings.engine.lakebase, [settings.engine.lakebase, *words])

@@ -8,8 +8,10 @@ from dataclasses import asdict
 from typing import TypeVar
 
 from lakebase_operator.api.moments import Moment, Time, parse_moment
+from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
+from lakebase_operator.plan.cluster.left_moments import why_time_is_left
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.deeds import LARGE_ROWS
 from lakebase_operator.platform.history.listing import list_history
@@ -58,6 +60,19 @@ def find_target(connect: Connect, person: Person, option: str, typed: str | int)
                 raise CommandFailed(f"{no_time}\nThe history has no restore point of that name: {advice}") from None
     person.remark(found.note)
     return found.text
+
+
+def refuse_left_time(status: ClusterStatus, moment: str) -> None:
+    """For an export, which the planner does not see. Raises: CommandFailed if a restore has left the time."""
+    time = parse_moment(moment)
+    if not isinstance(time, Time):
+        return
+    if status.lacks_restores:
+        raise CommandFailed(
+            "--at: the status was lost, and no primary has told of earlier restores yet: name a position"
+        )
+    if why := why_time_is_left(status, time.unix_ms):
+        raise CommandFailed(f"--at: {why}")
 
 
 def _search(connect: Connect, search: Callable[[Servers], Awaitable[Found]]) -> Found:

@@ -23,13 +23,13 @@ from lakebase_operator.plan.cluster.branching import (
     Impossible,
     NotYet,
     committed_now,
-    done,
     even_shards,
     find_moment,
     make,
     obstacle,
     time_of,
 )
+from lakebase_operator.plan.cluster.left_moments import done
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log

@@ -1,10 +1,8 @@
 """Makes a branch of the status' state in object storage: the part that named branches and restores have in common."""
 
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass
 
-from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
 from lakebase_operator.api.moments import Moment, Time, format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
@@ -17,6 +15,7 @@ from lakebase_operator.plan.branch_model import (
     ShareLayers,
 )
 from lakebase_operator.plan.cluster.branch_list import metadata_server, newest_main
+from lakebase_operator.plan.cluster.left_moments import why_position_is_left, why_time_is_left
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import current_report, is_primary
 from lakebase_operator.plan.core.draft import Draft
@@ -30,8 +29,6 @@ _CLOCKS_DIFFER_MS_MAX = 5_000
 _MESSAGE_CHARACTERS = 400
 _TROUBLE = re.compile(r"\S+, whose last call failed \(.*", re.DOTALL)
 """Finds a text of `_trouble` in the status."""
-RECORDS_MAX = 100
-"""With this many records of restores, earlier ones may be missing, and a time before the oldest is refused."""
 
 
 @dataclass(frozen=True)
@@ -143,11 +140,6 @@ def time_of(moment: Moment, found: FoundMoment) -> int:
     return moment.unix_ms if isinstance(moment, Time) else found.commit_ms
 
 
-def done(records: Iterable[RestoreRecord]) -> tuple[RestoreRecord, ...]:
-    """The records of the restores and undos that have taken effect."""
-    return tuple(record for record in records if not record.problem)
-
-
 def _refusal(calls: list[Applied]) -> Impossible | None:
     final = next((applied.outcome for applied in calls if applied.outcome.word in _FINAL), None)
     return None if final is None else Impossible(final.message[:_MESSAGE_CHARACTERS])
@@ -173,59 +165,13 @@ def _trouble(draft: Draft, calls: list[Applied]) -> NotYet:
 def _mistake_in(draft: Draft, log: Log, moment: Moment) -> str:
     """Why the status' state has no such moment, as far as the planner can tell; otherwise empty."""
     if isinstance(moment, Time):
-        named, record = format_time(moment.unix_ms), _restore_that_left(draft, moment.unix_ms)
         if moment.unix_ms > draft.observed.now_ms + _CLOCKS_DIFFER_MS_MAX:
-            return f"{named} is in the future, it is {format_time(draft.observed.now_ms)}: check the time and its zone"
-        records = done(draft.stored.restores)
-        if any(it.lacks_earlier and moment.unix_ms < it.left_ms for it in records):
-            return f"{named} may have been left by a restore whose record was lost with the status: name a position"
-        is_forgotten = len(records) >= RECORDS_MAX and moment.unix_ms < records[-1].left_ms
-        if record is None and is_forgotten and all(it.at_ms != moment.unix_ms for it in records):
-            return f"{named} is before the last {RECORDS_MAX} restores, and an earlier one may have left it: name a position"
-    else:
-        named, record = format_lsn(moment), _restore_that_skipped(draft, log, moment)
-        written = max(acceptor.log.flush_lsn for acceptor in log.acceptors.values())
-        if moment > written:
-            return f"{named} is not written yet: the log ends at {format_lsn(written)}; name an earlier position"
-    if record is None:
-        return ""
-    text = f"{named} belongs to a state that was left by the {record.kind.value.lower()} of {format_time(record.finished_ms)}"
-    if any(state.branch == record.from_branch for state in draft.stored.kept):
-        return f"{text}: go back to that state with restore --undo first"
-    last = (
-        f"a time up to {format_time(record.at_ms)}"
-        if isinstance(moment, Time) and record.at_ms
-        else f"a position up to {record.lsn}"
-    )
-    return f"{text}, and is not kept any more: name {last}, or a moment after that {record.kind.value.lower()}"
-
-
-def _restore_that_skipped(draft: Draft, log: Log, lsn: Lsn) -> RestoreRecord | None:
-    """The restore that went back to before this position, and whose new log begins behind it."""
-    identity, description = draft.stored.identity, draft.observed.description
-    branch = identity.branch if identity else ""
-    segment_bytes = max(acceptor.log.segment_bytes for acceptor in log.acceptors.values())
-    for record in draft.stored.restores:
-        if record.problem or record.kind is not RestoreKind.RESTORE or record.branch != branch:
-            continue
-        at, branch = parse_lsn(record.lsn), record.from_branch
-        if lsn <= at:
-            continue
-        if description is not None and description.identity.branch == record.branch:
-            return record if lsn < description.start_lsn else None
-        # The log of an earlier state began with the next segment at the earliest.
-        return record if lsn // segment_bytes == at // segment_bytes else None
-    return None
-
-
-def _restore_that_left(draft: Draft, time_ms: int) -> RestoreRecord | None:
-    """The restore or undo that has cut this time out of the present state's history. Clients saw another state then."""
-    branch = draft.stored.identity.branch if draft.stored.identity else ""
-    for record in draft.stored.restores:
-        if record.problem or record.branch != branch:
-            continue
-        if record.at_ms < time_ms < record.left_ms:
-            return record
-        if record.kind is RestoreKind.RESTORE:
-            branch = record.from_branch
-    return None
+            named, now = format_time(moment.unix_ms), format_time(draft.observed.now_ms)
+            return f"{named} is in the future, it is {now}: check the time and its zone"
+        return why_time_is_left(draft.stored, moment.unix_ms)
+    written = max(acceptor.log.flush_lsn for acceptor in log.acceptors.values())
+    if moment > written:
+        return (
+            f"{format_lsn(moment)} is not written yet: the log ends at {format_lsn(written)}; name an earlier position"
+        )
+    return why_position_is_left(draft, log, moment)

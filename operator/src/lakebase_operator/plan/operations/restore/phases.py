@@ -12,7 +12,8 @@ from lakebase_operator.plan.branch.pause import pause_poolers
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_server, newest_main
-from lakebase_operator.plan.cluster.branching import RECORDS_MAX, Impossible, NotYet, done, even_shards, make
+from lakebase_operator.plan.cluster.branching import Impossible, NotYet, even_shards, make
+from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.cluster.membership import has_lenders_members, lent_safekeepers
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary, next_compute

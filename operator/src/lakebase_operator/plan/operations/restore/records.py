@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.plan.cluster.branch_list import metadata_server, newest_main
-from lakebase_operator.plan.cluster.branching import RECORDS_MAX, done
+from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import Result
