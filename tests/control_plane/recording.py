@@ -17,7 +17,7 @@ from pathlib import Path
 from pydantic import BaseModel
 
 from control_plane.walk import MIXES, walk
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Observed, Plan, WriteStatus
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.resources.manifest import Manifest
@@ -27,7 +27,7 @@ def record(seeds: range, take: Callable[[str], object]) -> None:
     """Runs the walks, and passes each plan to `take` as one line of JSON."""
     where = ""
 
-    def recording(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def recording(cluster: Declared, observed: Observed) -> Plan:
         decided = plan(cluster, observed)
         parts = {"steps": decided.steps, "status": decided.status, "events": decided.events}
         take(json.dumps({"at": f"{where}: {observed.name} at {observed.now_ms} ms", **parts}, default=_plain))

@@ -24,9 +24,9 @@ from control_plane.site import SimulatedSite
 from control_plane.steps import Steps
 from control_plane.storage import Storage
 from control_plane.violation import Violation
-from lakebase_operator.api.branch import as_cluster
+from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.branch_status import BranchState
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import Host
@@ -62,7 +62,7 @@ CALLS_MAX = 40
 _ROUNDS_MAX = 400
 """What has not happened after this many rounds without faults is a violation."""
 
-Planner = Callable[[LakebaseCluster, Observed], Plan]
+Planner = Callable[[Declared, Observed], Plan]
 
 
 class World:
@@ -259,7 +259,7 @@ class World:
         loop, observed, operator.observed = operator.loop, operator.observed, None
         if observed is None:
             return None
-        decided = self.planner(as_cluster(loop.manifest, self.cluster) if loop.manifest else self.cluster, observed)
+        decided = self.planner(hosted(loop.manifest, self.cluster.spec) if loop.manifest else self.cluster, observed)
         self.rules.writers.judge_plan(observed, decided, self.cluster.spec.failover.detection)
         self.rules.judge_plan(loop, observed, decided)
         self.events += decided.events

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Literal
 
 from lakebase_operator.__main__ import main
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import FailoverPhase
 from lakebase_operator.plan.model import Observed, Outcome, Result, Step, WriteStatus
 from lakebase_operator.plan.operations.failover.steps import Grant
@@ -90,13 +90,13 @@ def _operate(point: str, ticket: Path, arguments: list[str]) -> int:
     observe, apply = LocalPlatform.observe, LocalPlatform.apply
     is_armed = False
 
-    async def observe_and_arm(self: LocalPlatform, cluster: LakebaseCluster) -> Observed:
+    async def observe_and_arm(self: LocalPlatform, cluster: Declared) -> Observed:
         nonlocal is_armed
         observed = await observe(self, cluster)
         is_armed = _take(ticket) or is_armed
         return observed
 
-    async def apply_and_halt(self: LocalPlatform, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply_and_halt(self: LocalPlatform, cluster: Declared, step: Step) -> Outcome:
         nonlocal is_armed
         outcome = await apply(self, cluster, step)
         if is_armed and outcome.result is Result.DONE and _has_reached(point, step):

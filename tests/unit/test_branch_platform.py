@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
 from lakebase_operator.plan.model import EnsureMember, Observed, Outcome, RemoveMember, RenewAuthority, Result, Step
 from lakebase_operator.platform.kubernetes.documents import AcceptedBranch, AcceptedManifest, read_manifest
@@ -37,7 +37,7 @@ class Scene:
 
     host: KubernetesPlatform
     branch: KubernetesPlatform
-    cluster: LakebaseCluster
+    cluster: Declared
     """The branch's manifest, as the planner takes it."""
 
     async def observed(self) -> Observed:

@@ -9,7 +9,7 @@ import pytest
 
 from control_plane.clusters import demo
 from control_plane.site import SimulatedSite
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Observed, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
@@ -64,7 +64,7 @@ class Listener:
 def test_no_observation_waits_for_object_storage_that_is_away() -> None:
     """A starting operator may have a failover to do. Regression: each round waited 10 s, so the failover took a minute."""
 
-    async def away(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
+    async def away(_: Declared, __: str, ___: bool, ____: str) -> Description:
         await asyncio.Event().wait()
         raise AssertionError("nobody sets it")
 
@@ -84,7 +84,7 @@ def test_cached_store_answer_is_dropped_when_identity_or_contents_change(identit
     async def whole() -> None:
         answering = asyncio.Event()
 
-        async def late(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
+        async def late(_: Declared, __: str, ___: bool, ____: str) -> Description:
             await answering.wait()
             return StoreAnswer.ABSENT, None, None
 
@@ -106,7 +106,7 @@ def test_shard_map_is_read_again_while_no_page_server_answers(monkeypatch: pytes
     """A restored status may name only retired shards, and then no page server can tell the operator which shards serve."""
     answers = [StoreAnswer.FOUND]
 
-    async def describe(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
+    async def describe(_: Declared, __: str, ___: bool, ____: str) -> Description:
         return answers.pop(), None, None
 
     async def whole() -> None:
@@ -124,7 +124,7 @@ def test_shard_map_is_read_again_while_no_page_server_answers(monkeypatch: pytes
 def test_glance_polls_a_single_compute() -> None:
     """A failed glance counts like a failed poll of an observation, and does not affect the other computes."""
 
-    async def nothing(_: LakebaseCluster, __: str, ___: bool, ____: str) -> Description:
+    async def nothing(_: Declared, __: str, ___: bool, ____: str) -> Description:
         return StoreAnswer.UNKNOWN, None, None
 
     async def whole() -> None:

@@ -11,7 +11,7 @@ from prometheus_client import CollectorRegistry
 from control_plane import observations
 from control_plane.clusters import demo
 from control_plane.scenes import look, ready
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.model import Event, Observed, Outcome, Plan, Result, Step, WriteStatus
@@ -31,7 +31,7 @@ class Watched:
         self.asked: list[str] = []
         """The calls so far, in order: `round`, or the name of the compute that was glanced at."""
 
-    async def observe(self, cluster: LakebaseCluster) -> Observed:
+    async def observe(self, cluster: Declared) -> Observed:
         """Returns the fixed observation. Raises: StatusUnreadable, if `is_readable` is false."""
         self.asked.append("round")
         if not self.is_readable:
@@ -43,7 +43,7 @@ class Watched:
         self.asked.append(compute)
         return self.observed.computes[compute]
 
-    async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Reports success without doing anything."""
         return Outcome(Result.DONE)
 
@@ -74,7 +74,7 @@ def test_latest_events_and_last_observation_are_kept() -> None:
     numbers = iter(range(100))
     platform, recorded = Watched(), list[Event]()
 
-    def planner(_: LakebaseCluster, __: Observed) -> Plan:
+    def planner(_: Declared, __: Observed) -> Plan:
         return Plan(ClusterStatus(), events=(Event("Counted", f"number {next(numbers)}"),))
 
     async def rounds() -> None:
@@ -170,11 +170,11 @@ def test_slow_demotion_does_not_block_the_next_round(monkeypatch: pytest.MonkeyP
     ended = asyncio.Event()
 
     class Ending(Watched):
-        async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+        async def apply(self, cluster: Declared, step: Step) -> Outcome:
             await ended.wait()
             return Outcome(Result.DONE)
 
-    def planner(_: LakebaseCluster, __: Observed) -> Plan:
+    def planner(_: Declared, __: Observed) -> Plan:
         return Plan(ClusterStatus(), steps=(Demote("demo-0", 1),))
 
     platform = Ending()
@@ -194,12 +194,12 @@ def test_a_status_that_is_refused_is_not_written_again_at_once() -> None:
     """Regression: each new status had fresh UUIDs and counted as progress, so a busy API server got a hundred writes a second."""
 
     class Refusing(Watched):
-        async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+        async def apply(self, cluster: Declared, step: Step) -> Outcome:
             return Outcome(Result.UNKNOWN, message="too many requests")
 
     platform, numbers = Refusing(), iter(range(100))
 
-    def planner(_: LakebaseCluster, __: Observed) -> Plan:
+    def planner(_: Declared, __: Observed) -> Plan:
         status = ClusterStatus(last_request=str(next(numbers)))
         return Plan(status, steps=(WriteStatus(None, status),))
 
@@ -221,7 +221,7 @@ def test_concurrent_rounds_are_bounded_and_every_lakebase_gets_one(well: Observe
     under_way, most = 0, 0
 
     class Slow(Watched):
-        async def observe(self, cluster: LakebaseCluster) -> Observed:
+        async def observe(self, cluster: Declared) -> Observed:
             nonlocal under_way, most
             under_way += 1
             most = max(most, under_way)
@@ -257,11 +257,11 @@ def test_events_are_recorded_after_a_slow_status_write(monkeypatch: pytest.Monke
         told.set()
 
     class Slow(Watched):
-        async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+        async def apply(self, cluster: Declared, step: Step) -> Outcome:
             await written.wait()
             return Outcome(Result.DONE)
 
-    def planner(_: LakebaseCluster, __: Observed) -> Plan:
+    def planner(_: Declared, __: Observed) -> Plan:
         return Plan(ClusterStatus(), (WriteStatus(None, ClusterStatus()),), events=(Event("FailoverStarted", ""),))
 
     async def whole() -> None:

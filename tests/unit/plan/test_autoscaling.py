@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from control_plane.scenes import cluster, look, ready, status_of
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.api.quantities import NO_LSN
 from lakebase_operator.api.status import ReshardCause
@@ -59,7 +59,7 @@ class Scaled:
         """What the status says about autoscaling."""
         return status_of(self.world).shards_note
 
-    def _plan(self, declared: LakebaseCluster, observed: Observed) -> Plan:
+    def _plan(self, declared: Declared, observed: Observed) -> Plan:
         names = [f"demo-ps-{grant.shard}" for grant in status_of(self.world).shards]
         reports = {
             name: replace(last, report=last.report and replace(last.report, layer_bytes=self.layer_bytes))

@@ -5,7 +5,7 @@ from dataclasses import replace
 from control_plane.clusters import demo
 from control_plane.scenes import acts, cluster, look, ready
 from control_plane.world import World
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import DeclareDatabase, ImportJob, Observed, Plan
 from lakebase_operator.plan.planner import plan
 
@@ -36,7 +36,7 @@ def test_a_disk_lost_during_the_import_does_not_block_the_bootstrap() -> None:
     """The operator once waited for ever for a log on the lost disk."""
     is_long = True
 
-    def without_import(declared: LakebaseCluster, observed: Observed) -> Plan:
+    def without_import(declared: Declared, observed: Observed) -> Plan:
         decided = plan(declared, observed)
         steps = tuple(step for step in decided.steps if not (is_long and isinstance(step, ImportJob)))
         return replace(decided, steps=steps)

@@ -11,7 +11,7 @@ from control_plane.scenes import serving, until
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.branch import BranchPageServers
 from lakebase_operator.api.branch_status import BranchState
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Observed, Plan
@@ -69,7 +69,7 @@ def test_a_refused_branch_says_what_to_do_and_leaves_nothing(
 def test_a_branch_waits_for_a_newer_engine() -> None:
     """An older safekeeper would admit the branch's members to every log."""
 
-    def with_older_engine(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def with_older_engine(cluster: Declared, observed: Observed) -> Plan:
         last = observed.safekeepers["demo-sk-2"]
         assert last.report is not None
         older = replace(last, report=replace(last.report, checks_branches=False))

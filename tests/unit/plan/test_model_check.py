@@ -18,7 +18,7 @@ from control_plane.acts import ACTS
 from control_plane.clusters import demo
 from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SLEEP, Act, Mix, run, walk
 from control_plane.world import World
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.plan.branch import rollout
 from lakebase_operator.plan.model import Observed, Plan
@@ -137,10 +137,10 @@ def test_short_timeouts_break_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(detection, "STARTING_MS_MAX", 500)
     events: list[str] = []
 
-    def listening(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def listening(cluster: Declared, observed: Observed) -> Plan:
         safekeepers = cluster.spec.safekeepers.model_copy(update={"replace_after": 500})
         spec = cluster.spec.model_copy(update={"safekeepers": safekeepers})
-        decided = plan(cluster.model_copy(update={"spec": spec}), observed)
+        decided = plan(HostedBranch(cluster.metadata, spec), observed)
         events.extend(event.message for event in decided.events)
         return decided
 

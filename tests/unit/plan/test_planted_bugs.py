@@ -13,7 +13,7 @@ from control_plane.violation import Violation
 from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, Mix, walk
 from control_plane.world import Planner, World
 from lakebase_operator.api.branch_status import KeptState
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, FailoverPhase, ReshardPhase, RestoreState
 from lakebase_operator.plan import checks
@@ -64,7 +64,7 @@ def found(planner: Planner, heal: Callable[[World], None] = World.heal, mix: Mix
     raise AssertionError(f"{WALKS_MAX} walks did not find it")
 
 
-def acts_with_the_grant(cluster: LakebaseCluster, observed: Observed) -> Plan:
+def acts_with_the_grant(cluster: Declared, observed: Observed) -> Plan:
     """A planner that carries out steps in the same plan as the grant that would permit them."""
     decided = plan(cluster, observed)
     write = next((step for step in decided.steps if isinstance(step, WriteStatus)), None)
@@ -82,7 +82,7 @@ def test_grant_after_act_is_found() -> None:
     assert "granted" in found(acts_with_the_grant)
 
 
-def forgets_to_fence(cluster: LakebaseCluster, observed: Observed) -> Plan:
+def forgets_to_fence(cluster: Declared, observed: Observed) -> Plan:
     """A planner that takes the safekeepers' status for answers to a fence that it never sent."""
     failover_state = observed.stored.status.failover if observed.stored else None
     identity = observed.stored.status.identity if observed.stored else None

@@ -9,7 +9,7 @@ from control_plane.acceptor import Refused
 from control_plane.page_service import ShardMaps
 from control_plane.scenes import serving, until
 from control_plane.world import HOUR_MS, World
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, ReshardPhase, RestorePhase
@@ -89,7 +89,7 @@ def with_a_lost_status(world: World) -> Request:
 def before_the_new_log(world: World) -> Request:
     """Names a position that only the left state has. In the engine a restored state's log begins behind a gap."""
 
-    def with_a_gap(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def with_a_gap(cluster: Declared, observed: Observed) -> Plan:
         assert observed.description is not None
         return plan(cluster, replace(observed, description=replace(observed.description, start_lsn=Lsn(at + 50))))
 
@@ -189,7 +189,7 @@ def test_a_status_that_is_lost_during_the_switch_forgets_no_time() -> None:
 def test_a_restore_before_the_records_are_read_forgets_no_time(kind: RequestKind, answers: bool) -> None:
     """Regression: they were read from the new state, which lacks the later ones. A broken primary must not stop a restore."""
 
-    def unread(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def unread(cluster: Declared, observed: Observed) -> Plan:
         return plan(cluster, replace(observed, outcomes=tuple(it for it in observed.outcomes if it.step != read)))
 
     world = serving()
@@ -278,7 +278,7 @@ def test_an_undo_is_sealed_only_if_subscriptions_may_run(subscriptions: int, age
     }
 
 
-def without_activity(cluster: LakebaseCluster, observed: Observed) -> Plan:
+def without_activity(cluster: Declared, observed: Observed) -> Plan:
     """Plans without knowing whether subscriptions run, so that an undo is sealed."""
     return plan(cluster, replace(observed, activities={}))
 
@@ -377,9 +377,9 @@ def test_a_removed_member_of_the_left_state_gives_no_commit_position(role: Role)
     """Regression: a pod outlived the ConfigMap with its labels. Its position came into the status, and no replica reached it."""
     world = serving()
     world.tick(200)
-    seen: list[tuple[LakebaseCluster, Observed]] = []
+    seen: list[tuple[Declared, Observed]] = []
 
-    def noting(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def noting(cluster: Declared, observed: Observed) -> Plan:
         seen.append((cluster, observed))
         return plan(cluster, observed)
 
@@ -406,7 +406,7 @@ def test_clients_are_not_switched_to_a_primary_that_cannot_commit_yet() -> None:
     ask_for_restore(world)
     primary = reach(world, RestorePhase.START).primary
 
-    def without_lease(cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def without_lease(cluster: Declared, observed: Observed) -> Plan:
         others = {
             name: replace(last, report=last.report and replace(last.report, lease_remaining_ms=0))
             for name, last in observed.computes.items()

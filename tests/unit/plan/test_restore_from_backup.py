@@ -5,7 +5,7 @@ from dataclasses import replace
 from control_plane.clusters import demo
 from control_plane.scenes import acts, status_of
 from control_plane.world import World
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.model import DeclareDatabase, EnsureMember, Observed, Plan, PointEndpoints, Step
 from lakebase_operator.plan.planner import plan
@@ -27,7 +27,7 @@ class Restored:
     def manifests(self, role: Role) -> list[Manifest]:
         return [step.manifest for step in self.steps if isinstance(step, EnsureMember) and step.manifest.role is role]
 
-    def _plan(self, cluster: LakebaseCluster, observed: Observed) -> Plan:
+    def _plan(self, cluster: Declared, observed: Observed) -> Plan:
         reports = {
             name: replace(
                 last,

@@ -9,7 +9,8 @@ from lakebase_operator.api.cluster import (
     SHARDS_MAX,
     TEXTS_MAX,
     UUID_PATTERN,
-    LakebaseCluster,
+    ClusterSpec,
+    HostedBranch,
     PageServers,
     Parameters,
     Retention,
@@ -120,9 +121,9 @@ class Branch(Model):
     status: ClusterStatus | None = None
 
 
-def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
-    """Returns the manifest that the planner and the platforms take for a branch: that of its lakebase, with the differences."""
-    own, base = branch.spec, host.spec
+def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
+    """Returns the branch with its spec in effect. base: the spec of its lakebase."""
+    own = branch.spec
     parameters = base.postgres.parameters
     for layer in (SMALL_SETTINGS, own.postgres.parameters):
         replaced = {name.lower() for name in layer}
@@ -144,5 +145,4 @@ def as_cluster(branch: Branch, host: LakebaseCluster) -> LakebaseCluster:
         "services": own.services,
         "fenced": False,
     }
-    spec = base.model_copy(update=changes)
-    return host.model_copy(update={"metadata": branch.metadata, "spec": spec, "status": branch.status})
+    return HostedBranch(branch.metadata, base.model_copy(update=changes))

@@ -1,6 +1,7 @@
 """LakebaseCluster: the one manifest that a user writes, for `kubectl apply` and for `lakebase-operator local up` alike."""
 
 import re
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Annotated, Literal, Self, cast
 
@@ -679,3 +680,16 @@ class LakebaseCluster(Model):
     metadata: ClusterMetadata
     spec: ClusterSpec
     status: ClusterStatus | None = None
+
+
+@dataclass(frozen=True)
+class HostedBranch:
+    """A branch on the safekeepers of a lakebase: a named one, or the successor of a restore."""
+
+    metadata: ClusterMetadata
+    spec: ClusterSpec
+    """The spec in effect: that of the lakebase, with the branch's differences."""
+
+
+Declared = LakebaseCluster | HostedBranch
+"""What the planner and the platforms bring about: the main branch or another one, by its name and its spec."""

@@ -7,7 +7,7 @@ A *recipe* is a function that adds its decisions to the `Draft` of one branch. `
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import Grants, RestorePhase, Topic
 from lakebase_operator.plan.branch.adopt import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.bootstrap import BOOTSTRAP, bootstrap
@@ -52,7 +52,7 @@ REPORTERS = (BACKUP, SLEEP, FAILOVER, BOOTSTRAP, RESTORE, MEMBERSHIP, RESHARD, P
 """In the order of their conditions. `Progressing` names the first that is under way."""
 
 
-def plan(cluster: LakebaseCluster, observed: Observed) -> Plan:
+def plan(cluster: Declared, observed: Observed) -> Plan:
     """Returns the steps to take now, given the manifest and one observation.
 
     Pure: the same arguments give the same plan. A stale observation is safe: the resulting steps fail the status'
@@ -133,7 +133,7 @@ def _plan_successor(draft: Draft, _log: Log) -> None:
     if restore is None or restore.successor is None or has_name_conflict(draft.stored, restore.successor):
         return
     # A fence that is declared now applies to the successor once it serves.
-    cluster = draft.cluster.model_copy(update={"spec": draft.spec.model_copy(update={"fenced": False})})
+    cluster = HostedBranch(draft.cluster.metadata, draft.spec.model_copy(update={"fenced": False}))
     inner = Draft(cluster, draft.whole, restore.successor)
     _follow_recipes(inner)
     steps = check(inner.observed, inner.finish()).steps

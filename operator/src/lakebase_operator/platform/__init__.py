@@ -12,7 +12,7 @@ from lakebase_operator.api.call_problem import CallProblem
 
 # Every command loads this package, and most need no models.
 if TYPE_CHECKING:
-    from lakebase_operator.api.cluster import LakebaseCluster
+    from lakebase_operator.api.cluster import Declared
     from lakebase_operator.plan.model import Observed, Outcome, Step
     from lakebase_operator.plan.reports import ComputeReport, LastReport
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 class Platform(Protocol):
     """What the reconcile loop needs from an environment that runs members."""
 
-    async def observe(self, cluster: LakebaseCluster) -> Observed:
+    async def observe(self, cluster: Declared) -> Observed:
         """Reads the stored status, then the state of all members. A member that does not answer is reported, not raised.
 
         `outcomes` is left empty: the caller, which runs the steps, fills it in.
@@ -33,7 +33,7 @@ class Platform(Protocol):
         """Polls a single compute between rounds. Returns an empty report for a compute that no observation has polled yet."""
         ...
 
-    async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step, within about a second. A member's failure is returned as the outcome, never raised."""
         ...
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from lakebase_operator.api.branch_status import BranchState
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.cluster.branches import ENDED
@@ -39,7 +39,7 @@ _SHARD_MAP_SECONDS = 10.0
 
 Description = tuple[StoreAnswer, ClusterDescription | None, StorageTrouble | None]
 """Whether object storage has a lakebase, its description if so, and the error if reading failed."""
-Describe = Callable[[LakebaseCluster, str, bool, str], Awaitable[Description]]
+Describe = Callable[[Declared, str, bool, str], Awaitable[Description]]
 """Reads a description. Takes the manifest, the lakebase's UUID, whether the status already knows what is asked for, and the UUID
 of a branch, or an empty text for the main one.
 """
@@ -107,7 +107,7 @@ class _StorePoll:
         return self._answer
 
     def begin(
-        self, cluster: LakebaseCluster, subject: _Subject, now: float, *, is_known: bool, changed: bool, needs_map: bool
+        self, cluster: Declared, subject: _Subject, now: float, *, is_known: bool, changed: bool, needs_map: bool
     ) -> dict[asyncio.Task[None], bool]:
         """Sends a request, unless the description is already known or the last request was too recent.
 
@@ -145,7 +145,7 @@ class _StorePoll:
             self._request.cancel()
         self._request, self._answer = None, _NO_ANSWER
 
-    async def _ask(self, cluster: LakebaseCluster, subject: _Subject) -> None:
+    async def _ask(self, cluster: Declared, subject: _Subject) -> None:
         try:
             self._answer = await self._describe(cluster, subject.cluster, self._is_known, subject.branch)
         except ValueError as error:
@@ -186,7 +186,7 @@ class MemberPoller:
 
     async def observe(
         self,
-        cluster: LakebaseCluster,
+        cluster: Declared,
         site: Site,
         stored: Stored | None,
         hint: str,
@@ -294,7 +294,7 @@ class MemberPoller:
             **self._begin_probe(began_at),
         }
 
-    def _begin_for_clients(self, cluster: LakebaseCluster, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
+    def _begin_for_clients(self, cluster: Declared, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
         """Polls doors, poolers and the computes' activity."""
         doors = self._doors.begin(name for name, role in roles.items() if role in DOOR_ROLES)
         if status.failover is not None:

@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.plan import pace
@@ -39,7 +39,7 @@ from lakebase_operator.platform import Platform, StatusUnreadable
 
 _log = logging.getLogger("lakebase.operator")
 
-Planner = Callable[[LakebaseCluster, Observed], Plan]
+Planner = Callable[[Declared, Observed], Plan]
 
 # Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
 _Slow = ChangeShardMap | BranchStep | FlushLayers
@@ -122,7 +122,7 @@ class Rounds:
         """The last observation and recent events; None before the first round. Safe to read from any thread."""
         return None if self._observed is None else Snapshot(self._observed, self._events)
 
-    async def make(self, read: Callable[[], LakebaseCluster]) -> None:
+    async def make(self, read: Callable[[], Declared]) -> None:
         """Runs one round, or a glance if no round is due, then waits until the next round or glance is due.
 
         read: returns the manifest. If it raises ValueError or OSError, the error is logged and nothing is planned.
@@ -143,7 +143,7 @@ class Rounds:
         """Makes the next round due at once."""
         self._woken.set()
 
-    async def _run_round(self, read: Callable[[], LakebaseCluster]) -> float:
+    async def _run_round(self, read: Callable[[], Declared]) -> float:
         """Observes, plans and applies; returns the seconds until the next round."""
         try:
             async with self._share.turn(is_first=self._is_first):
@@ -201,7 +201,7 @@ class Rounds:
         for _, task in self._pending:
             task.cancel()
 
-    async def _apply(self, cluster: LakebaseCluster, plan: Plan) -> bool:
+    async def _apply(self, cluster: Declared, plan: Plan) -> bool:
         """Starts the steps that are not running yet; returns False if the status write failed or is still pending.
 
         The plan's events are recorded once its status is written, however long that takes: no later plan repeats them.
@@ -229,7 +229,7 @@ class Rounds:
         if not write.cancelled() and write.result() is Result.DONE:
             self._record_events(events)
 
-    async def _run_step(self, cluster: LakebaseCluster, step: Step) -> Result:
+    async def _run_step(self, cluster: Declared, step: Step) -> Result:
         began_at = time.monotonic()
         outcome = await self._platform.apply(cluster, step)
         self._outcomes.append(Applied(step, outcome))

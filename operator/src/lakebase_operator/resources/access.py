@@ -5,7 +5,7 @@ They replace the files of an imported database. PostgreSQL reads them again when
 
 from collections.abc import Sequence
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
 from lakebase_operator.api.pooler_hba import pooler_line
 from lakebase_operator.naming import POOLER_ROLE, pooler_service
@@ -19,7 +19,7 @@ _FIRST_MAP = "lakebase_first"
 _POOLER_MAP = "lakebase_pooler"
 
 
-def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False, is_sealed: bool = False) -> str:
+def hba(cluster: Declared, site: Site, *, lacks_operator: bool = False, is_sealed: bool = False) -> str:
     """Returns `pg_hba.conf`: the operator's rules, the declared lines, then passwords for all other connections.
 
     lacks_operator: the database was imported, and may not have the operator's role yet. is_sealed: only the operator's rules.
@@ -44,7 +44,7 @@ def hba(cluster: LakebaseCluster, site: Site, *, lacks_operator: bool = False, i
     return "".join(f"{line}\n" for line in (own if is_sealed else own + for_clients))
 
 
-def pooler_hba(cluster: LakebaseCluster, site: Site) -> str:
+def pooler_hba(cluster: Declared, site: Site) -> str:
     """Returns PgBouncer's rules, which admit no client that `hba` would keep from connecting directly."""
     postgres = cluster.spec.postgres
     lines = [
@@ -58,7 +58,7 @@ def pooler_hba(cluster: LakebaseCluster, site: Site) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-def ident(site: Site, cluster: LakebaseCluster) -> str:
+def ident(site: Site, cluster: Declared) -> str:
     """Returns `pg_ident.conf`, which maps system users, the operator and the cluster's poolers to PostgreSQL roles."""
     lines = [f"{IDENT_MAP} {user} postgres\n" for user in site.superusers]
     if site.operator_role:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
+from lakebase_operator.api.cluster import ClusterSpec, Declared
 from lakebase_operator.api.compute import Compute, ComputeSpec
 from lakebase_operator.api.engine_config import KEYS
 from lakebase_operator.api.meta import Metadata
@@ -21,7 +21,7 @@ _SEALED = {"max_logical_replication_workers": "0", **_NO_JOBS}
 
 
 def compute(
-    cluster: LakebaseCluster,
+    cluster: Declared,
     identity: Identity,
     grant: ComputeGrant,
     safekeepers: Sequence[SafekeeperGrant],

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.page_server_shard import PageServerShard, PageServerShardSpec
 from lakebase_operator.api.status import Identity, SafekeeperGrant, ShardGrant
@@ -12,7 +12,7 @@ from lakebase_operator.resources.site import Port, Role, Site
 
 
 def page_server(
-    cluster: LakebaseCluster,
+    cluster: Declared,
     identity: Identity,
     shard: ShardGrant,
     safekeepers: Sequence[SafekeeperGrant],

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pooler import AT_START, INSTANCES_MAX, LOOKUP_DATABASE, LOOKUP_FUNCTION, Pooler, PoolMode
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import POOLER_ROLE
@@ -31,7 +31,7 @@ _DEFAULTS = {
 }
 
 
-def pooler(cluster: LakebaseCluster, identity: Identity, name: str, site: Site) -> Manifest:
+def pooler(cluster: Declared, identity: Identity, name: str, site: Site) -> Manifest:
     """Returns the manifest of a pooler. PgBouncer reloads its settings and rules, so they are not part of the revision."""
     place = site.place(name, Role.POOLER)
     listen = {} if site.forwarder else {"read_write": INNER_DOOR}
@@ -44,7 +44,7 @@ def pooler(cluster: LakebaseCluster, identity: Identity, name: str, site: Site) 
     return _manifest(name, Role.POOLER, identity, place, files)
 
 
-def door(cluster: LakebaseCluster, identity: Identity, name: str, site: Site, kind: str = "lakebase") -> Manifest:
+def door(cluster: Declared, identity: Identity, name: str, site: Site, kind: str = "lakebase") -> Manifest:
     """Returns the manifest of a door. kind: what messages call the database."""
     place = site.place(name, Role.DOOR)
     listen = {"read_write": place.listen(Port.POSTGRES), "read_only": place.listen(Port.READ_ONLY)}
@@ -73,7 +73,7 @@ def _agent(title: str, identity: Identity, place: Place, listen: Mapping[str, st
     return "\n".join([table(top), table(ports, "[listen]"), tls(place)])
 
 
-def _settings(cluster: LakebaseCluster, member: str, place: Place, site: Site) -> str:
+def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
     """Returns pgbouncer.ini. The agent appends the paths of its own files to the last section."""
     declared, sleep_after_ms = cluster.spec.pooler, cluster.spec.compute.sleep_after
     assert declared is not None, "only a lakebase with spec.pooler has poolers"

@@ -3,8 +3,8 @@
 from http import HTTPStatus
 from typing import cast
 
-from lakebase_operator.api.branch import as_cluster
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.branch import hosted
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.branches import over
@@ -73,7 +73,7 @@ class Lakebase:
             raise CommandFailed(f"branch {self.name} has no lakebase: there is no {self.host_name} in {self.namespace}")
         return host
 
-    async def manifest(self) -> LakebaseCluster:
+    async def manifest(self) -> Declared:
         """Returns the manifest; for a branch, that of its lakebase with the differences. Raises: CommandFailed, ApiFailed."""
         found = await self.find()
         try:
@@ -81,7 +81,7 @@ class Lakebase:
                 return read_manifest(found, is_accepted=True)
             declared = {part: found[part] for part in ("apiVersion", "kind", "metadata", "spec")}
             branch = parse_branch(declared, is_checked=True, is_accepted=True)
-            return as_cluster(branch, read_manifest(await self.find_host(), is_accepted=True))
+            return hosted(branch, read_manifest(await self.find_host(), is_accepted=True).spec)
         except ManifestError as error:
             raise CommandFailed(f"its manifest has a mistake, correct that first: {error}") from error
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from enum import Flag, auto
 from typing import Concatenate, ParamSpec, TypeVar
 
-from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
+from lakebase_operator.api.cluster import ClusterSpec, Declared
 from lakebase_operator.api.status import ClusterStatus, Grants, RestorePhase, Topic
 from lakebase_operator.plan.core.states import grants_in, own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
@@ -42,7 +42,7 @@ class Kind(Flag):
 class Draft:
     """One branch in one call of the planner: what is known of it, and the decisions made so far."""
 
-    def __init__(self, cluster: LakebaseCluster, whole: Observed, successor: Grants | None = None) -> None:
+    def __init__(self, cluster: Declared, whole: Observed, successor: Grants | None = None) -> None:
         """Starts with no steps and an unchanged status, for the branch that the status has, or else for its successor."""
         self.cluster = cluster
         self.kind = Kind.SUCCESSOR if successor is not None else Kind.MAIN if whole.host is None else Kind.NAMED

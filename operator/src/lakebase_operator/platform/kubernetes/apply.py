@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
 from lakebase_operator.plan.model import (
@@ -109,7 +109,7 @@ class Applier:
         # The steps of all members run concurrently, and each one corrects the owner references of the whole lakebase.
         self._owning = asyncio.Lock()
 
-    async def apply(self, found: Object, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply(self, found: Object, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome. found: the LakebaseCluster as it was last seen."""
         return await outcome_of(reporting_refusals(self._carry_out(found, cluster, step)), ApiFailed, StatusUnreadable)
 
@@ -122,7 +122,7 @@ class Applier:
             for policy in policies(self._owner, self._settings.namespace):
                 await self._writer.put(policy)
 
-    async def _carry_out(self, found: Object, cluster: LakebaseCluster, step: Step) -> Answer:
+    async def _carry_out(self, found: Object, cluster: Declared, step: Step) -> Answer:
         match step:
             case WriteStatus(expected, status):
                 await self._write_status(found, expected, status)
@@ -179,7 +179,7 @@ class Applier:
 
     # --- Members -------------------------------------------------------------------------------------------------------
 
-    async def _ensure(self, found: Object, cluster: LakebaseCluster, step: EnsureMember) -> None:
+    async def _ensure(self, found: Object, cluster: Declared, step: EnsureMember) -> None:
         """Ensures the member first, then the shared objects: if a quota refuses those, evicted members must still come back."""
         try:
             await self._members.ensure(cluster, step)
@@ -210,7 +210,7 @@ class Applier:
                     if error.status != _NOT_FOUND:
                         raise
 
-    async def _put_budget(self, found: Object, cluster: LakebaseCluster) -> None:
+    async def _put_budget(self, found: Object, cluster: Declared) -> None:
         """Writes the safekeepers' PodDisruptionBudget for the membership in the stored status. A Branch has no safekeepers."""
         if self._owner.host:
             return
@@ -220,7 +220,7 @@ class Applier:
 
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 
-    async def _declare(self, found: Object, cluster: LakebaseCluster, step: DeclareDatabase) -> DatabaseReply:
+    async def _declare(self, found: Object, cluster: Declared, step: DeclareDatabase) -> DatabaseReply:
         logins, stored = await self._logins.read(cluster.spec), read_status(found)
         first, reply = step.first_start, DatabaseReply()
         # The status is about the state that serves, also while a restore prepares its successor.

@@ -1,6 +1,6 @@
 """Carries out PointEndpoints: writes the three client Services of a lakebase and their EndpointSlices."""
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Endpoints
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
@@ -12,7 +12,7 @@ from lakebase_operator.resources.kubernetes.endpoints import endpoints, targets
 from lakebase_operator.resources.kubernetes.meta import Object
 
 
-async def point_endpoints(writer: ObjectWriter, cluster: LakebaseCluster, wanted: Endpoints) -> None:
+async def point_endpoints(writer: ObjectWriter, cluster: Declared, wanted: Endpoints) -> None:
     """Makes one write for each endpoint that changes, the read-write endpoint first.
 
     Raises: CallRefused if a Service of another owner has one of the names; the other endpoints are written before that.

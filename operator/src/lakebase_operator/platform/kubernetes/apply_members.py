@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import EnsureMember, RemoveMember
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
@@ -58,7 +58,7 @@ class MemberApplier:
         # The node of each abandoned page server. The next pod avoids it: Kubernetes may not know yet that the node is dead.
         self._abandoned_nodes: dict[str, str] = {}
 
-    async def ensure(self, cluster: LakebaseCluster, step: EnsureMember) -> None:
+    async def ensure(self, cluster: Declared, step: EnsureMember) -> None:
         """Creates the volume claim, then the certificate and configuration, then the pod.
 
         A restart takes two steps: this one stops the old pod, and the plan that finds the pod gone asks again.

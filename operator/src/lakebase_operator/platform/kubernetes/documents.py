@@ -11,8 +11,8 @@ from typing import Generic, TypeVar, cast
 from pydantic import TypeAdapter, ValidationError
 
 from lakebase_operator import naming
-from lakebase_operator.api.branch import Branch, as_cluster
-from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
+from lakebase_operator.api.branch import Branch, hosted
+from lakebase_operator.api.cluster import Declared, DeletionPolicy, HostedBranch, LakebaseCluster
 from lakebase_operator.api.hba import fields_of
 from lakebase_operator.api.manifest import ManifestError, parse_branch, parse_cluster
 from lakebase_operator.api.status import UNSEEN, ClusterStatus, Condition, MemberCounts
@@ -196,14 +196,14 @@ class AcceptedManifest(_Accepted[LakebaseCluster]):
 class AcceptedBranch(_Accepted[Branch]):
     """The last valid manifest of a Branch."""
 
-    def __init__(self, record: Callable[[Event], None], host: Callable[[], LakebaseCluster]) -> None:
+    def __init__(self, record: Callable[[Event], None], host: Callable[[], Declared]) -> None:
         """host: returns the manifest in force of the branch's lakebase; raises ManifestError."""
         super().__init__(record)
         self._host = host
 
-    def read(self, found: Object) -> LakebaseCluster:
+    def read(self, found: Object) -> HostedBranch:
         """Returns the manifest in force as the planner takes it. Raises: ManifestError if none was ever valid."""
-        return as_cluster(self._in_force(found), self._host())
+        return hosted(self._in_force(found), self._host().spec)
 
     def declared(self, found: Object, status: ClusterStatus | None) -> DeclaredBranch:
         """Returns `Host.declared`; status: the one stored in `found`. Raises: ManifestError if no manifest was ever valid."""

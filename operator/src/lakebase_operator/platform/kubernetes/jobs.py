@@ -4,7 +4,7 @@ from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.kubernetes.api import Api
@@ -41,7 +41,7 @@ class Jobs:
         jobs = (job_of(pod, self._api.now()) for pod in map(self._pod, _POD_NAMES) if pod is not None)
         return {job.name: job for job in jobs if job is not None}
 
-    async def start(self, cluster: LakebaseCluster, step: ImportJob) -> None:
+    async def start(self, cluster: Declared, step: ImportJob) -> None:
         """Starts the import unless one with the same key is running or has succeeded. Raises: ApiFailed.
 
         A pod that has not started is replaced if its definition changed: it may wait for ever for a wrong image or Secret.
@@ -57,7 +57,7 @@ class Jobs:
         await self.remove(IMPORT)
         await create(self._api, self._objects, self._owner, document)
 
-    async def back_up(self, cluster: LakebaseCluster, step: BackupJob | LookupJob) -> None:
+    async def back_up(self, cluster: Declared, step: BackupJob | LookupJob) -> None:
         """Starts a backup or a lookup, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
         common = (cluster.spec, self._owner, step.backup, step.cluster, step.key, self._defaults)
         made = (
@@ -67,7 +67,7 @@ class Jobs:
         )
         await create(self._api, self._objects, self._owner, made)
 
-    async def prove(self, cluster: LakebaseCluster, step: ProofJob) -> None:
+    async def prove(self, cluster: Declared, step: ProofJob) -> None:
         """Starts a proof, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
         made = proof_pod(cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults)
         await create(self._api, self._objects, self._owner, made)

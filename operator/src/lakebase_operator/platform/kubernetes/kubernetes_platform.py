@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Observed, Outcome, Step
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallRefused, StatusUnreadable
@@ -110,7 +110,7 @@ class KubernetesPlatform:
             now = self._api.now()
             self._ends.pod_gone(self._clocks.last(found, now), now)
 
-    async def observe(self, cluster: LakebaseCluster) -> Observed:
+    async def observe(self, cluster: Declared) -> Observed:
         """Applies the network policies, then observes the lakebase and adds the state of its manifest."""
         if not cluster.spec.paused:
             # The policies must admit the operator before it polls. No step can do this: an operator that reaches no member
@@ -137,7 +137,7 @@ class KubernetesPlatform:
         """Polls a single compute between rounds."""
         return await self._observer.poller.glance(compute)
 
-    async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step."""
         return await self._applier.apply(self._found, cluster, step)
 

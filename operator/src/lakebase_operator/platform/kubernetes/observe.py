@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
+from lakebase_operator.api.cluster import ClusterSpec, Declared
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
@@ -117,7 +117,7 @@ class Observer:
         self._is_owned = False
 
     async def observe(
-        self, found: Object, cluster: LakebaseCluster, host: Host | None, declared: tuple[DeclaredBranch, ...] | None
+        self, found: Object, cluster: Declared, host: Host | None, declared: tuple[DeclaredBranch, ...] | None
     ) -> Observed:
         """Returns a complete observation; found: the latest known LakebaseCluster or Branch; host, declared: as in `Observed`.
 
@@ -156,7 +156,7 @@ class Observer:
 
     # --- Pods and disks ------------------------------------------------------------------------------------------------
 
-    async def _members(self, cluster: LakebaseCluster) -> dict[str, ObservedMember]:
+    async def _members(self, cluster: Declared) -> dict[str, ObservedMember]:
         """Returns every member that still has a ConfigMap, a volume claim or a pod."""
         kept, identity = retains(self._owner, cluster.spec), self._authority.cluster()
         are_noted = self._jobs.removal.is_as_declared(cluster.spec, identity)
@@ -169,7 +169,7 @@ class Observer:
                     found[name] = Role(role)
         return {name: await self._member(name, role, cluster) for name, role in sorted(found.items())}
 
-    async def _member(self, name: str, role: Role, cluster: LakebaseCluster) -> ObservedMember:
+    async def _member(self, name: str, role: Role, cluster: Declared) -> ObservedMember:
         pod, now = await self._get_confirmed("Pod", name), self._api.now()
         if pod is not None:
             pod = self._clocks.corrected(pod, now)
@@ -282,7 +282,7 @@ class Observer:
 
     # --- Object storage --------------------------------------------------------------------------------------------------
 
-    async def _describe(self, cluster: LakebaseCluster, identity: str, is_known: bool, branch: str) -> Description:
+    async def _describe(self, cluster: Declared, identity: str, is_known: bool, branch: str) -> Description:
         storage = cluster.spec.object_storage
         try:
             directory = self._settings.directory / self._owner.uid

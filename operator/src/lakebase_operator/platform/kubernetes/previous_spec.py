@@ -6,7 +6,7 @@ If the API server refuses the declared pod of a lost member, the member starts w
 from collections.abc import Iterable
 from contextlib import suppress
 
-from lakebase_operator.api.branch import as_cluster
+from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.platform import StatusUnreadable
@@ -35,7 +35,7 @@ class PreviousSpec:
                 base = host or found
                 cluster = read_manifest({**base, "spec": _last_spec(base) or base["spec"]}, is_accepted=True)
                 if host is not None:
-                    cluster = as_cluster(read_branch({**found, "spec": spec}, is_accepted=True), cluster)
+                    cluster = hosted(read_branch({**found, "spec": spec}, is_accepted=True), cluster.spec)
                 self._spec = spec
                 self.templates = {role: template(cluster.spec, role, defaults) for role in Role}
 

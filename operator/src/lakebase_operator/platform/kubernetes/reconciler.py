@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from prometheus_client import CollectorRegistry
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.model import Event
@@ -61,7 +61,7 @@ class ClusterReconciler:
         of_host = host._platform if host is not None else None
         self._platform = KubernetesPlatform(self._api, objects, nodes, found, settings, self._declared, family, of_host)
         # The manifest in force, and the object that it was read from.
-        self._manifest: tuple[Object, LakebaseCluster] | None = None
+        self._manifest: tuple[Object, Declared] | None = None
         self._rounds = Rounds(self._platform, planner, metrics, self._record, _ROUND_SECONDS, share)
         self._platform.on_knock(self._rounds.wake)
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
@@ -82,7 +82,7 @@ class ClusterReconciler:
         stored = self.snapshot.observed.stored if self.snapshot is not None else None
         return Servers(self._owner.name, stored.status if stored else None, self._platform.ask_history)
 
-    def manifest(self) -> LakebaseCluster:
+    def manifest(self) -> Declared:
         """Returns a lakebase's manifest in force, for its branches. Raises: ManifestError if none was ever valid."""
         if self._manifest is None or self._manifest[0] is not self.found:
             self._manifest = self.found, self._declared.read(self.found)

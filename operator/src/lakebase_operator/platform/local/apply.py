@@ -11,7 +11,7 @@ import shutil
 import uuid
 from pathlib import Path
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.door import Target
 from lakebase_operator.plan.branch_model import DatabaseReply
 from lakebase_operator.plan.model import (
@@ -81,11 +81,11 @@ class Applier:
         self._passwords = Passwords(directory.secrets)
         self._role_passwords = RolePasswords(directory.secrets)
 
-    async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome."""
         return await outcome_of(self._carry_out(cluster, step), StoreDamaged, NotReady)
 
-    async def _carry_out(self, cluster: LakebaseCluster, step: Step) -> Answer:
+    async def _carry_out(self, cluster: Declared, step: Step) -> Answer:
         match step:
             case WriteStatus(expected, status):
                 await asyncio.to_thread(write_status, self._directory, expected, status)
@@ -114,7 +114,7 @@ class Applier:
 
     # --- Members -------------------------------------------------------------------------------------------------------
 
-    async def _ensure(self, cluster: LakebaseCluster, step: EnsureMember) -> None:
+    async def _ensure(self, cluster: Declared, step: EnsureMember) -> None:
         manifest = step.manifest
         name, role = manifest.name, manifest.role
         supervisor = self._directory.supervisor
@@ -186,7 +186,7 @@ class Applier:
 
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 
-    async def _declare(self, cluster: LakebaseCluster, step: DeclareDatabase) -> DatabaseReply:
+    async def _declare(self, cluster: Declared, step: DeclareDatabase) -> DatabaseReply:
         port = self._directory.endpoint(READ_WRITE)
         login = self._passwords.login(LOOPBACK, port, step.owner, step.database) if step.owner else None
         superuser = self._passwords.superuser() if cluster.spec.postgres.superuser_access else None
@@ -212,7 +212,7 @@ class Applier:
             self._passwords.keep_superuser(superuser)
         return reply
 
-    def _point(self, cluster: LakebaseCluster, endpoints: Endpoints) -> None:
+    def _point(self, cluster: Declared, endpoints: Endpoints) -> None:
         def target(name: str) -> Target:
             place = self._site.place(name, Role.COMPUTE)
             port = place.ports[Port.POSTGRES]

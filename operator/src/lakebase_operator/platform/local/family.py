@@ -9,8 +9,8 @@ import uuid
 from dataclasses import dataclass
 from functools import partial
 
-from lakebase_operator.api.branch import as_cluster
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.branch import hosted
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Stored
@@ -75,14 +75,14 @@ class Family:
         else:
             self.declared, self._problem = tuple(known.declared for known in self.branches.values()), ""
 
-    def manifest(self, branch: str = "") -> LakebaseCluster:
+    def manifest(self, branch: str = "") -> Declared:
         """Returns the manifest that the planner takes for a branch, or for the lakebase. Raises: ValueError, OSError."""
         if not branch:
             return self._manifest.read()
         known = self._known(branch)
         if known.stored is None:
             raise FileDamaged(known.declared.mistake)
-        return as_cluster(known.stored.manifest, self._manifest.read())
+        return hosted(known.stored.manifest, self._manifest.read().spec)
 
     def stored(self) -> Stored | None:
         """Returns the lakebase's stored status as it is now. Raises: StatusUnreadable."""

@@ -6,7 +6,7 @@ import shutil
 from functools import partial
 from pathlib import Path
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, StoreAnswer
@@ -66,7 +66,7 @@ class Jobs:
         """Whether an import has ended since the last call, so that object storage should be read again."""
         return self._import_job.changed()
 
-    def start(self, cluster: LakebaseCluster, step: ImportJob | BackupJob | LookupJob | ProofJob) -> None:
+    def start(self, cluster: Declared, step: ImportJob | BackupJob | LookupJob | ProofJob) -> None:
         """Starts a job, unless the step says to leave the present one alone."""
         seen = self.seen()
         match step:
@@ -109,7 +109,7 @@ class Jobs:
             raise ProgramFailed(f"backup {step.number} is not in {step.backup.to.url}")
         return ""
 
-    async def _prove(self, cluster: LakebaseCluster, step: ProofJob) -> str:
+    async def _prove(self, cluster: Declared, step: ProofJob) -> str:
         job, engine = self._jobs[PROOF_JOB], self._settings.engine
         await self._make_scratch(job)
         sql_file = job.scratch / "verify.sql"
@@ -148,7 +148,7 @@ class Jobs:
                 _log.info("%s:%s", job.name, earlier)
             raise ProgramFailed(reason.strip(), error.exit_status) from error
 
-    async def _import(self, cluster: LakebaseCluster, step: ImportJob) -> str:
+    async def _import(self, cluster: Declared, step: ImportJob) -> str:
         answer, found, why = await read_description(
             self._settings.engine.lakebase, self._settings.object_storage_url, step.identity.cluster
         )
@@ -166,7 +166,7 @@ class Jobs:
             await self._run_on(self._import_job, restore.storage, [settings.engine.lakebase, *arguments])
         return ""
 
-    async def _import_pgdata(self, cluster: LakebaseCluster, step: ImportJob) -> None:
+    async def _import_pgdata(self, cluster: Declared, step: ImportJob) -> None:
         declared = cluster.spec.bootstrap.import_
         if declared is None:
             pgdata = await self._initdb()

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Observed, Outcome, Step, WriteStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform.clients import Clients
@@ -35,7 +35,7 @@ class LocalPlatform:
         self._observer = Observer(directory, settings, site, authority, self._clients, self._jobs, family)
         self._applier = Applier(directory, settings, site, authority, self._clients, self._jobs)
 
-    async def observe(self, cluster: LakebaseCluster) -> Observed:
+    async def observe(self, cluster: Declared) -> Observed:
         """Reads the stored status and the state of all members."""
         return await self._observer.observe(cluster)
 
@@ -43,7 +43,7 @@ class LocalPlatform:
         """Polls a single compute between rounds."""
         return await self._observer.poller.glance(compute)
 
-    async def apply(self, cluster: LakebaseCluster, step: Step) -> Outcome:
+    async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step."""
         outcome = await self._applier.apply(cluster, step)
         if isinstance(step, WriteStatus):

@@ -6,7 +6,7 @@ All members are polled concurrently, with a timeout. A missing answer is reporte
 import time
 from dataclasses import replace
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import (
     Endpoints,
     Observed,
@@ -61,7 +61,7 @@ class Observer:
         self._sort_order = SortOrder(site.superuser_at)
         self._ends: dict[str, tuple[str, str]] = {}
 
-    async def observe(self, cluster: LakebaseCluster) -> Observed:
+    async def observe(self, cluster: Declared) -> Observed:
         """Returns a complete observation.
 
         Raises: StatusUnreadable.
@@ -183,7 +183,7 @@ class Observer:
         found = clusters_in(self._settings.object_storage_url)
         return found[0] if len(found) == 1 else ""
 
-    async def _describe(self, cluster: LakebaseCluster, identity: str, is_known: bool, branch: str) -> Description:
+    async def _describe(self, cluster: Declared, identity: str, is_known: bool, branch: str) -> Description:
         del cluster
         url = self._settings.object_storage_url
         return await read_description(self._settings.engine.lakebase, url, identity, is_known=is_known, branch=branch)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster, Volume
+from lakebase_operator.api.cluster import Declared, Volume
 from lakebase_operator.api.status import Identity
 from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
@@ -23,7 +23,7 @@ exec lakebase export "$@"
 
 
 def export_pod(
-    cluster: LakebaseCluster,
+    cluster: Declared,
     owner: Owner,
     identity: Identity,
     shards: Sequence[int],

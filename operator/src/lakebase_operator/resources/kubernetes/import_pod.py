@@ -8,7 +8,7 @@ import re
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import LakebaseCluster, VolumeClaimReference
+from lakebase_operator.api.cluster import Declared, VolumeClaimReference
 from lakebase_operator.api.status import Identity
 from lakebase_operator.resources.backup import restore_arguments
 from lakebase_operator.resources.initdb import OPTIONS
@@ -75,7 +75,7 @@ def reader(message: str) -> int | None:
 
 
 def import_pod(
-    cluster: LakebaseCluster,
+    cluster: Declared,
     owner: Owner,
     identity: Identity,
     shards: int,
