@@ -135,4 +135,5 @@ def test_quick_commands_load_no_large_library(word: str, tmp_path_factory: pytes
 
     loaded = subprocess.run(line, capture_output=True, text=True, check=True).stderr.split()
 
-    assert {"click", "pydantic", "psycopg", "rich", "aiohttp", "kubernetes", "yaml"}.intersection(loaded) == {"click"}
+    large = {"click", "asyncio", "pydantic", "psycopg", "rich", "aiohttp", "kubernetes", "yaml"}
+    assert large.intersection(loaded) == {"click"}

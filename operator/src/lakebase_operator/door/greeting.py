@@ -6,14 +6,11 @@ import socket
 import ssl
 import struct
 
+from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.naming import POOLER_ROLE
-
-# No role has this name, but PostgreSQL reveals that only after the password exchange.
-PROBE_USER = "lakebase_probe"
 
 # PostgreSQL's MAX_STARTUP_PACKET_LENGTH.
 _START_BYTES_MAX = 10_000
-_PROTOCOL_3_0 = 196608
 _TLS_REQUEST = struct.pack("!II", 8, 80877103)
 _REQUESTS = (_TLS_REQUEST, struct.pack("!II", 8, 80877104))
 _REQUEST_BYTES = 8
@@ -21,16 +18,6 @@ _CANCEL_CODE = 80877102
 _CANCEL_BYTES = 16
 # How long a client that will be refused may take to send its startup packet.
 _GREETING_SECONDS = 5.0
-
-
-def startup_packet(user: str, database: str) -> bytes:
-    """Returns the first message of a client that does not ask for encryption."""
-    parameters = f"user\0{user}\0database\0{database}\0\0".encode()
-    return struct.pack("!II", len(parameters) + 8, _PROTOCOL_3_0) + parameters
-
-
-PROBE = startup_packet(PROBE_USER, "postgres")
-"""Asks whether a PostgreSQL takes connections."""
 
 
 def begins_login(first: bytes) -> bool:

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 
 from lakebase_operator.api.door import Target
-from lakebase_operator.door.greeting import PROBE
 from lakebase_operator.door.handover import EARLIER_BYTES_MAX
+from lakebase_operator.door.startup_packet import PROBE
 
 # The most that is held for each direction: nothing more is read until the receiver has taken it.
 _CHUNK_BYTES = 64 << 10

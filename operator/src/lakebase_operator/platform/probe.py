@@ -9,7 +9,7 @@ import contextlib
 import struct
 
 from lakebase_operator.api.call_problem import CallProblem
-from lakebase_operator.door.greeting import PROBE
+from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.platform import CallFailed
 
 PROBE_SECONDS = 1.0

@@ -8,7 +8,7 @@ from contextlib import suppress
 from lakebase_operator.platform.local.branch_homes import branch_names, forwarder_wake, is_deleted
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.forwarder import Forwarder, Port
-from lakebase_operator.platform.local.wake import wait_for, waking
+from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.open_files import raise_open_files_limit
 
 _log = logging.getLogger("lakebase.forwarder")

@@ -14,7 +14,8 @@ from lakebase_operator.api.door import Route, Target
 from lakebase_operator.door.door import Door, Port
 from lakebase_operator.door.handover import Offer
 from lakebase_operator.platform.local.files import adapter_of, publish, read_as, write_durably
-from lakebase_operator.platform.local.wake import wait_for, wake, waking
+from lakebase_operator.platform.local.wake import wake
+from lakebase_operator.platform.local.waking import wait_for, waking
 
 _log = logging.getLogger("lakebase.forwarder")
 

@@ -26,7 +26,7 @@ from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.teardown import remove_strays, tear_down
-from lakebase_operator.platform.local.wake import wait_for, waking
+from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare

@@ -3,10 +3,8 @@
 Uses a named pipe. A lost message does no harm, because all state is in the files.
 """
 
-import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Generator
 from pathlib import Path
 
 
@@ -18,31 +16,6 @@ def open_wake(path: Path) -> int:
             os.mkfifo(path, 0o600)
     # Opened for writing too, so that the pipe never reports end of file when it has no writers.
     return os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
-
-
-@contextlib.contextmanager
-def waking(path: Path, woken: Callable[[], None]) -> Generator[None]:
-    """Has the running event loop call `woken` at each `wake`, until the block ends."""
-    loop, descriptor = asyncio.get_running_loop(), open_wake(path)
-
-    def read() -> None:
-        drain(descriptor)
-        woken()
-
-    loop.add_reader(descriptor, read)
-    try:
-        yield
-    finally:
-        loop.remove_reader(descriptor)
-        os.close(descriptor)
-
-
-async def wait_for(woken: asyncio.Event, seconds: float) -> None:
-    """Waits until the event is set or the time is over, and clears the event."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await woken.wait()
-    woken.clear()
 
 
 def drain(descriptor: int) -> None:
