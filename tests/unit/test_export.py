@@ -3,9 +3,8 @@
 `tests/e2e/test_an_earlier_moment_becomes_a_lakebase.py` tests the pod itself on a real cluster.
 """
 
-import asyncio
-from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from collections.abc import Iterator
+from pathlib import Path
 from typing import cast
 
 import pytest
@@ -14,14 +13,13 @@ from control_plane.clusters import demo
 from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
 from lakebase_operator.cli.kubernetes.export import export
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
+from lakebase_operator.cli.kubernetes.target import with_lakebase
 from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.documents import with_status
 from lakebase_operator.resources.kubernetes.export_pod import export_pod
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.pod import Defaults
-from lakebase_testing.api_in_memory import ApiInMemory, served
+from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
 
 SHOP = "/api/v1/namespaces/shop"
 IDENTITY = Identity(cluster="c", branch="b")
@@ -30,9 +28,8 @@ SHARD = ShardGrant(shard=3, begin=0, end=1 << 32, generation=1)
 """The only shard, after a split and a merge."""
 
 
-@asynccontextmanager
-async def in_shop(store: ApiInMemory, *, identity: Identity | None = IDENTITY) -> AsyncGenerator[Lakebase]:
-    """Yields the lakebase `demo` in the namespace `shop`, with one page server pod."""
+def declare(store: ApiInMemory, identity: Identity | None) -> None:
+    """Stores the lakebase `demo` in the namespace `shop`, with one page server pod."""
     written: Object = {
         "apiVersion": "lakebase.dev/v1alpha1",
         "kind": "LakebaseCluster",
@@ -48,29 +45,26 @@ async def in_shop(store: ApiInMemory, *, identity: Identity | None = IDENTITY) -
         "containers": [{"name": "beside", "image": "other"}, {"name": "pageserver", "image": "engine:7"}],
     }
     store.write(f"{SHOP}/pods/demo-ps-3", {"kind": "Pod", "metadata": {"name": "demo-ps-3"}, "spec": server})
-    async with served(store.answer) as access:
-        api = Api(access)
-        try:
-            yield Lakebase(api, "shop", "demo")
-        finally:
-            await api.close()
+
+
+@pytest.fixture
+def store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ApiInMemory]:
+    """The cluster that the kubeconfig names."""
+    found = ApiInMemory()
+    with as_current_cluster(found.answer, tmp_path, monkeypatch):
+        yield found
 
 
 def refusal(store: ApiInMemory, claim: str, size: int = 0, *, identity: Identity | None = IDENTITY) -> str:
     """Runs an export that must be refused, and returns the message."""
-
-    async def ask() -> None:
-        async with in_shop(store, identity=identity) as lakebase:
-            await export(lakebase, claim=claim, size=size, at="")
-
+    declare(store, identity)
     with pytest.raises(CommandFailed) as refused:
-        asyncio.run(ask())
+        with_lakebase(export, "shop", "demo", claim=claim, size=size, at="")
     return str(refused.value)
 
 
-def test_impossible_export_is_refused_before_a_pod_is_created() -> None:
+def test_impossible_export_is_refused_before_a_pod_is_created(store: ApiInMemory) -> None:
     """For example, exporting into a member's volume would fill that volume."""
-    store = ApiInMemory()
     for name, labels in (("copy", {}), ("demo-sk-0", {naming.LABEL_CLUSTER: "demo"})):
         claim: Object = {"kind": "PersistentVolumeClaim", "metadata": {"name": name, "labels": labels}}
         store.write(f"{SHOP}/persistentvolumeclaims/{name}", claim)
@@ -84,25 +78,23 @@ def test_impossible_export_is_refused_before_a_pod_is_created() -> None:
     assert "kubectl delete pod demo-export" in refusal(store, "copy")
 
 
-def test_interrupted_export_leaves_no_pod() -> None:
+def test_interrupted_export_leaves_no_pod(store: ApiInMemory, monkeypatch: pytest.MonkeyPatch) -> None:
     """A leftover pod would run for hours and block the next export."""
-    store = ApiInMemory()
+    seen: list[tuple[str, object]] = []
 
-    async def interrupt() -> tuple[str, object]:
-        async with in_shop(store) as lakebase, asyncio.timeout(30):
-            running = asyncio.create_task(export(lakebase, claim="copy", size=GIB, at=""))
-            for _ in range(2000):
-                if f"{SHOP}/pods/demo-export" in store.objects:
-                    break
-                await asyncio.sleep(0.01)
-            pod = cast("dict[str, dict[str, object]]", store.objects[f"{SHOP}/pods/demo-export"]["spec"])
-            running.cancel()
-            await asyncio.gather(running, return_exceptions=True)
-            [container] = cast("list[dict[str, str]]", pod["containers"])
-            return container["image"], pod["securityContext"]["runAsUser"]
+    def interrupt(_: float) -> None:
+        pod = cast("dict[str, dict[str, object]]", store.objects[f"{SHOP}/pods/demo-export"]["spec"])
+        [container] = cast("list[dict[str, str]]", pod["containers"])
+        seen.append((container["image"], pod["securityContext"]["runAsUser"]))
+        raise KeyboardInterrupt
+
+    declare(store, IDENTITY)
+    monkeypatch.setattr("lakebase_operator.cli.kubernetes.export.sleep", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        with_lakebase(export, "shop", "demo", claim="copy", size=GIB, at="")
 
     # The export pod has the same image and user as the page server.
-    assert asyncio.run(interrupt()) == ("engine:7", 1_000_700_000)
+    assert seen == [("engine:7", 1_000_700_000)]
     assert f"{SHOP}/pods/demo-export" not in store.objects
     assert f"{SHOP}/persistentvolumeclaims/copy" in store.objects
 

@@ -4,10 +4,9 @@ import pytest
 
 from control_plane.clusters import demo
 from lakebase_operator.api.status import ClusterStatus, Condition, ReshardCause, ReshardRecord, ShardGrant
-from lakebase_operator.cli.verbs.reshard import ShardsWish, counts_to_declare
+from lakebase_operator.cli.verbs.reshard import confirmation, counts_to_declare
 from lakebase_operator.platform.conversation import CommandFailed
 
-WISH = ShardsWish(count=2, generation=5, deadline=100.0)
 SHARDS = tuple(ShardGrant(shard=n, begin=n, end=n + 1, generation=1) for n in range(2))
 SEEN = ClusterStatus(observed_generation=5, declared_shards=2, shards=SHARDS[:1])
 FAILED = ReshardRecord(
@@ -32,24 +31,23 @@ FAILED = ReshardRecord(
 )
 def test_the_command_waits_for_the_status_of_its_own_manifest(changes: dict[str, object], text: str) -> None:
     """An earlier success or failure says nothing about this wish."""
-    assert WISH.confirmation(SEEN.model_copy(update=changes), 0.0) == text
+    assert confirmation(SEEN.model_copy(update=changes), generation=5, count=2) == text
 
 
 @pytest.mark.parametrize(
-    ("changes", "now", "text"),
+    ("changes", "text"),
     [
-        ({"last_resharding": FAILED}, 0.0, "given up: no node"),
-        ({"declared_shards": 3}, 0.0, "3 page servers were declared meanwhile"),
-        ({"declared_shards": 0}, 0.0, "this operator cannot change page servers"),
-        ({"refused_generation": 5}, 0.0, "the manifest has a mistake"),
-        ({"conditions": (Condition(type="Paused", status="True", reason="Declared"),)}, 0.0, "is paused"),
-        ({"waiting": ("for a node",)}, 101.0, "not done in time, but still declared: for a node"),
+        ({"last_resharding": FAILED}, "given up: no node"),
+        ({"declared_shards": 3}, "3 page servers were declared meanwhile"),
+        ({"declared_shards": 0}, "this operator cannot change page servers"),
+        ({"refused_generation": 5}, "the manifest has a mistake"),
+        ({"conditions": (Condition(type="Paused", status="True", reason="Declared"),)}, "is paused"),
     ],
 )
-def test_the_command_says_why_waiting_would_not_help(changes: dict[str, object], now: float, text: str) -> None:
+def test_the_command_says_why_waiting_would_not_help(changes: dict[str, object], text: str) -> None:
     """Otherwise it would be silent for an hour."""
     with pytest.raises(CommandFailed, match=text):
-        WISH.confirmation(SEEN.model_copy(update=changes), now)
+        confirmation(SEEN.model_copy(update=changes), generation=5, count=2)
 
 
 def test_an_ignored_number_is_declared_again_and_autoscale_is_refused() -> None:

@@ -3,42 +3,60 @@
 import fcntl
 import json
 import os
+import re
 import shlex
+import shutil
 import signal
+import socket
+import stat
+import sys
+import threading
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import chdir, contextmanager
+from typing import cast
 
 import pytest
 
 from control_plane.clusters import demo
 from control_plane.scenes import ready, status_of, until
+from lakebase_operator import naming
 from lakebase_operator.__main__ import main
+from lakebase_operator.api.pooler import RECONNECTED
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli import plugin
+from lakebase_operator.cli import commands, plugin
 from lakebase_operator.cli.kubernetes.session import connected
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.local.up import declare
+from lakebase_operator.cli.parsing import Program, Verb
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform import database
+from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.platform.local.branch_homes import all_branches
+from lakebase_operator.platform.kubernetes.objects import labels
+from lakebase_operator.platform.local.branch_homes import all_branches, is_deleted
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.login import Login
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
+from lakebase_testing.waiting import PATIENCE_SECONDS
 
 SHOP = "/apis/lakebase.dev/v1alpha1/namespaces/shop"
+PODS = "/api/v1/namespaces/shop/pods"
+MADE = "1970-01-01T00:00:02Z"
 SECRETS = "/api/v1/namespaces/shop/secrets"
 MANIFEST = demo(
     objectStorage={"url": "s3://bucket/demo"},
     bootstrap={"initdb": {"database": "app", "owner": "app"}},
     pageServers={"shards": 2, "cache": {"size": "1Gi"}},
     backup={"to": {"url": "s3://other/backups"}},
+    pooler={},
     roles=[{"name": "clerk", "login": True, "passwordSecret": {"name": "till"}}],
     databases=[{"name": "shop", "owner": "clerk"}],
 )
@@ -58,8 +76,10 @@ WAITING = Request("earlier", RequestKind.SWITCHOVER)
 class Scene:
     """The lakebase `demo`. Each pause of a command takes a second, in which the operator writes the status."""
 
-    def __init__(self, directory: Directory, capsys: pytest.CaptureFixture[str], *, is_local: bool) -> None:
-        self.directory, self.api, self.is_local, self._capsys = directory, ApiInMemory(), is_local, capsys
+    def __init__(self, directory: Directory, request: pytest.FixtureRequest, *, is_local: bool) -> None:
+        self.directory, self.api, self.is_local = directory, ApiInMemory(), is_local
+        self.monkeypatch = cast("pytest.MonkeyPatch", request.getfixturevalue("monkeypatch"))
+        self._capsys = cast("pytest.CaptureFixture[str]", request.getfixturevalue("capsys"))
         self.seconds = 0.0
         self.operator: Callable[[str], Object] = lambda _: {}
         """Returns how the status differs from READY, given the id of the stored request."""
@@ -84,9 +104,16 @@ class Scene:
         for path in [path for path in self.api.objects if path.startswith(SHOP)]:
             self.api.write(path, {"metadata": {}, "status": status})
 
+    def program(self, name: str, script: str) -> None:
+        """Has the engine, psql or kubectl be this shell script."""
+        (self.directory.root / name).write_text(f"#!/bin/sh\n{script}\n")
+        (self.directory.root / name).chmod(0o755)
+
     def pause(self) -> None:
         """Lets the operator work."""
         self.seconds += 1
+        for branch in filter(is_deleted, all_branches(self.directory)):
+            shutil.rmtree(branch.home)
         self.write(**self.operator(self.request().id))
 
     def type(self, verb: str, rest: str = "", expected: int = 0) -> str:
@@ -105,15 +132,13 @@ def scene(
     request: pytest.FixtureRequest,
     tmp_path_factory: pytest.TempPathFactory,
     monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
 ) -> Iterator[Scene]:
     """The engine, psql and kubectl are scripts that print their arguments."""
     root = tmp_path_factory.mktemp("v")
-    for program in ("lakebase", "psql", "kubectl"):
-        (root / program).write_text('#!/bin/sh\necho "$@"\n')
-        (root / program).chmod(0o755)
-    found = Scene(directory := Directory(root), capsys, is_local=request.param == "local")
+    found = Scene(directory := Directory(root), request, is_local=request.param == "local")
     directory.create(Settings("demo", Engine(f"{root}/lakebase", "", str(root), ""), "s3://bucket/demo"))
+    for program in ("lakebase", "psql", "kubectl"):
+        found.program(program, 'echo "$@"')
     declare(directory, MANIFEST)
     Passwords(directory.secrets).keep(Login("127.0.0.1", 1, "app", "secret", "app"))
     document: Object = MANIFEST.model_dump(mode="json", by_alias=True, exclude_unset=True)
@@ -124,12 +149,13 @@ def scene(
     found.api.write(f"{SECRETS}/demo-app", {"metadata": {}, "stringData": {"password": "secret"}})
     found.write()
 
-    def become(_: str, words: list[str], *__: object) -> None:
-        print(*words)
+    def become(_: str, words: list[str], environment: dict[str, str] | None = None) -> None:
+        print(f"password={(environment or {}).get('PGPASSWORD', '')}", *words)
 
     for name in ("execv", "execve", "execvp"):
         monkeypatch.setattr(os, name, become)
     monkeypatch.setenv("PATH", str(root))
+    monkeypatch.delenv("PGPASSWORD", raising=False)
     monkeypatch.setattr(Person, "pause", found.pause)
     monkeypatch.setattr(Person, "seconds", staticmethod(lambda: found.seconds))
     monkeypatch.setattr("lakebase_operator.cli.kubernetes.branches.SETTLE_MS", 0)
@@ -242,6 +268,8 @@ def test_cancel_withdraws_only_what_has_not_begun(scene: Scene) -> None:
     """A switchover to a replica that never answers would otherwise keep restores and backups out."""
     scene.request(WAITING)
     assert "the operator has not confirmed" in scene.type("cancel")
+    # Regression: a preview took its place, which halts the local operator of the first release.
+    assert (scene.request().kind, scene.request().mistake) == (RequestKind.SWITCHOVER, "the switchover was withdrawn")
     scene.request(WAITING)
     scene.operator = lambda asked: {"lastRequest": asked}
     assert scene.type("cancel") == "the switchover is withdrawn\n"
@@ -264,13 +292,21 @@ def test_fence_and_reshard_change_only_their_field(scene: Scene) -> None:
         assert (target.declared_spec().fenced, target.declared_spec().page_servers) == (True, servers)
 
 
+def test_reshard_says_what_it_waited_for(scene: Scene) -> None:
+    """The change goes on after --timeout."""
+    scene.operator = lambda _: {"declaredShards": 3, "waiting": ["for a node"]}
+    scene.pause()
+
+    assert "not done in time, but still declared: for a node" in scene.type("reshard", "3 --timeout 2", 1)
+
+
 def test_branches_are_created_extended_listed_and_deleted(scene: Scene) -> None:
     """On one machine, a deletion is done when the operator has removed the files."""
     assert "branch dev is ready" in scene.type("branch create", "dev")
     assert "branch dev never expires" in scene.type("branch extend", "dev never")
     scene.write(branches=[{"name": "dev", "branch": "b", "state": "Made"}])
     assert [row["name"] for row in json.loads(scene.type("branch list", "--json"))] == ["dev"]
-    assert "branch dev is deleted" in scene.type("branch delete", "dev --timeout 0.01", int(scene.is_local))
+    assert "branch dev is deleted" in scene.type("branch delete", "dev")
     assert "demo has no branch dev" in scene.type("branch delete", "dev", 1)
 
 
@@ -291,6 +327,34 @@ def test_backup_waits_for_its_turn_and_reports_the_run(scene: Scene) -> None:
     assert "the backup failed: denied" in scene.type("backup create", "--keep 30d", 1)
     assert scene.request().to == "30d"
     assert "backup list --from=s3://other/backups --of=c" in scene.type("backup list")
+
+
+@pytest.mark.parametrize("timeout", ["1", "600"])
+def test_an_unanswered_backup_is_withdrawn(scene: Scene, timeout: str) -> None:
+    """Regression: the request stayed, and kept switchovers and restores out."""
+    assert "which is withdrawn" in scene.type("backup", f"--timeout {timeout}", 1)
+    assert scene.type("cancel") == "no request is pending\n"
+
+
+def test_a_failover_replaces_an_unreadable_request(scene: Scene) -> None:
+    """Regression: on one machine, where such a request halts the operator, the command failed on it, too."""
+    scene.directory.request.replace(0, {"kind": "newer"})
+    annotations = {naming.ANNOTATION_REQUEST: '{"kind": "newer"}'}
+    scene.api.write(f"{SHOP}/lakebaseclusters/demo", {"metadata": {"annotations": annotations}})
+    scene.operator = lambda asked: {"lastRequest": asked, "failovers": [record("Forced", asked)]}
+
+    assert "Forced" in scene.type("failover", "--force")
+
+
+@pytest.mark.parametrize("scene", ["local"], indirect=True)
+def test_psql_has_the_password_of_the_role_that_is_named(scene: Scene) -> None:
+    """Regression: it tried the owner's password for every role."""
+    (scene.directory.secrets / "roles").mkdir()
+    (scene.directory.secrets / "roles" / "till").write_text("a/b\n")
+
+    for option in ("--user clerk", "-Uclerk", "--username=clerk"):
+        assert re.fullmatch("password=a/b .*///shop --username clerk\n", scene.type("psql", option))
+    assert re.fullmatch("password= .*///app --username other\n", scene.type("psql", "-U other"))
 
 
 def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:
@@ -332,10 +396,176 @@ def test_logs_are_merged_by_time(scene: Scene) -> None:
 
 
 def test_verbs_that_need_a_member_say_which_is_missing(scene: Scene) -> None:
-    """The integration tests and the scenarios run them with real members."""
+    """Each would otherwise fail with an error of the connection."""
     scene.write(primary="")
+    declare(scene.directory, MANIFEST.model_copy(update={"spec": MANIFEST.spec.model_copy(update={"pooler": None})}))
+    cast("Object", scene.api.objects[f"{SHOP}/lakebaseclusters/demo"]["spec"]).pop("pooler")
 
     assert "there is no primary" in scene.type("orphans", expected=1)
     assert "has no pooler" in scene.type("reconnect", expected=1)
     assert "demo has no data yet" in scene.type("export", "out" if scene.is_local else "--to out", 1)
     assert "demo has no page servers now" in scene.type("history", expected=1)
+
+
+def play_orphans(scene: Scene) -> None:
+    """Has the primary know one database, with one orphaned file."""
+    found = json.dumps([{"file": 7, "size": "16 kB", "bytes": 16384}])
+    scene.program("kubectl", f"""case "$*" in *lakebase_orphans*) echo '{found}';; *) echo '["app"]';; esac""")
+    file = LocalSite(scene.directory, scene.directory.settings()).socket_of("demo-0")
+    file.parent.mkdir(parents=True)
+    os.mknod(file, stat.S_IFSOCK | 0o600)
+
+    def ask(_: str, __: str, statements: str) -> str:
+        return found if "lakebase_orphans" in statements else '["app"]'
+
+    scene.monkeypatch.setattr(database, "ask", ask)
+
+
+def play_history(scene: Scene) -> None:
+    """Has the page server know one restore point. It gives one reply, with the fields for all questions."""
+    note = {"kind": 5, "xid": 0, "database": 0, "file": 0, "lsn": "0/20", "rows": 0, "name": "61", "time_us": 2_000_000}
+    extent = {"horizon_lsn": "0/10", "newest_lsn": "0/30", "max_full_xid": 9, "behind": ""}
+    reply: Object = {**extent, "notes": [note], "complete_after": "0/0", "ends": {}}
+    relay = f"import json, sys\nfor line in sys.stdin: print(json.dumps([{reply}] * len(json.loads(line))), flush=True)"
+    scene.program("kubectl", f"exec {sys.executable} -Sc {shlex.quote(relay)}")
+
+    async def ask(_: Clients, __: str, questions: list[Object]) -> list[Object]:
+        return [reply] * len(questions)
+
+    scene.monkeypatch.setattr(Clients, "ask_history", ask)
+    scene.write(shards=[SHARD])
+
+
+def play_pooler(scene: Scene) -> None:
+    """Has PgBouncer's console accept a login and one command."""
+    if not scene.is_local:
+        return
+    run = scene.directory.volume(naming.pooler("demo", 0)) / "data" / "run"
+    run.mkdir(parents=True)
+    listener = socket.socket(socket.AF_UNIX)
+    with chdir(run):
+        listener.bind(".s.PGSQL.1")
+    listener.listen()
+    listener.settimeout(PATIENCE_SECONDS)
+
+    def serve() -> None:
+        with listener, listener.accept()[0] as client:
+            while client.recv(1024):
+                client.sendall(b"Z\0\0\0\5I")
+
+    threading.Thread(target=serve, daemon=True).start()
+
+
+def play_export(scene: Scene) -> None:
+    """Has the export's pod succeed."""
+    scene.write(shards=[SHARD])
+    spec = {"containers": [{"name": "pageserver", "image": "engine"}]}
+    scene.api.write(f"{PODS}/demo-ps-0", {"metadata": {}, "spec": spec})
+
+    def finish(_: float) -> None:
+        pod = scene.api.objects[f"{PODS}/demo-export"]
+        ended = {"exitCode": 0, "startedAt": MADE, "finishedAt": MADE}
+        pod["status"] = {
+            "containerStatuses": [{"name": labels(pod)[naming.LABEL_ROLE], "state": {"terminated": ended}}]
+        }
+
+    scene.monkeypatch.setattr("lakebase_operator.cli.kubernetes.export.sleep", finish)
+
+
+def play_backups(scene: Scene) -> None:
+    """Has the store and the status know one backup, and the operator make another."""
+    listed = {"number": 7, "created": MADE, "branched": None, "lsn": "0/30", "newest_commit": None, "bytes": 9}
+    scene.program("lakebase", f"echo '{json.dumps([{'backups': [listed]}])}'")
+    state: Object = {**STORE, "last": {"number": 7, "atMs": 2000, "lsn": "0/30", "bytes": 9}, "completeMs": 2000}
+    scene.write(backup=state)
+    scene.operator = lambda asked: {"lastRequest": asked, "backup": {**state, "backups": {"ended": 1}}}
+
+
+def play_restore(scene: Scene) -> None:
+    """Has the operator answer the preview, and then restore."""
+    answer = {"branch": "present", "lsn": "0/30", "newestLsn": "0/40"}
+    done = {
+        "kind": "Restore",
+        "fromBranch": "present",
+        "branch": "new",
+        "lsn": "0/30",
+        "milliseconds": 1,
+        "finishedMs": 1,
+    }
+    scene.operator = lambda asked: (
+        {"restores": [{"request": asked, **done}]}
+        if scene.request().kind is RequestKind.RESTORE
+        else {"restoreAnswer": {"request": asked, **answer}}
+    )
+
+
+def play_failover(scene: Scene) -> None:
+    """Has the operator change the primary."""
+    scene.operator = lambda asked: {"lastRequest": asked, "failovers": [record("Forced", asked)]}
+
+
+def play_branch(scene: Scene) -> None:
+    """Has the branch `dev` exist."""
+    scene.type("branch create", "dev")
+    scene.write(branches=[{"name": "dev", "branch": "b", "state": "Made", "aloneBytes": 9}])
+
+
+def play_log(scene: Scene) -> None:
+    """Has a member log a line."""
+    scene.directory.member("demo-0").mkdir()
+    scene.directory.log("demo-0").write_text("ready\n")
+    scene.program("kubectl", f"echo '[pod/demo-0/compute] {MADE} ready'")
+
+
+FENCED: Object = {"conditions": [{"type": "Fenced", "status": "True", "reason": "MajorityFenced"}]}
+SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
+    "psql": (Scene.write, "-c ''", "app -c"),
+    "dsn": (Scene.write, "", "postgresql://app:secret@"),
+    "status": (Scene.write, "--json", '"primary": "demo-0"'),
+    "logs": (play_log, "", "demo-0 ready"),
+    "branch": (play_branch, "", "dev Made demo"),
+    "branch create": (Scene.write, "dev", "branch dev is ready"),
+    "branch list": (play_branch, "--json", '"atMs": 0, "expiresMs": 0, "aloneBytes": 9'),
+    "branch extend": (play_branch, "dev 1d", "branch dev expires at"),
+    "branch delete": (play_branch, "dev", "branch dev is deleted"),
+    "history": (play_history, "--json", '"atMs": 2000, "lsn": "0/20", "transaction": null, "what": "restore point a"'),
+    "restore": (play_restore, "--to 0/30 --yes", "demo is restored to position 0/30"),
+    "backup": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
+    "backup create": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
+    "backup list": (
+        play_backups,
+        "--json",
+        '[ { "number": 7, "atMs": 2000, "lsn": "0/30", "newestCommit": "", "bytes": 9,',
+    ),
+    "export": (play_export, "", "--cluster=c --branch=present|the copy is on volume claim out"),
+    "switchover": (play_failover, "", "demo-0, term 3 -> demo-1, term 4"),
+    "failover": (play_failover, "--force", "demo-0, term 3 -> demo-1, term 4"),
+    "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
+    "fence": (lambda scene: scene.write(**FENCED), "", "fenced in term 3"),
+    "reshard": (lambda scene: scene.write(shards=[SHARD]), "1", "1 page server serves"),
+    "reconnect": (play_pooler, "", f"{naming.pooler('demo', 0)} {RECONNECTED}"),
+    "orphans": (play_orphans, "--json", '[ { "database": "app", "file": 7, "bytes": 16384 } ]'),
+}
+"""By verb: what the test plays, the arguments, and a part of the output (`LOCAL|KUBERNETES` where they differ)."""
+
+
+@pytest.mark.parametrize("verb", SUCCESSES)
+def test_each_verb_succeeds(scene: Scene, verb: str) -> None:
+    """The integration tests and the scenarios run them with real members."""
+    play, rest, expected = SUCCESSES[verb]
+    play(scene)
+    if verb == "export":
+        rest = "out" if scene.is_local else "--to out --size 1Gi"
+
+    assert expected.split("|")[0 if scene.is_local else -1] in " ".join(scene.type(verb, rest).split())
+
+
+def test_no_verb_lacks_its_success() -> None:
+    """A new verb needs a row in SUCCESSES, or a place among those of one platform."""
+
+    def verbs(program: Program) -> set[str]:
+        found = {name: verb.forms for name, verb in program.commands.items() if isinstance(verb, Verb)}
+        return {*found, *(f"{name} {form}" for name, forms in found.items() for form in forms)} - {"completion"}
+
+    assert verbs(commands.lakebase()) - {"up", "down", "ui", "kill", "freeze"} == set(SUCCESSES)
+    assert verbs(commands.plugin()) - {"report", "render"} == set(SUCCESSES)

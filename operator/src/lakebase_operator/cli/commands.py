@@ -178,13 +178,14 @@ def _everyday(on: _Platform) -> list[Verb]:
     ways = [option("--read-only", "", "use the read replicas"), option("--pooler", "", "use the pooler")]
     user = option("--user", "ROLE", "a declared role (default: the owner of the database)")
     watch = option("--watch", "", "refresh until Ctrl-C")
+    login = option("-U --username --user user", "ROLE", "as this role; with its password, if that is declared")
     age = value("age_ms" if on.is_local else "kubectl_age")
     return [
         on.verb(
             "psql",
             ".psql:psql",
             f"Open psql as the {'declared user' if on.is_local else 'superuser'}",
-            *(ways if on.is_local else []),
+            *([*ways, login] if on.is_local else []),
             option("--superuser", "", "as postgres, on the primary", expose_value=on.is_local),
             Argument(["passed_on"], metavar="[-- ARGUMENT...]", nargs=-1),
             exclusive=["--read-only --pooler --superuser"],

@@ -1,10 +1,12 @@
 """The terminal and the clock of a command."""
 
+import json
 import sys
 import time
 from collections import deque
 from datetime import UTC, datetime
 
+from pydantic.alias_generators import to_camel
 from rich.console import Console, RenderableType
 from rich.text import Text
 
@@ -48,6 +50,10 @@ class Person:
         """Prints a result."""
         Console(highlight=False).print(Text(shown) if isinstance(shown, str) else shown, soft_wrap=True)
 
+    def tell_json(self, shown: object) -> None:
+        """Prints a result for programs. Dataclasses get keys as in the status: `atMs`."""
+        print(json.dumps(shown, indent=2, default=_fields))
+
     def remark(self, text: str) -> None:
         """Prints something that is no result."""
         print(text, file=sys.stderr, flush=True)
@@ -77,3 +83,7 @@ class Person:
         if moment.note:
             self.remark(moment.note)
         return moment.text
+
+
+def _fields(part: object) -> dict[str, object]:
+    return {to_camel(key): value for key, value in vars(part).items()}

@@ -1,8 +1,10 @@
 """Writes requests for the operator. A lakebase stores one request, so a new one must not erase one that still waits."""
 
 import uuid
+from collections.abc import Iterator
 
 from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.plan.model import Request, RequestKind
@@ -31,41 +33,61 @@ def submit(target: Target, person: Person, request: Request) -> None:
         person.pause()
 
 
+def follow(target: Target, person: Person, request: Request) -> Iterator[tuple[ClusterStatus, bool]]:
+    """Yields the status after each pause, and whether the operator has taken up the request.
+
+    Raises: CommandFailed if a failover, `cancel` or an older command has replaced the request before that.
+    """
+    seen_at, is_taken = person.seconds(), False
+    while True:
+        status = target.read_status()
+        is_taken |= _names(status, request)
+        yield status, is_taken
+        if is_taken or target.read_request() == request:
+            seen_at = person.seconds()
+        elif person.seconds() - seen_at > LATE_SECONDS:
+            advice = f"look at `{target.command('status')}`, and try again"
+            raise CommandFailed(f"another request took the place of this one: {advice}")
+        person.pause()
+
+
 def cancel(target: Target, person: Person) -> None:
     """The verb `cancel`. Raises: CommandFailed if the operator was quicker."""
     request = _pending(target, target.read_request())
-    if request is not None and not withdraw(target, person, request):
-        raise CommandFailed(
-            f"the operator has already taken up the {request.kind.value}: see `{target.command('status')}`"
-        )
-    if request is not None and (now := target.read_request()) and target.read_status().last_request != now.id:
+    if request is None:
+        person.tell("no request is pending")
+        return
+    if not withdraw(target, person, request):
+        raise CommandFailed(f"the operator has already taken up the {request.kind}: see `{target.command('status')}`")
+    if (now := target.read_request()) and target.read_status().last_request != now.id:
         person.remark(f"the operator has not confirmed this, and may just be beginning the {request.kind.value}")
-    person.tell("no request is pending" if request is None else f"the {request.kind.value} is withdrawn")
+    person.tell(f"the {request.kind.value} is withdrawn")
 
 
 def withdraw(target: Target, person: Person, request: Request) -> bool:
-    """Replaces a request by a preview, which changes nothing. Returns False if the operator took it up all the same."""
-    preview = Request(str(uuid.uuid4()), RequestKind.PREVIEW, format_time(person.now_ms()), asked_ms=person.now_ms())
+    """Replaces a request by one that changes nothing. Returns False if the operator took it up all the same."""
+    if request.kind in (RequestKind.SWITCHOVER, RequestKind.FAILOVER):
+        # The first release knows only these kinds, and any other halts its local operator. All releases refuse a mistake.
+        void = Request(str(uuid.uuid4()), RequestKind.SWITCHOVER, mistake=f"the {request.kind.value} was withdrawn")
+    else:
+        # Unlike a switchover, a preview wakes no lakebase.
+        void = Request(str(uuid.uuid4()), RequestKind.PREVIEW, format_time(person.now_ms()), asked_ms=person.now_ms())
     deadline = person.seconds() + ANSWER_SECONDS
-    while target.read_request() == request and not target.swap_request(request, preview):
+    while target.read_request() == request and not target.swap_request(request, void):
         if person.seconds() > deadline:
             raise CommandFailed(f"the {request.kind.value} is still pending: run `{target.command('cancel')}`")
         person.pause()
     deadline = person.seconds() + LATE_SECONDS
     while person.seconds() <= deadline:
-        status = target.read_status()
-        begun = (status.failover, status.restore, *status.failovers, *status.restores)
-        if request.id in (status.last_request, *(each.request for each in begun if each)):
+        if _names(target.read_status(), request):
             return False
         person.pause()
     return True
 
 
-def replaced(target: Target) -> CommandFailed:
-    """Returns the error for a request that a failover, `cancel` or an older command has replaced."""
-    return CommandFailed(
-        f"another request took the place of this one: look at `{target.command('status')}`, and try again"
-    )
+def _names(status: ClusterStatus, request: Request) -> bool:
+    begun = (status.failover, status.restore, *status.failovers, *status.restores)
+    return request.id in (status.last_request, *(each.request for each in begun if each))
 
 
 def _pending(target: Target, request: Request | None) -> Request | None:

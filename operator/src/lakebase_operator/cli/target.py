@@ -8,6 +8,7 @@ from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.views.branches import over
 from lakebase_operator.moment import ENDED_PHASES
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.conversation import CommandFailed
@@ -119,6 +120,13 @@ class Target(Protocol):
     def list_backups(self, declared: Backup, cluster: str, *, as_json: bool) -> str:
         """Returns the list of the backups of the lakebase with this UUID."""
         ...
+
+
+def living(name: str, status: ClusterStatus) -> ClusterStatus:
+    """Returns the status. Raises: CommandFailed if it is that of an expired or refused branch."""
+    if status.phase in ENDED_PHASES:
+        raise CommandFailed(over(name, status))
+    return status
 
 
 def only_lakebase(target: Target, verb: str) -> None:

@@ -53,7 +53,8 @@ BEGIN
   -- Check relfilenode too: pg_relation_filenode is NULL for a relation being dropped, whose file may have a new owner.
   files := ARRAY(SELECT unnest(files)
                  EXCEPT SELECT unnest(ARRAY[relfilenode, pg_relation_filenode(oid)]) FROM pg_class);
-  SELECT coalesce(json_agg(json_build_object('file', orphan, 'size', pg_size_pretty(bytes)) ORDER BY orphan), '[]') INTO found
+  SELECT coalesce(json_agg(json_build_object('file', orphan, 'size', pg_size_pretty(bytes), 'bytes', bytes)
+                           ORDER BY orphan), '[]') INTO found
     FROM (SELECT orphan, sum((pg_stat_file(directory || '/' || name, true)).size)::bigint AS bytes
           FROM unnest(files) AS orphan JOIN pg_ls_dir(directory) AS name ON name ~ ('^' || orphan || '([._]|$)')
           GROUP BY orphan) AS sizes WHERE bytes > 0;
@@ -83,6 +84,7 @@ class Orphan:
     database: str
     file: int
     size: str
+    bytes: int
 
 
 def orphans(ask: Ask, *, remove: bool) -> tuple[Orphan, ...]:
@@ -90,7 +92,7 @@ def orphans(ask: Ask, *, remove: bool) -> tuple[Orphan, ...]:
     found: list[Orphan] = []
     for database in json.loads(ask("postgres", DATABASES)):
         rows = json.loads(ask(database, f"{_FIND}SELECT pg_temp.lakebase_orphans({str(remove).lower()})::text"))
-        found += [Orphan(database, row["file"], row["size"]) for row in rows]
+        found += [Orphan(database, row["file"], row["size"], row["bytes"]) for row in rows]
     return tuple(found)
 
 

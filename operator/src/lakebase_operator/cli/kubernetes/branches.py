@@ -2,12 +2,12 @@
 
 from datetime import datetime
 from http import HTTPStatus
+from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase, host_of
 from lakebase_operator.cli.kubernetes.session import Session
 from lakebase_operator.cli.target import FoundBranch
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS
@@ -21,16 +21,20 @@ from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
 class KubernetesBranches:
     """The `Branches` of one lakebase."""
 
-    def __init__(self, session: Session, lakebase: Lakebase) -> None:
-        self._session, self._person, self._lakebase = session, session.person, lakebase
-        self._api, self._namespace = lakebase.api, lakebase.namespace
+    def __init__(self, session: Session) -> None:
+        self._session, self._person, self._api, self._namespace = (
+            session,
+            session.person,
+            session.api,
+            session.namespace,
+        )
         # The operator has seen the branch's Service work on its own node only.
         self.settle_seconds = SETTLE_MS / 1000
         self._uids: dict[str, str] = {}
         """The resources as `find` saw them last, so that a newer one of the same name is not deleted in their place."""
 
     def find(self, name: str) -> FoundBranch | None:
-        found = self._get(BRANCH, name)
+        found = self._session.get(BRANCH, name)
         if found is None:
             return None
         meta, stored = metadata(found), read_status(found)
@@ -40,9 +44,9 @@ class KubernetesBranches:
 
     def create(self, branch: Branch) -> None:
         name = branch.metadata.name
-        if "deletionTimestamp" in metadata(self._session.wait(self._lakebase.find_host())):
+        if (host := self._session.get(LAKEBASE, branch.spec.cluster)) is None or "deletionTimestamp" in metadata(host):
             raise CommandFailed(f"{branch.spec.cluster} is being deleted, and its branches go with it")
-        if self._get(LAKEBASE, name) is not None:
+        if self._session.get(LAKEBASE, name) is not None:
             raise CommandFailed(f"{name} is the name of a lakebase in namespace {self._namespace}: choose another name")
         document = branch.model_dump(mode="json", by_alias=True, exclude_unset=True)
         try:
@@ -58,7 +62,7 @@ class KubernetesBranches:
             raise
 
     def set_expiry(self, name: str, expires_after_ms: int | None) -> None:
-        if (found := self._get(BRANCH, name)) is not None:
+        if (found := self._session.get(BRANCH, name)) is not None:
             warn_if_managed(found, "spec.expiresAfter")
         changes: Object = {"spec": {"expiresAfter": expires_after_ms and format_duration(expires_after_ms)}}
         self._session.wait(self._api.merge(BRANCH, self._namespace, name, changes))
@@ -66,7 +70,7 @@ class KubernetesBranches:
     def delete(self, name: str, seconds: float) -> None:
         uid, deadline = self._uids[name], self._person.seconds() + seconds
         self._session.wait(self._api.delete(BRANCH, self._namespace, name, uid))
-        while (found := self._get(BRANCH, name)) is not None and metadata(found)["uid"] == uid:
+        while (found := self._session.get(BRANCH, name)) is not None and metadata(found)["uid"] == uid:
             if self._person.seconds() > deadline:
                 raise CommandFailed(f"branch {name} is marked for deletion, but is still there: does the operator run?")
             self._person.progress(f"removing the members of {name}")
@@ -76,5 +80,7 @@ class KubernetesBranches:
         where = f"Service {naming.read_write(name)}, login in Secret {naming.application(name)}"
         return f"{where}; `{self._session.command('psql', name)}`"
 
-    def _get(self, kind: str, name: str) -> Object | None:
-        return self._session.wait(self._api.get(kind, self._namespace, name))
+
+def host_of(branch: Object) -> str:
+    """Returns a Branch's `spec.cluster`, without validating the rest of its manifest."""
+    return cast("dict[str, str]", branch["spec"])["cluster"]

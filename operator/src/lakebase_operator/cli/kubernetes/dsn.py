@@ -4,7 +4,7 @@ import base64
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.login import Login
@@ -13,15 +13,15 @@ from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
 
 
-async def dsn(lakebase: Lakebase, *, read_only: bool, pooler: bool, user: str | None, as_json: bool) -> None:
+def dsn(lakebase: KubernetesTarget, *, read_only: bool, pooler: bool, user: str | None, as_json: bool) -> None:
     """Raises: CommandFailed, NoPassword, ApiFailed."""
-    await lakebase.status()
-    name, spec = lakebase.name, (await lakebase.manifest()).spec
+    lakebase.read_status()
+    name, spec = lakebase.name, lakebase.declared_spec()
     if pooler and spec.pooler is None:
         raise CommandFailed(f"{name} has no pooler")
     found = find_user(spec, user, is_branch=lakebase.is_branch)
     secret = found.secret or (naming.superuser if found.is_superuser else naming.application)(name)
-    stored = await lakebase.api.get("Secret", lakebase.namespace, secret)
+    stored = lakebase.session.get("Secret", secret)
     if stored is None:
         raise CommandFailed(f"{found.name} has no password yet: there is no Secret {secret}")
     encoded = cast("dict[str, str]", stored.get("data") or {}).get("password", "")

@@ -1,13 +1,11 @@
 """`kubectl lakebase export`: copies a lakebase, current or as of an earlier time, to a volume that a new lakebase can import."""
 
-import asyncio
-import time
+from time import monotonic, sleep
 from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.kubectl import follow
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
-from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.verbs.history import refuse_left_time
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import ApiFailed
@@ -26,33 +24,33 @@ _API_OUTAGE_SECONDS = 120.0
 """How long the API server may be unreachable: an export that takes hours must survive a restart of the API server."""
 
 
-async def export(lakebase: Lakebase, *, claim: str, size: int | None, at: str) -> None:
+def export(lakebase: KubernetesTarget, *, claim: str, size: int | None, at: str) -> None:
     """Runs the export pod to completion, and always deletes it. An interrupted pod removes its partial output."""
-    at = Person(_POLL_SECONDS).moment("--at", at) if at else ""
-    wanted = await _pod(lakebase, claim, at)
+    at = lakebase.session.person.moment("--at", at) if at else ""
+    wanted = _pod(lakebase, claim, at)
     name = str(metadata(wanted)["name"])
-    if await lakebase.api.get("Pod", lakebase.namespace, name) is not None:
+    if lakebase.session.get("Pod", name) is not None:
         raise CommandFailed(f"another export runs, or its command was killed: wait, or `kubectl delete pod {name}`")
-    await _ensure_claim(lakebase, claim, size or 0)
-    made = await lakebase.api.create(wanted)
+    _ensure_claim(lakebase, claim, size or 0)
+    made = lakebase.session.wait(lakebase.session.api.create(wanted))
     try:
-        await _run(lakebase, name)
+        _run(lakebase, name)
     finally:
-        await lakebase.api.delete("Pod", lakebase.namespace, name, str(metadata(made)["uid"]))
+        lakebase.session.wait(lakebase.session.api.delete("Pod", lakebase.namespace, name, str(metadata(made)["uid"])))
     print(f"the copy is on volume claim {claim}. A new lakebase imports it if its manifest says")
     print(f"  bootstrap: {{import: {{from: {{volumeClaim: {{claimName: {claim}, path: {DIRECTORY}}}}}}}}}")
 
 
-async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
+def _pod(lakebase: KubernetesTarget, claim: str, at: str) -> Object:
     """Returns the export pod's definition. Raises: CommandFailed if the lakebase has no data or no page server to read from."""
-    found, cluster, status = await lakebase.find(), await lakebase.manifest(), await lakebase.status()
+    found, cluster, status = lakebase.find(), lakebase.manifest(), lakebase.read_status()
     if status.identity is None or not status.shards:
         raise CommandFailed(f"{lakebase.name} has no data yet")
     if at:
         refuse_left_time(status, at)
     shards = [grant.shard for grant in status.serving_shards]
     server = naming.page_server(lakebase.name, shards[0])
-    pod = await lakebase.api.get("Pod", lakebase.namespace, server)
+    pod = lakebase.session.get("Pod", server)
     if pod is None:
         raise CommandFailed(
             f"page server {server} has no pod, and copies are read from there: `kubectl lakebase status` says why"
@@ -64,28 +62,28 @@ async def _pod(lakebase: Lakebase, claim: str, at: str) -> Object:
     return export_pod(cluster, owner_of(found), status.identity, shards, Defaults(image, user=user), claim, at)
 
 
-async def _ensure_claim(lakebase: Lakebase, claim: str, size_bytes: int) -> None:
+def _ensure_claim(lakebase: KubernetesTarget, claim: str, size_bytes: int) -> None:
     """Creates a volume claim of `size_bytes`; with 0, checks that the claim exists and belongs to no lakebase."""
     if size_bytes:
         try:
-            await lakebase.api.create(new_claim(claim, lakebase.namespace, size_bytes))
+            lakebase.session.wait(lakebase.session.api.create(new_claim(claim, lakebase.namespace, size_bytes)))
         except ApiFailed as error:
             if not error.is_conflict:
                 raise
             raise CommandFailed(f"there is a volume claim {claim}: leave --size out to have the copy there") from error
         return
-    found = await lakebase.api.get("PersistentVolumeClaim", lakebase.namespace, claim)
+    found = lakebase.session.get("PersistentVolumeClaim", claim)
     if found is None:
         raise CommandFailed(f"there is no volume claim {claim}: --size makes one, with room for the whole database")
     if owner_key(labels(found)):
         raise CommandFailed(f"volume claim {claim} belongs to a lakebase: name another one")
 
 
-async def _run(lakebase: Lakebase, name: str) -> None:
+def _run(lakebase: KubernetesTarget, name: str) -> None:
     """Streams the pod's log until the pod succeeds. Raises: CommandFailed."""
-    deadline, logged_until = time.monotonic() + _START_SECONDS, ""
+    deadline, logged_until = monotonic() + _START_SECONDS, ""
     while True:
-        pod, now = await _find(lakebase, name), lakebase.api.now()
+        pod, now = _find(lakebase, name), lakebase.session.api.now()
         if pod is None:
             raise CommandFailed(f"pod {name} was deleted")
         process, state = process_of(pod, now), cast("dict[str, Object]", container_of(pod).get("state") or {})
@@ -97,30 +95,23 @@ async def _run(lakebase: Lakebase, name: str) -> None:
             raise CommandFailed(f"the node of pod {name} does not answer")
         if "running" in state or "terminated" in state:
             # After a lost connection, the log resumes where it broke off.
-            await follow(
-                [
-                    "logs",
-                    "--namespace",
-                    lakebase.namespace,
-                    name,
-                    *([f"--since-time={logged_until}"] if logged_until else []),
-                ]
-            )
-            logged_until = lakebase.api.now().isoformat()
-        elif time.monotonic() > deadline:
+            since = [f"--since-time={logged_until}"] if logged_until else []
+            follow(["logs", "--namespace", lakebase.namespace, name, *since])
+            logged_until = lakebase.session.api.now().isoformat()
+        elif monotonic() > deadline:
             raise CommandFailed(
                 f"pod {name} did not start within {_START_SECONDS:g} s: {process.trouble or 'no reason was reported'}"
             )
-        await asyncio.sleep(_POLL_SECONDS)
+        sleep(_POLL_SECONDS)
 
 
-async def _find(lakebase: Lakebase, name: str) -> Object | None:
+def _find(lakebase: KubernetesTarget, name: str) -> Object | None:
     """Returns the pod, or None. Raises: ApiFailed, at once for a client error, else after retrying for `_API_OUTAGE_SECONDS`."""
-    deadline = time.monotonic() + _API_OUTAGE_SECONDS
+    deadline = monotonic() + _API_OUTAGE_SECONDS
     while True:
         try:
-            return await lakebase.api.get("Pod", lakebase.namespace, name)
+            return lakebase.session.get("Pod", name)
         except ApiFailed as error:
-            if 0 < error.status < 500 or time.monotonic() > deadline:
+            if 0 < error.status < 500 or monotonic() > deadline:
                 raise
-        await asyncio.sleep(_POLL_SECONDS)
+        sleep(_POLL_SECONDS)

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
 
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
+from lakebase_operator.cli.kubernetes.kubectl import inside
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.history.servers import OLD_RELEASE, Json, Servers
@@ -21,14 +21,14 @@ _LINE_BYTES_MAX = 16 << 20
 
 
 @asynccontextmanager
-async def page_servers(lakebase: Lakebase, status: ClusterStatus) -> AsyncGenerator[Servers]:
+async def page_servers(namespace: str, name: str, status: ClusterStatus) -> AsyncGenerator[Servers]:
     """Yields the connection to the page servers of a lakebase or a branch."""
     relays: dict[str, Process] = {}
 
     async def post(pod: str, questions: list[Json]) -> list[Json]:
         try:
             if pod not in relays:
-                relays[pod] = await _start_relay(lakebase.namespace, pod)
+                relays[pod] = await _start_relay(namespace, pod)
             return await asyncio.wait_for(_exchange(relays[pod], questions), _ANSWER_SECONDS)
         except TimeoutError:
             raise CallFailed(CallProblem.TIMEOUT, f"{pod}: no answer within {_ANSWER_SECONDS:g} s") from None
@@ -36,14 +36,14 @@ async def page_servers(lakebase: Lakebase, status: ClusterStatus) -> AsyncGenera
             raise CallFailed(CallProblem.OTHER, f"{pod}: {error}") from error
 
     try:
-        yield Servers(lakebase.name, status, post)
+        yield Servers(name, status, post)
     finally:
         await asyncio.gather(*map(_end, relays.values()))
 
 
 async def _start_relay(namespace: str, pod: str) -> Process:
     place = PodSite("").place(pod, Role.PAGE_SERVER)
-    words = ["exec", "--stdin", "--namespace", namespace, "--container", Role.PAGE_SERVER.value, pod, "--"]
+    words = inside(namespace, pod, Role.PAGE_SERVER, "--stdin")
     words += ["lakebase", "history-relay", place.host, str(place.ports[Port.ADMIN])]
     words += [place.authority, place.certificate, place.key]
     return await asyncio.create_subprocess_exec(

@@ -1,40 +1,34 @@
-"""Runs `kubectl` for the things it already does well: exec sessions and logs."""
+"""Runs `kubectl` for the things it already does well: exec sessions and logs. Raises CommandFailed if it is missing."""
 
-import asyncio
 import os
-import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired, run
 from typing import NoReturn
 
 from lakebase_operator.platform.conversation import CommandFailed
 
-_MISSING = "kubectl is not on PATH"
 _REASON_CHARACTERS = 300
 
 
+def inside(namespace: str, pod: str, role: str, *options: str) -> list[str]:
+    """Returns the arguments before a command that is to run in a member's own container."""
+    return ["exec", *options, "--namespace", namespace, pod, "--container", role, "--"]
+
+
 def become(arguments: Sequence[str]) -> NoReturn:
-    """Replaces this process with kubectl. Raises: CommandFailed if kubectl is missing."""
-    try:
+    """Replaces this process with kubectl."""
+    with _found():
         os.execvp("kubectl", ["kubectl", *arguments])
-    except FileNotFoundError as error:
-        raise CommandFailed(_MISSING) from error
 
 
 def read(arguments: Sequence[str], seconds: float) -> str:
     """Returns kubectl's output. Raises: CommandFailed on a timeout, or with kubectl's error message."""
+    command = ["kubectl", *arguments]
     try:
-        result = subprocess.run(
-            ["kubectl", *arguments],
-            capture_output=True,
-            stdin=subprocess.DEVNULL,
-            text=True,
-            errors="replace",
-            check=False,
-            timeout=seconds,
-        )
-    except FileNotFoundError as error:
-        raise CommandFailed(_MISSING) from error
-    except subprocess.TimeoutExpired as error:
+        with _found():
+            result = run(command, capture_output=True, stdin=DEVNULL, errors="replace", check=False, timeout=seconds)
+    except TimeoutExpired as error:
         raise CommandFailed(f"kubectl {arguments[0]}: no answer within {seconds:g} s") from error
     if result.returncode != 0:
         # Keep more than the last line, which after `kubectl exec` gives only the exit code.
@@ -42,27 +36,23 @@ def read(arguments: Sequence[str], seconds: float) -> str:
     return result.stdout
 
 
-async def follow(arguments: Sequence[str]) -> None:
-    """Runs kubectl with `--follow` on this terminal, ignoring its exit status. Raises: CommandFailed if kubectl is missing."""
-    try:
-        process = await asyncio.create_subprocess_exec("kubectl", *arguments, "--follow")
-    except FileNotFoundError as error:
-        raise CommandFailed(_MISSING) from error
-    try:
-        await process.wait()
-    finally:
-        if process.returncode is None:
-            process.kill()
+def follow(arguments: Sequence[str]) -> None:
+    """Runs kubectl with `--follow` on this terminal, ignoring its exit status."""
+    with _found():
+        run(["kubectl", *arguments, "--follow"], check=False)
 
 
 def read_lines(arguments: Sequence[str]) -> Iterator[str]:
     """Returns the lines that kubectl prints, as they come; its errors go to the terminal. Raises: CommandFailed."""
-    command = ["kubectl", *arguments]
-    try:
-        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, errors="replace") as process:
-            assert process.stdout is not None, "it was asked for"
-            yield from process.stdout
-    except FileNotFoundError as error:
-        raise CommandFailed(_MISSING) from error
+    with _found(), Popen(["kubectl", *arguments], stdout=PIPE, errors="replace") as process:
+        yield from process.stdout or ()
     if process.returncode != 0:
         raise CommandFailed(f"kubectl {arguments[0]} ended with status {process.returncode}")
+
+
+@contextmanager
+def _found() -> Generator[None]:
+    try:
+        yield
+    except FileNotFoundError as error:
+        raise CommandFailed("kubectl is not on PATH") from error

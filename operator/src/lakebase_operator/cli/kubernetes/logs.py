@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 
 from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.kubectl import read_lines
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.platform import StatusUnreadable
 
 LINES_MAX = 10_000
@@ -17,27 +17,21 @@ _STREAMS_MAX = 512
 _LINE = re.compile(r"\[pod/([^/]+)/[^\]]*\] (\S+) ?(.*)", re.DOTALL)
 
 
-async def logs(lakebase: Lakebase, *, member: str, since: str | None, follow: bool) -> None:
+def logs(lakebase: KubernetesTarget, *, member: str, since: str | None, follow: bool) -> None:
     """Prints the logs in time order. With --follow, prints lines as they arrive from the pods that exist at the start."""
-    await lakebase.find()
     if lakebase.is_branch:
         # An expired or refused branch has no pods, and kubectl would not say why.
         with suppress(StatusUnreadable):
-            await lakebase.status()
-    lines = read_lines(command(lakebase.namespace, lakebase.selector, member, since, follow))
+            lakebase.read_status()
+    selector = lakebase.selector + (f",{naming.LABEL_MEMBER}={member}" if member else "")
+    words = ["logs", "--namespace", lakebase.namespace, "--selector", selector]
+    words += ["--prefix", "--timestamps", "--ignore-errors", *(["--since", since] if since else [])]
+    if follow:
+        words += ["--follow", "--max-log-requests", str(_STREAMS_MAX)]
+    # Without --tail, following starts with each member's last lines.
+    lines = read_lines(words if follow and not since else [*words, "--tail", str(LINES_MAX)])
     for line in map(_shown, lines) if follow else merged(lines):
         print(line, flush=follow)
-
-
-def command(namespace: str, owner: str, member: str, since: str | None, follow: bool) -> list[str]:
-    """Returns kubectl's arguments. owner: a label selector. Following without `since` starts with each member's last lines."""
-    selector = f"{owner},{naming.LABEL_MEMBER}={member}" if member else owner
-    found = ["logs", "--namespace", namespace, "--selector", selector, "--prefix", "--timestamps", "--ignore-errors"]
-    if since:
-        found += ["--since", since]
-    if follow:
-        found += ["--follow", "--max-log-requests", str(_STREAMS_MAX)]
-    return found if follow and not since else [*found, "--tail", str(LINES_MAX)]
 
 
 def merged(lines: Iterable[str]) -> list[str]:

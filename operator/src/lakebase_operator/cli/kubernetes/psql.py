@@ -1,31 +1,29 @@
 """`kubectl lakebase psql`: a superuser session on the primary."""
 
-import asyncio
 import sys
 import time
 from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli.kubernetes.kubectl import become, read
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
+from lakebase_operator.cli.kubernetes.kubectl import become, inside, read
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.resources.kubernetes.site import DATA, POSTGRES_BIN
 from lakebase_operator.resources.site import Role
 
 _WAKE_SECONDS = 40
 """Longer than a door holds a client."""
-_POLL_SECONDS = 0.2
 
 
-async def psql(lakebase: Lakebase, *, passed_on: tuple[str, ...]) -> None:
+def psql(lakebase: KubernetesTarget, *, passed_on: tuple[str, ...]) -> None:
     """Replaces this process with `kubectl exec`. psql uses the pod's Unix socket, so it needs no password."""
-    status = await lakebase.status()
-    primary = await _wake(lakebase, status) if status.is_asleep or status.is_waking else status.primary
+    status = lakebase.read_status()
+    primary = _wake(lakebase, status) if status.is_asleep or status.is_waking else status.primary
     if not primary:
         raise CommandFailed("there is no primary")
     # Read the spec without validation: an unrelated mistake in the manifest must not lock the user out.
-    bootstrap = cast("dict[str, dict[str, dict[str, str]]]", (await lakebase.find_host())["spec"])["bootstrap"]
+    bootstrap = cast("dict[str, dict[str, dict[str, str]]]", lakebase.find_host()["spec"])["bootstrap"]
     declared = bootstrap.get("initdb") or bootstrap.get("import") or {}
     terminal = ["--stdin", *(["--tty"] if sys.stdin.isatty() else [])]
     command = ["psql", "--host", f"{DATA}/run", "--username", "postgres"]
@@ -33,18 +31,20 @@ async def psql(lakebase: Lakebase, *, passed_on: tuple[str, ...]) -> None:
     become(["exec", "--namespace", lakebase.namespace, *terminal, primary, "--", *command, *passed_on])
 
 
-async def _wake(lakebase: Lakebase, status: ClusterStatus) -> str:
+def _wake(lakebase: KubernetesTarget, status: ClusterStatus) -> str:
     """Connects to the door from a page server's pod, and returns the woken primary. Raises: CommandFailed, ApiFailed."""
     deadline = time.monotonic() + _WAKE_SECONDS
     server = naming.page_server(lakebase.name, status.shards[0].shard)
-    inside = ["exec", "--namespace", lakebase.namespace, server, "--container", Role.PAGE_SERVER.value, "--"]
     knock = [f"{POSTGRES_BIN}/pg_isready", "--host", naming.read_write(lakebase.name), "--username", "postgres"]
     try:
-        await asyncio.to_thread(read, [*inside, *knock, "--timeout", str(_WAKE_SECONDS)], _WAKE_SECONDS)
+        read(
+            [*inside(lakebase.namespace, server, Role.PAGE_SERVER), *knock, "--timeout", str(_WAKE_SECONDS)],
+            _WAKE_SECONDS,
+        )
     except CommandFailed as error:
-        raise CommandFailed(f"it does not wake: {'; '.join((await lakebase.status()).waiting) or error}") from error
-    while not (status := await lakebase.status()).primary:
+        raise CommandFailed(f"it does not wake: {'; '.join(lakebase.read_status().waiting) or error}") from error
+    while not (status := lakebase.read_status()).primary:
         if time.monotonic() > deadline:
             raise CommandFailed(f"it does not wake: {'; '.join(status.waiting) or 'does the operator run?'}")
-        await asyncio.sleep(_POLL_SECONDS)
+        lakebase.session.person.pause()
     return status.primary

@@ -8,7 +8,7 @@ from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
 from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ShardGrant
 from lakebase_operator.cli.kubernetes.documents import as_yaml
-from lakebase_operator.plan.model import EnsureMember, Observed, StoreAnswer, Stored
+from lakebase_operator.plan.model import EnsureMember, Observed, Plan, StoreAnswer, Stored
 from lakebase_operator.plan.operations.reshard.phases import even_ranges
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.conversation import CommandFailed
@@ -71,7 +71,7 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
         found.append(backup_pod(spec, owner, spec.backup, status.identity.cluster, "first", defaults))
         if spec.backup.prove is not Prove.NEVER:
             found.append(proof_pod(spec, owner, spec.backup, status.identity.cluster, "first", (1, 1), defaults))
-    for step in plan(_active(cluster), _observed(cluster, Stored(status, "1"))).steps:
+    for step in _plan(cluster, Stored(status, "1")).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)
     for manifest in _doors(cluster, status):
@@ -91,7 +91,7 @@ def _doors(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:
 
 def _granted(cluster: LakebaseCluster) -> ClusterStatus:
     """Returns a status from which the planner starts all members: its first grants, plus made-up shards and disk ids."""
-    begun = plan(_active(cluster), _observed(cluster, None)).status
+    begun = _plan(cluster, None).status
     ranges = even_ranges(cluster.spec.page_servers.first_shards)
     shards = tuple(ShardGrant(shard=n, begin=begin, end=end, generation=1) for n, (begin, end) in enumerate(ranges))
     safekeepers = tuple(
@@ -101,15 +101,11 @@ def _granted(cluster: LakebaseCluster) -> ClusterStatus:
     return begun.model_copy(update={**complete, "bootstrap": Bootstrap(log_created=True)})
 
 
-def _active(cluster: LakebaseCluster) -> LakebaseCluster:
-    """Clears `spec.paused`, because the planner creates nothing for a paused lakebase."""
-    return cluster.model_copy(update={"spec": cluster.spec.model_copy(update={"paused": False})})
-
-
-def _observed(cluster: LakebaseCluster, stored: Stored | None) -> Observed:
-    site = PodSite(cluster.spec.object_storage.url)
-    name = cluster.metadata.name
-    return Observed(name, generation=1, site=site, stored=stored, store=StoreAnswer.ABSENT, fresh_ids=_IDS[1:-8])
+def _plan(cluster: LakebaseCluster, stored: Stored | None) -> Plan:
+    """Ignores `spec.paused`, because the planner creates nothing for a paused lakebase."""
+    active = cluster.model_copy(update={"spec": cluster.spec.model_copy(update={"paused": False})})
+    name, site = cluster.metadata.name, PodSite(cluster.spec.object_storage.url)
+    return plan(active, Observed(name, 1, site, stored, store=StoreAnswer.ABSENT, fresh_ids=_IDS[1:-8]))
 
 
 def _member(cluster: LakebaseCluster, owner: Owner, manifest: Manifest, defaults: Defaults) -> list[Object]:

@@ -1,20 +1,21 @@
 """`kubectl lakebase report`: collects diagnostics into one redacted zip file that can be given to support."""
 
-import asyncio
 import zipfile
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.cli.kubernetes.branches import host_of
 from lakebase_operator.cli.kubernetes.documents import as_yaml
-from lakebase_operator.cli.kubernetes.kubectl import read
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase, host_of
+from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.logs import LINES_MAX
 from lakebase_operator.cli.kubernetes.redaction import Redaction
 from lakebase_operator.cli.kubernetes.status import as_text
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import KINDS, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import labels, metadata
@@ -59,11 +60,11 @@ class Findings:
     """What could not be collected, and why."""
 
 
-async def report(lakebase: Lakebase, *, output: Path | None) -> None:
+def report(lakebase: KubernetesTarget, *, output: Path | None) -> None:
     """Writes the report, even if some parts could not be collected."""
-    found = await lakebase.find()
+    found = lakebase.find()
     path: Path = output or Path(f"{lakebase.name}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}.zip")
-    findings = await _collect(lakebase, found)
+    findings = _collect(lakebase, found)
     try:
         write(path, findings)
     except OSError as error:
@@ -99,56 +100,50 @@ def named_secrets(found: Object) -> list[str]:
     return sorted(names)
 
 
-async def _collect(lakebase: Lakebase, found: Object) -> Findings:
+def _collect(lakebase: KubernetesTarget, found: Object) -> Findings:
     findings = Findings(documents={"lakebase.yaml": [found]}, texts={"status.txt": as_text(found)})
     selector = lakebase.selector
     for kind in _OWNED:
-        findings.documents[f"resources/{KINDS[kind].plural}.yaml"] = await _list(
-            lakebase, kind, lakebase.namespace, selector, findings
-        )
-    findings.secrets = await _list(lakebase, "Secret", lakebase.namespace, selector, findings)
+        findings.documents[f"resources/{KINDS[kind].plural}.yaml"] = _list(lakebase, kind, selector, findings)
+    findings.secrets = _list(lakebase, "Secret", selector, findings)
     if lakebase.is_branch:
-        hosts = findings.documents["host.yaml"] = await _get(lakebase, LAKEBASE, lakebase.host_name, findings)
+        hosts = findings.documents["host.yaml"] = _get(lakebase, LAKEBASE, lakebase.host_name, findings)
         # The branch's pods and logs may repeat what the Secrets of its lakebase hold.
         of_host = f"{naming.LABEL_CLUSTER}={lakebase.host_name}"
-        findings.secrets += await _list(lakebase, "Secret", lakebase.namespace, of_host, findings)
+        findings.secrets += _list(lakebase, "Secret", of_host, findings)
     else:
         hosts = [found]
-        await _collect_branches(lakebase, findings)
+        _collect_branches(lakebase, findings)
     for name in named_secrets(hosts[0]) if hosts else ():
-        findings.secrets += await _get(lakebase, "Secret", name, findings)
-    events = await _list(lakebase, "Event", lakebase.namespace, "", findings)
+        findings.secrets += _get(lakebase, "Secret", name, findings)
+    events = _list(lakebase, "Event", "", findings)
     findings.documents["events.yaml"] = [event for event in events if _is_about(event, lakebase.name)]
-    operators = await _list(lakebase, "Pod", "", f"app.kubernetes.io/name={naming.MANAGER}", findings)
+    operators = _list(lakebase, "Pod", f"app.kubernetes.io/name={naming.MANAGER}", findings, anywhere=True)
     findings.documents["operator.yaml"] = operators
-    await _collect_from_pods(findings, [*findings.documents["resources/pods.yaml"], *operators])
+    _collect_from_pods(findings, [*findings.documents["resources/pods.yaml"], *operators])
     return findings
 
 
-async def _collect_branches(lakebase: Lakebase, findings: Findings) -> None:
+def _collect_branches(lakebase: KubernetesTarget, findings: Findings) -> None:
     """Adds a lakebase's Branch resources and their pods. The logs of those pods are in the report of each branch."""
-    listed = await _list(lakebase, BRANCH, lakebase.namespace, "", findings)
+    listed = _list(lakebase, BRANCH, "", findings)
     if branches := [branch for branch in listed if host_of(branch) == lakebase.name]:
         selector = f"{naming.LABEL_BRANCH_OF}={lakebase.name}"
         findings.documents["branches.yaml"] = branches
-        findings.documents["branch-pods.yaml"] = await _list(lakebase, "Pod", lakebase.namespace, selector, findings)
-        findings.secrets += await _list(lakebase, "Secret", lakebase.namespace, selector, findings)
+        findings.documents["branch-pods.yaml"] = _list(lakebase, "Pod", selector, findings)
+        findings.secrets += _list(lakebase, "Secret", selector, findings)
 
 
-async def _collect_from_pods(findings: Findings, pods: Sequence[Object]) -> None:
-    at_once = asyncio.Semaphore(_CALLS_MAX)
+def _collect_from_pods(findings: Findings, pods: Sequence[Object]) -> None:
+    def ask(file: str) -> None:
+        try:
+            findings.texts[file] = read(calls[file], _CALL_SECONDS)
+        except CommandFailed as error:
+            findings.missing.append(f"{file}: {error}")
 
-    async def ask(file: str, call: Sequence[str]) -> None:
-        async with at_once:
-            try:
-                findings.texts[file] = await asyncio.to_thread(read, call, _CALL_SECONDS)
-            except CommandFailed as error:
-                findings.missing.append(f"{file}: {error}")
-
-    async with asyncio.TaskGroup() as tasks:
-        for pod in pods:
-            for file, call in _kubectl_calls(pod).items():
-                tasks.create_task(ask(file, call))
+    calls = {file: call for pod in pods for file, call in _kubectl_calls(pod).items()}
+    with ThreadPoolExecutor(_CALLS_MAX) as threads:
+        list(threads.map(ask, calls))
 
 
 def _kubectl_calls(pod: Object) -> dict[str, list[str]]:
@@ -161,18 +156,28 @@ def _kubectl_calls(pod: Object) -> dict[str, list[str]]:
         found[f"logs/{name}.before.log"] = [*log, "--previous"]
     role = labels(pod).get(naming.LABEL_ROLE, "")
     if role in set(Role):
-        inside = f"exec --namespace {namespace} {name} --container {role} -- sh -ceu".split()
         # The admin port of a pooler or a door answers only the operator.
         if role in ENGINE_ROLES:
-            found[f"members/{name}.json"] = [*inside, _STATUS_SCRIPT, "ask", role, name]
+            found[f"members/{name}.json"] = [
+                *inside(namespace, name, role),
+                "sh",
+                "-ceu",
+                _STATUS_SCRIPT,
+                "ask",
+                role,
+                name,
+            ]
         port = f"/api/v1/namespaces/{namespace}/pods/{name}:{PORTS[Port.METRICS]}"
         found[f"metrics/{name}.txt"] = ["get", "--raw", f"{port}/proxy/metrics"]
     return found
 
 
-async def _list(lakebase: Lakebase, kind: str, namespace: str, selector: str, findings: Findings) -> list[Object]:
+def _list(
+    target: KubernetesTarget, kind: str, selector: str, findings: Findings, *, anywhere: bool = False
+) -> list[Object]:
+    namespace = "" if anywhere else target.namespace
     try:
-        answer = await lakebase.api.list(kind, namespace, selector)
+        answer = target.session.wait(target.session.api.list(kind, namespace, selector))
     except ApiFailed as error:
         findings.missing.append(f"{KINDS[kind].plural}: {error}")
         return []
@@ -181,9 +186,9 @@ async def _list(lakebase: Lakebase, kind: str, namespace: str, selector: str, fi
     return [{**of_kind, **entry} for entry in cast("list[Object]", answer["items"])]
 
 
-async def _get(lakebase: Lakebase, kind: str, name: str, findings: Findings) -> list[Object]:
+def _get(lakebase: KubernetesTarget, kind: str, name: str, findings: Findings) -> list[Object]:
     try:
-        found = await lakebase.api.get(kind, lakebase.namespace, name)
+        found = lakebase.session.get(kind, name)
     except ApiFailed as error:
         findings.missing.append(f"{kind} {name}: {error}")
         return []

@@ -10,6 +10,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.credentials import NoApiServer, find_access
+from lakebase_operator.resources.kubernetes.meta import Object
 
 Result = TypeVar("Result")
 
@@ -30,6 +31,10 @@ class Session:
     def wait(self, call: Coroutine[object, object, Result]) -> Result:
         """Runs a call to its end."""
         return self.runner.run(call)
+
+    def get(self, kind: str, name: str) -> Object | None:
+        """Returns an object of the namespace."""
+        return self.wait(self.api.get(kind, self.namespace, name))
 
     def command(self, verb: str, name: str) -> str:
         """Returns the command line for a verb on a lakebase or a branch."""

@@ -1,38 +1,36 @@
 """`kubectl lakebase status`: shows the health, the primary, and what needs attention."""
 
+import time
+
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
-from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli.kubernetes.lakebase import Lakebase
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget, status_of
 from lakebase_operator.cli.verbs.fence import refusal
 from lakebase_operator.cli.views.status import json_of, picture, show
 from lakebase_operator.moment import from_status
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.documents import read_status
 from lakebase_operator.platform.kubernetes.objects import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _TEXT_COLUMNS = 200
 
 
-async def status(lakebase: Lakebase, *, as_json: bool, watch: bool) -> int:
+def status(lakebase: KubernetesTarget, *, as_json: bool, watch: bool) -> int:
     """Prints the status and returns 0 if the lakebase is ready or asleep; with --watch, refreshes until Ctrl-C."""
-    found = await lakebase.find()
-
-    async def render() -> RenderableType:
-        return shown(await lakebase.find() if watch else found)
+    found = lakebase.find()
 
     if as_json:
-        print(json_of(_status(found)))
+        print(json_of(status_of(found)))
     else:
-        await show(Console(highlight=False), render, (ApiFailed,), watch=watch)
-    return 0 if _status(found).phase in ("Ready", "Asleep") else 1
+        console = Console(highlight=False)
+        show(console, lambda: shown(lakebase.find() if watch else found), (ApiFailed,), time.sleep, watch=watch)
+    return 0 if status_of(found).phase in ("Ready", "Asleep") else 1
 
 
 def shown(found: Object) -> RenderableType:
     """Renders a LakebaseCluster or a Branch for the terminal. Raises: StatusUnreadable."""
-    status, meta = _status(found), metadata(found)
+    status, meta = status_of(found), metadata(found)
     parts = [picture(from_status(str(meta["name"]), status))]
     if meta["generation"] not in (status.observed_generation, status.refused_generation):
         parts.append(Text("the operator has not seen the latest change of the manifest yet: does it run?"))
@@ -48,8 +46,3 @@ def as_text(found: Object) -> str:
     with console.capture() as capture:
         console.print(shown(found), soft_wrap=True)
     return capture.get()
-
-
-def _status(found: Object) -> ClusterStatus:
-    stored = read_status(found)
-    return stored.status if stored is not None else ClusterStatus()

@@ -1,16 +1,13 @@
 """The branches of a lakebase on this machine, and Branch manifests in files."""
 
-import asyncio
-import time
 from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 
 from lakebase_operator.api.branch import Branch
-from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import FoundBranch
 from lakebase_operator.cli.verbs.branch import await_ready
-from lakebase_operator.platform import CallFailed, StatusUnreadable
+from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local.branch_homes import is_deleted
 from lakebase_operator.platform.local.branches import change_branch, create_branch, delete_branch, read_branch
@@ -20,7 +17,7 @@ from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.probe import probe
+from lakebase_operator.platform.refusal import is_serving
 
 _POLL_SECONDS = 0.03
 
@@ -53,7 +50,7 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
     Raises: CommandFailed, NotReady.
     """
     branches, person = LocalBranches(directory), Person(_POLL_SECONDS)
-    deadline = time.monotonic() + seconds
+    deadline = person.seconds() + seconds
     for manifest in check_branches(directory, branches.lakebase, manifests):
         name = manifest.metadata.name
         own, found = directory.of_branch(name), branches.find(name)
@@ -66,8 +63,8 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
         branches.generations[name] = stored.manifest.metadata.generation
         try:
             # The status may be older than the last `down`.
-            while not _is_in_force(own, await_ready(branches, person, name, seconds)):
-                if time.monotonic() > deadline:
+            while await_ready(branches, person, name, seconds).not_in_force or not _is_serving(own):
+                if person.seconds() > deadline:
                     raise CommandFailed(
                         f"branch {name} is not as declared after {seconds:g} s: see {own.status_command}"
                     )
@@ -89,7 +86,7 @@ class LocalBranches:
     settle_seconds = 0.0
 
     def __init__(self, directory: Directory) -> None:
-        self._directory = directory
+        self._directory, self._person = directory, Person(_POLL_SECONDS)
         self.lakebase = directory.settings().name
         # The branches that `find` has returned last, so that `delete` spares another command's branch of the same name.
         self._uids: dict[str, str] = {}
@@ -102,20 +99,19 @@ class LocalBranches:
         if not own.home.exists() or is_deleted(own):
             return None
         try:
-            stored, status = read_branch(own), _status(own)
+            stored, written = read_branch(own), read_status(own)
         except (FileDamaged, StatusUnreadable):
             self._uids.pop(name, None)
             return FoundBranch(self.lakebase, 0, None) if own.home.exists() else None
         self._uids[name] = stored.manifest.metadata.uid
+        status = written.status if written is not None else None
         is_current = status is not None and status.observed_generation >= self.generations.get(name, 0)
         return FoundBranch(stored.manifest.spec.cluster, stored.created_ms, status if is_current else None)
 
     def create(self, branch: Branch) -> None:
-        """Declares a new branch."""
         create_branch(self._directory, branch)
 
     def set_expiry(self, name: str, expires_after_ms: int | None) -> None:
-        """Changes `spec.expiresAfter`."""
         own = self._directory.of_branch(name)
         known = read_branch(own)
         spec = known.manifest.spec.model_copy(update={"expires_after": expires_after_ms})
@@ -125,14 +121,14 @@ class LocalBranches:
         """Deletes a branch, and waits until its members, disks and ports are gone. The lakebase then removes its data."""
         own = self._directory.of_branch(name)
         delete_branch(own, self._uids.get(name, ""))
-        deadline = time.monotonic() + min(seconds, ANSWER_SECONDS)
+        deadline = self._person.seconds() + min(seconds, ANSWER_SECONDS)
         while is_deleted(own):
-            if time.monotonic() > deadline:
+            if self._person.seconds() > deadline:
                 log = self._directory.logs / "operator.log"
                 raise CommandFailed(
                     f"branch {name} is deleted, but the operator has not removed it yet: {log} says why"
                 )
-            time.sleep(_POLL_SECONDS)
+            self._person.pause()
 
     def how_to_connect(self, name: str) -> str:
         """Returns the command that opens psql, and in the last line the connection string."""
@@ -142,15 +138,5 @@ class LocalBranches:
         return f"  {own.command('psql')}\n{uri}"
 
 
-def _status(directory: Directory) -> ClusterStatus | None:
-    stored = read_status(directory)
-    return stored.status if stored is not None else None
-
-
-def _is_in_force(directory: Directory, status: ClusterStatus) -> bool:
-    if status.not_in_force:
-        return False
-    try:
-        return asyncio.run(probe(LOOPBACK, directory.endpoint(READ_WRITE)))
-    except CallFailed:
-        return False
+def _is_serving(directory: Directory) -> bool:
+    return is_serving(LOOPBACK, directory.endpoint(READ_WRITE))

@@ -4,10 +4,12 @@ import os
 import signal
 import subprocess
 import time
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import quote
 
 from lakebase_operator.cli.local.dsn import find_login
+from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
@@ -17,7 +19,15 @@ _WAKE_SECONDS = 40
 _POLL_SECONDS = 0.05
 
 
-def psql(directory: Directory, *, read_only: bool, pooler: bool, superuser: bool, passed_on: tuple[str, ...]) -> int:
+def psql(
+    directory: Directory,
+    *,
+    read_only: bool,
+    pooler: bool,
+    user: str | None,
+    superuser: bool,
+    passed_on: tuple[str, ...],
+) -> int:
     """Runs the psql of the lakebase's PostgreSQL, or else the one on PATH. Raises: NotReady, CommandFailed."""
     if is_stopped(directory):
         raise NotReady(f"nothing runs: start it with {directory.up}")
@@ -27,12 +37,20 @@ def psql(directory: Directory, *, read_only: bool, pooler: bool, superuser: bool
         raise NotReady(f"the program psql is neither in {bin_dir} nor on PATH: install PostgreSQL's client")
     # Drop PGHOSTADDR and PGSERVICE: they would lead psql to another server, whatever the options say.
     environment = {name: value for name, value in os.environ.items() if name not in ("PGHOSTADDR", "PGSERVICE")}
+    if user is not None:
+        # Of two users, psql takes the last.
+        passed_on = ("--username", user, *passed_on)
     if superuser:
         return _as_superuser(directory, program, passed_on, environment)
-    login = find_login(directory, read_only=read_only, pooler=pooler)
+    try:
+        login = find_login(directory, read_only=read_only, pooler=pooler, user=user)
+    except CommandFailed:
+        # No password is declared for the role, so psql looks for one, or asks.
+        login = replace(find_login(directory, read_only=read_only, pooler=pooler), password="")
     options = ["--host", LOOPBACK, "--port", str(login.port)]
     if login.user:
         options += ["--username", login.user, "--dbname", f"postgresql:///{quote(login.dbname, safe='')}"]
+    if login.password:
         # Every user of the machine can read a command line, but not an environment.
         environment["PGPASSWORD"] = login.password
     # Python ignores SIGPIPE, and psql would inherit that.

@@ -6,14 +6,13 @@ from dataclasses import replace
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
-from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.local.up import ui_address
 from lakebase_operator.cli.views.status import json_of, picture, show
 from lakebase_operator.moment import from_observed
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_status
+from lakebase_operator.platform.local.documents import present_status
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.local.stopped import stopped
@@ -21,21 +20,23 @@ from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port, Role
 
 _ROW_CHARACTERS = 1000
+_PASSING = (StatusUnreadable, ValueError, OSError)
+_SERVICE_PORTS = {Role.SAFEKEEPER: Port.APPEND, Role.PAGE_SERVER: Port.PAGES}
 
 
 def status(directory: Directory, *, as_json: bool, watch: bool) -> int:
     """Prints the state, once or until Ctrl-C. Returns the exit status: 1 if nothing runs."""
     has_ended = is_stopped(directory)
     if as_json:
-        stored = read_status(directory)
-        found = stored.status if stored is not None else ClusterStatus()
+        found = present_status(directory)
         print(json_of(stopped(directory, found) if has_ended else found))
     else:
-        asyncio.run(_observe(directory, watch=watch))
+        with asyncio.Runner() as runner:
+            _observe(directory, runner, watch=watch)
     return int(has_ended)
 
 
-async def _observe(directory: Directory, *, watch: bool) -> None:
+def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool) -> None:
     # Imported late: the members' clients take longer to load than `--json` takes to run.
     from lakebase_operator.platform.local.local_platform import LocalPlatform
 
@@ -46,9 +47,9 @@ async def _observe(directory: Directory, *, watch: bool) -> None:
         # Scripts parse the output by line, so rows must not wrap.
         console.width = _ROW_CHARACTERS
 
-    async def render() -> RenderableType:
+    def render() -> RenderableType:
         family.refresh()
-        observed = await platform.observe(family.manifest(directory.branch))
+        observed = runner.run(platform.observe(family.manifest(directory.branch)))
         if observed.stored is not None and is_stopped(directory):
             # Omit conditions and members: a single line below says that nothing runs.
             status = stopped(directory, observed.stored.status).model_copy(update={"conditions": ()})
@@ -62,20 +63,15 @@ async def _observe(directory: Directory, *, watch: bool) -> None:
         return Group(*parts)
 
     try:
-        await show(console, render, (StatusUnreadable, ValueError, OSError), watch=watch)
+        # The members' answers arrive during the pauses, too.
+        show(console, render, _PASSING, lambda seconds: runner.run(asyncio.sleep(seconds)), watch=watch)
     finally:
-        await platform.close()
+        runner.run(platform.close())
 
 
 def _ports(observed: Observed) -> dict[str, int]:
     """Returns the main service port of each member."""
-    wanted = {
-        Role.COMPUTE: Port.POSTGRES,
-        Role.SAFEKEEPER: Port.APPEND,
-        Role.PAGE_SERVER: Port.PAGES,
-        Role.POOLER: Port.POSTGRES,
-    }
     return {
-        name: observed.site.place(name, member.role).ports[wanted[member.role]]
+        name: observed.site.place(name, member.role).ports[_SERVICE_PORTS.get(member.role, Port.POSTGRES)]
         for name, member in observed.members.items()
     }

@@ -1,13 +1,16 @@
 """The `Target` on this machine: the files of a directory."""
 
+import json
 import subprocess
 from collections.abc import Callable, Generator
 from contextlib import AbstractAsyncContextManager, contextmanager
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TypeVar, cast
 
 from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.backup_status import LastBackup
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
@@ -15,23 +18,16 @@ from lakebase_operator.cli.local.branches import LocalBranches, apply_branches
 from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import Target
-from lakebase_operator.cli.views.branches import over
+from lakebase_operator.cli.target import Target, living
+from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.door.sockets import pinned_directory
-from lakebase_operator.moment import ENDED_PHASES
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.servers import Servers
+from lakebase_operator.platform.local import documents
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.branches import change_branch, read_branch
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import (
-    read_manifest,
-    read_primary,
-    read_request,
-    read_status,
-    swap_request,
-)
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -78,34 +74,31 @@ class LocalTarget(Target):
             raise CommandFailed(f"nothing runs: start it with {self._directory.up}")
 
     def read_status(self) -> ClusterStatus:
-        stored = read_status(self._directory)
-        if stored is not None and stored.status.phase in ENDED_PHASES:
-            raise CommandFailed(over(self.name, stored.status))
-        return stored.status if stored is not None else ClusterStatus()
+        return living(self.name, documents.present_status(self._directory))
 
     def declared_spec(self) -> ClusterSpec:
         return Family(self._directory).manifest(self._directory.branch).spec
 
     def accepted_spec(self) -> ClusterSpec:
-        return read_manifest(self._directory).spec
+        return documents.read_manifest(self._directory).spec
 
     def declare_fenced(self, is_fenced: bool) -> int:
-        return declare(self._directory, _changed(read_manifest(self._directory), fenced=is_fenced))
+        return declare(self._directory, _changed(documents.read_manifest(self._directory), fenced=is_fenced))
 
     def declare_shards(self, count: int) -> int:
         def resharded(manifest: _Manifest) -> _Manifest:
             return _changed(manifest, page_servers=manifest.spec.page_servers.model_copy(update={"shards": count}))
 
         if not self._directory.branch:
-            return declare(self._directory, resharded(read_manifest(self._directory)))
+            return declare(self._directory, resharded(documents.read_manifest(self._directory)))
         known = read_branch(self._directory)
         return change_branch(self._directory, known, resharded(known.manifest)).manifest.metadata.generation
 
     def read_request(self) -> Request | None:
-        return read_request(self._directory)
+        return documents.understood_request(self._directory)
 
     def swap_request(self, before: Request | None, request: Request) -> bool:
-        return swap_request(self._directory, before, request)
+        return documents.swap_request(self._directory, before, request)
 
     def page_servers(self) -> AbstractAsyncContextManager[Servers]:
         from lakebase_operator.platform.local.history import page_servers
@@ -131,7 +124,7 @@ class LocalTarget(Target):
         from lakebase_operator.platform.local.site import LocalSite
 
         self.read_status()
-        primary = read_primary(self._directory)
+        primary = documents.read_primary(self._directory)
         socket = LocalSite(self._directory, self._directory.settings()).socket_of(primary)
         try:
             with pinned_directory(socket) as host:
@@ -145,7 +138,16 @@ class LocalTarget(Target):
         listed = subprocess.run(command, env=job_environment(declared.to), capture_output=True, text=True, check=False)
         if listed.returncode != 0:
             raise CommandFailed(listed.stderr.strip().removeprefix("lakebase: "))
-        return listed.stdout.rstrip()
+        if not as_json:
+            return listed.stdout.rstrip()
+        return backups_json([_backup(each) for lakebase in json.loads(listed.stdout) for each in lakebase["backups"]])
+
+
+def _backup(summary: dict[str, object]) -> LastBackup:
+    """Reads an entry of the engine's list."""
+    known = {key: it for key, it in summary.items() if key in LastBackup.model_fields and it is not None}
+    created = datetime.fromisoformat(str(summary["created"]))
+    return LastBackup.model_validate(known | {"at_ms": int(created.timestamp() * 1000)})
 
 
 def _changed(manifest: _Manifest, **fields: object) -> _Manifest:

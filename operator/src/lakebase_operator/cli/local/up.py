@@ -3,7 +3,6 @@
 An interrupted first `up` removes what it created. An interrupted later `up` stops nothing and reverts nothing.
 """
 
-import asyncio
 import os
 import pwd
 import socket
@@ -22,7 +21,7 @@ from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
 from lakebase_operator.cli.views.progress import Progress
 from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX
-from lakebase_operator.platform import CallFailed, StatusUnreadable
+from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
@@ -41,7 +40,7 @@ from lakebase_operator.platform.local.directory import (
     Settings,
     is_free,
 )
-from lakebase_operator.platform.local.documents import read_manifest, read_status
+from lakebase_operator.platform.local.documents import present_status, read_manifest, read_status
 from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.engine import Engine, NotReady, find_engine
 from lakebase_operator.platform.local.files import clear, last_line, write_durably
@@ -56,7 +55,7 @@ from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
-from lakebase_operator.platform.probe import probe
+from lakebase_operator.platform.refusal import is_serving
 from lakebase_operator.resources.site import Role
 from lakebase_operator.ui.answers import PATH
 
@@ -100,9 +99,9 @@ def bring_up(
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
         drawn = RolePasswords(directory.secrets).check_missing(wish.manifest.spec)
-        if not is_new and not original_is_gone:
-            check_copy(directory, wish.manifest.spec)
         if not is_new:
+            if not original_is_gone:
+                check_copy(directory, wish.manifest.spec)
             settle(directory, port=port, original_is_gone=original_is_gone)
             settings = replace(settings, object_storage_url=directory.settings().object_storage_url)
         try:
@@ -137,11 +136,14 @@ def bring_up(
 def _failed_entries(directory: Directory) -> str:
     """Returns the errors of declared roles and databases; empty if there is none, or if none can be tried at present."""
     with suppress(StatusUnreadable):
-        stored = read_status(directory)
-        if stored is not None and not stored.status.holds("Fenced") and not stored.status.holds("Paused"):
-            failed = stored.status.reason("EntryFailed")
-            return failed.message if failed is not None else ""
+        status = present_status(directory)
+        if _follows_manifest(status) and (failed := status.reason("EntryFailed")):
+            return failed.message
     return ""
+
+
+def _follows_manifest(status: ClusterStatus) -> bool:
+    return not status.holds("Fenced") and not status.holds("Paused")
 
 
 def _settings(directory: Directory, declared: LakebaseCluster, engine: Engine, object_storage: str | None) -> Settings:
@@ -243,8 +245,7 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
 def _bootstrap(directory: Directory) -> Bootstrap:
     """Returns the bootstrap's progress; assumes that it is complete if the status is unreadable."""
     with suppress(StatusUnreadable):
-        stored = read_status(directory)
-        return stored.status.bootstrap if stored is not None else Bootstrap()
+        return present_status(directory).bootstrap
     return Bootstrap(log_created=True, declared=True)
 
 
@@ -328,16 +329,15 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
     before = daemon_starts(directory)
     # A stopped operator's status may be out of date. The new operator rewrites it when anything changes.
     old = None if daemons_run(directory) else read_status(directory)
-    may_start_at = time.monotonic()
+    may_start_at, has_ui = time.monotonic(), bool(ui_address(directory))
     while True:
         stored = read_status(directory)
         status = stored.status if stored is not None else ClusterStatus()
         # The status may predate a kill of all processes, so the endpoint is probed too.
         is_current = status.observed_generation >= generation and daemons_run(directory)
-        is_usable = status.holds("Fenced") or (_is_available(status) and _is_reachable(directory, status))
-        follows_manifest = is_usable and not (status.holds("Fenced") or status.holds("Paused"))
-        missing = _missing(directory, status) if follows_manifest else ()
-        if is_current and is_usable and not missing and _has_page(directory):
+        is_usable = status.holds("Fenced") or _is_available(directory, status)
+        missing = _missing(directory, status) if is_usable and _follows_manifest(status) else ()
+        if is_current and is_usable and not missing and (not has_ui or _is_listening(directory.ports.all()[UI])):
             return
         # Do not show what the previous generation was waiting for.
         progress.show(status if status.observed_generation >= generation else ClusterStatus())
@@ -347,26 +347,19 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         check_daemons(directory, before)
         _check_import(directory, status)
         if stored != old:
-            _check_pages(directory, status)
-        is_news = is_current and stored != old
-        if is_news:
-            _check_statements(status)
-            _check_resharding(status, is_usable=is_usable)
-        failed = status.reason("StartFails") if is_news else None
+            _check_conditions(directory, status, is_current=is_current, is_usable=is_usable)
+        failed = status.reason("StartFails") if is_current and stored != old else None
         if failed is None:
             may_start_at = time.monotonic()
         elif time.monotonic() - may_start_at >= _START_FAILS_SECONDS:
             raise NotReady(failed.message)
-        if time.monotonic() > deadline and is_current and is_usable and missing:
-            raise NotReady(
-                f"available, but not all that is declared is in force within {timeout_seconds:g} s: {'; '.join(missing)}; "
-                f"it goes on, and {directory.status_command} shows its state"
-            )
         if time.monotonic() > deadline:
+            within, see = f"within {timeout_seconds:g} s", f"{directory.status_command} shows its state"
+            if is_current and missing:
+                lacks = f"not all that is declared is in force {within}: {'; '.join(missing)}"
+                raise NotReady(f"available, but {lacks}; it goes on, and {see}")
             why = progress.waits_for or last_line(directory.logs / "operator.log")
-            raise NotReady(
-                f"not available within {timeout_seconds:g} s: {why}; {directory.status_command} shows its state"
-            )
+            raise NotReady(f"not available {within}: {why}; {see}")
         time.sleep(_POLL_SECONDS)
 
 
@@ -383,24 +376,12 @@ def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
     return tuple(missing)
 
 
-def _is_available(status: ClusterStatus) -> bool:
+def _is_available(directory: Directory, status: ClusterStatus) -> bool:
     """Whether the lakebase accepts connections and the declared user exists."""
-    return status.holds("Available") and status.bootstrap.declared
-
-
-def _is_reachable(directory: Directory, status: ClusterStatus) -> bool:
-    port = directory.ports.choose([READ_WRITE])[0]
-    if status.is_asleep:
-        return _is_listening(port)
-    try:
-        return asyncio.run(probe(LOOPBACK, port))
-    except CallFailed:
+    if not (status.holds("Available") and status.bootstrap.declared):
         return False
-
-
-def _has_page(directory: Directory) -> bool:
-    """Whether the web page's port accepts connections; True if no page is wanted."""
-    return not ui_address(directory) or _is_listening(directory.ports.choose([UI])[0])
+    port = directory.endpoint(READ_WRITE)
+    return _is_listening(port) if status.is_asleep else is_serving(LOOPBACK, port)
 
 
 def _is_listening(port: int) -> bool:
@@ -462,26 +443,16 @@ def _check_import(directory: Directory, status: ClusterStatus) -> None:
         raise _ImportFailed(f"no lakebase was made: {failure[1]}")
 
 
-def _check_pages(directory: Directory, status: ClusterStatus) -> None:
-    """Raises: NotReady if another lakebase has written to the object storage; waiting would not help."""
-    ahead = status.reason("PagesAheadOfLog")
-    if ahead is not None:
-        raise NotReady(
-            f"{ahead.message}. What it had before is not lost: {recovery_advice(directory, status.end_of_log)}"
-        )
-
-
-def _check_statements(status: ClusterStatus) -> None:
-    """Raises: NotReady if a `postInitSQL` statement fails; waiting would not help."""
-    failed = status.reason("StatementFails")
-    if failed is not None:
+def _check_conditions(directory: Directory, status: ClusterStatus, *, is_current: bool, is_usable: bool) -> None:
+    """Raises: NotReady if waiting would not help."""
+    # Another lakebase has written to the object storage.
+    if ahead := status.reason("PagesAheadOfLog"):
+        advice = recovery_advice(directory, status.end_of_log)
+        raise NotReady(f"{ahead.message}. What it had before is not lost: {advice}")
+    if is_current and (failed := status.reason("StatementFails")):
         raise NotReady(failed.message)
-
-
-def _check_resharding(status: ClusterStatus, *, is_usable: bool) -> None:
-    """Raises: NotReady if the declared number of page servers has failed; the next attempt is minutes away."""
-    failed = status.reason("ReshardingFailed")
-    if failed is not None and is_usable:
+    # The next attempt is minutes away.
+    if is_current and is_usable and (failed := status.reason("ReshardingFailed")):
         raise NotReady(f"available, but a change was given up, and is tried again later: {failed.message}")
 
 
@@ -525,21 +496,19 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
 
 def print_how_to_connect(directory: Directory) -> None:
     """Prints how to connect."""
-    stored = read_status(directory)
-    if stored is not None and stored.status.holds("Fenced"):
+    status = present_status(directory)
+    if status.holds("Fenced"):
         print(f"  fenced: nobody writes until `{invocation.command()} fence --release`")
         return
-    primary = stored.status.primary if stored is not None else "?"
     option = "" if directory.root == Path(".lakebase").resolve() else f" --dir {quote(str(directory.root))}"
-    is_asleep = stored is not None and stored.status.is_asleep
-    print("  available: asleep until a client connects" if is_asleep else f"  available: {primary} is primary")
-    for condition in stored.status.conditions if stored is not None else ():
+    print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")
+    for condition in status.conditions:
         if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):
             print(f"  {condition.reason}: {condition.message}")
-    if stored is not None and stored.status.holds("Paused"):
+    if status.holds("Paused"):
         print("  paused: other changes of the manifest are carried out when spec.paused is false")
     print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')
-    if stored is not None and stored.status.holds("Pooler"):
+    if status.holds("Pooler"):
         print(f"  through the pooler: {invocation.command()} dsn --pooler{option}")
     port = directory.ports.all().get(READ_WRITE)
     if port is not None and (refused := Passwords(directory.secrets).refused(port, directory.settings().engine.psql)):

@@ -5,7 +5,7 @@ import uuid
 from lakebase_operator.api.backup_status import BackupStatus, Runs
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
-from lakebase_operator.cli.requests import submit
+from lakebase_operator.cli.requests import LATE_SECONDS, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.views.backups import backup_text, proof_text
 from lakebase_operator.plan.model import Request, RequestKind
@@ -67,7 +67,9 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
     first = _state(lakebase, lakebase.read_status())
     before = _runs(first, kind)
     submit(lakebase, person, request)
-    heard_at = person.seconds()
+    # Even a short --timeout leaves the operator time to begin.
+    answer_by = person.seconds() + min(ANSWER_SECONDS, max(LATE_SECONDS, deadline - person.seconds()))
+    is_heard = False
     while True:
         status = lakebase.read_status()
         state = _state(lakebase, status)
@@ -80,15 +82,14 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
             if runs.problem:
                 raise CommandFailed(f"the {what} failed: {runs.problem}")
             return state
-        if runs.is_requested or runs.started_ms != before.started_ms:
-            heard_at = person.seconds()
-        if person.seconds() - heard_at > ANSWER_SECONDS:
+        is_heard |= status.last_request == request.id or runs.is_requested or runs.started_ms != before.started_ms
+        if not is_heard and person.seconds() > answer_by and withdraw(lakebase, person, request):
             raise CommandFailed(
-                "the operator has not taken up the request: does it run, or did another request replace it?"
+                "the operator has not taken up the request, which is withdrawn: does it run, or did another replace it?"
             )
         waits = status.reason("NoBackupYet")
         doing = (runs.running and runs.running.progress) or (waits and waits.message) or f"the {what} is under way"
-        if person.seconds() > deadline:
+        if is_heard and person.seconds() > deadline:
             raise CommandFailed(f"not done within --timeout, but the {what} goes on: {doing}")
         person.progress(doing)
         person.pause()

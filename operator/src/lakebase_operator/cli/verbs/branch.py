@@ -1,9 +1,7 @@
 """`branch`: lists, creates, extends and deletes branches."""
 
-import json
 import math
 import time
-from dataclasses import asdict
 from typing import TypedDict, Unpack
 
 from lakebase_operator import naming
@@ -67,13 +65,11 @@ def list_branches(target: Target, person: Person, *, as_json: bool) -> None:
     host = target.named(target.host_name)
     rows = from_status(host.name, host.read_status()).branches
     if as_json:
-        person.tell(json.dumps([asdict(row) for row in rows], indent=2))
+        person.tell_json(rows)
+    elif rows:
+        person.tell(branch_tree(rows))
     else:
-        person.tell(
-            branch_tree(rows)
-            if rows
-            else f"{host.name} has no branches: `{host.command('branch create')} NAME` makes one"
-        )
+        person.tell(f"{host.name} has no branches: `{host.command('branch create')} NAME` makes one")
 
 
 def create(target: Target, person: Person, *, name: str, timeout: float, **making: Unpack[Making]) -> None:
@@ -159,12 +155,8 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
 def _waits_for(status: ClusterStatus) -> str:
     """The trouble that keeps a branch from starting, such as a missing image; otherwise the next step."""
     trouble = (known.message for known in status.conditions if (known.type, known.status) == ("Degraded", "True"))
-    return (
-        next(trouble, "")
-        or "; ".join(status.waiting[:1])
-        or status.summary
-        or f"its phase is {status.phase or 'unknown'}"
-    )
+    reasons = (*trouble, *status.waiting, status.summary)
+    return next(filter(None, reasons), f"its phase is {status.phase or 'unknown'}")
 
 
 def _failed_statement(found: FoundBranch) -> str:
@@ -194,10 +186,8 @@ def _make(host: Target, person: Person, branch: Branch, seconds: float) -> None:
             host.branches.delete(name, seconds)
             person.remark(f"nothing is left of branch {name}")
         raise
-    origin, ready = (
-        from_status(name, status).origin,
-        f"branch {name} is ready after {person.seconds() - began_at:.1f} s",
-    )
+    origin = from_status(name, status).origin
+    ready = f"branch {name} is ready after {person.seconds() - began_at:.1f} s"
     person.tell(ready if origin is None else f"{ready}: {origin_text(origin)}")
     person.tell(host.branches.how_to_connect(name))
     time.sleep(host.branches.settle_seconds)

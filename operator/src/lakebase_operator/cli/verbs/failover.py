@@ -4,9 +4,10 @@ import uuid
 
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, FailoverRecord
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.requests import LATE_SECONDS, replaced, submit
+from lakebase_operator.cli.requests import follow, submit
 from lakebase_operator.cli.target import Target
-from lakebase_operator.cli.views.status import failovers
+from lakebase_operator.cli.views.status import finished_change
+from lakebase_operator.moment import finished
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.conversation import CommandFailed
 
@@ -29,24 +30,16 @@ def _carry_out(target: Target, person: Person, request: Request) -> None:
     target.check_running()
     before = target.read_status()
     submit(target, person, request)
-    began_at = seen_at = person.seconds()
-    is_taken = False
-    while True:
-        status = target.read_status()
-        is_taken |= request.id in (status.last_request, status.failover and status.failover.request)
+    deadline = person.seconds() + _REQUEST_SECONDS
+    for status, is_taken in follow(target, person, request):
         if record := _outcome(target, request, before, status, is_taken=is_taken):
-            break
-        if is_taken or target.read_request() == request:
-            seen_at = person.seconds()
-        elif person.seconds() - seen_at > LATE_SECONDS:
-            raise replaced(target)
-        if person.seconds() - began_at > _REQUEST_SECONDS:
+            person.tell(finished_change(finished(record)))
+            if request.kind is RequestKind.SWITCHOVER and request.to not in ("", record.to.primary):
+                person.remark(f"{request.to} failed to take over, and {record.to.primary} is the primary")
+            return
+        if person.seconds() > deadline:
             why = "; ".join(status.waiting) or "does the operator run?"
             raise CommandFailed(f"not done within {_REQUEST_SECONDS:g} s, but still asked for: {why}")
-        person.pause()
-    person.tell(failovers((record,)))
-    if request.kind is RequestKind.SWITCHOVER and request.to not in ("", record.to.primary):
-        person.remark(f"{request.to} failed to take over, and {record.to.primary} is the primary")
 
 
 def _outcome(

@@ -1,11 +1,9 @@
 """The command `history` on both platforms, and the options of `restore` and `branch` that name one of its entries."""
 
 import asyncio
-import json
 import os
 from collections.abc import Awaitable, Callable
-from dataclasses import asdict
-from typing import TypeVar
+from typing import TypeVar, cast
 
 from lakebase_operator.api.moments import Moment, Time, parse_moment
 from lakebase_operator.api.status import ClusterStatus
@@ -14,7 +12,7 @@ from lakebase_operator.cli.target import Target
 from lakebase_operator.plan.cluster.left_moments import why_time_is_left
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.deeds import LARGE_ROWS
-from lakebase_operator.platform.history.listing import list_history
+from lakebase_operator.platform.history.listing import Entry, list_history
 from lakebase_operator.platform.history.servers import Connect, Servers
 from lakebase_operator.platform.history.targets import before_transaction, restore_point
 
@@ -33,7 +31,7 @@ def history(target: Target, person: Person, *, first: str | None, last: str | No
         raise CommandFailed(f"--since: {first!r} is {where}: check the time and its zone")
     listing = _search(target.page_servers, lambda servers: list_history(servers, since, until, limit))
     if as_json:
-        person.tell(json.dumps(asdict(listing), indent=2))
+        person.tell_json({"entries": list(map(_for_json, listing.entries)), "remarks": listing.remarks})
         return
     rows = [(entry.time, entry.transaction or "-", entry.what) for entry in listing.entries]
     lines = [f"{time:23}  {xid:<11}  {what}" for time, xid, what in [("time", "transaction", "what"), *rows]]
@@ -83,6 +81,11 @@ def _search(connect: Connect, search: Callable[[Servers], Awaitable[Found]]) -> 
             return await search(servers)
 
     return asyncio.run(connected())
+
+
+def _for_json(entry: Entry) -> dict[str, object]:
+    where = {"atMs": cast("Time", parse_moment(entry.time)).unix_ms, "lsn": entry.position}
+    return {**where, "transaction": entry.transaction, "what": entry.what, "deeds": entry.deeds}
 
 
 def _bound(person: Person, option: str, typed: str | None) -> Moment | None:

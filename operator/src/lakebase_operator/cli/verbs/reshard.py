@@ -1,7 +1,5 @@
 """`reshard`: sets `spec.pageServers.shards`, and shows the progress of the change."""
 
-from dataclasses import dataclass
-
 from rich.console import Console
 
 from lakebase_operator.api.cluster import PageServers
@@ -18,49 +16,37 @@ def reshard(target: Target, person: Person, *, count: int, timeout: float) -> No
     deadline, text = person.seconds() + timeout, ""
     with Progress(Console(highlight=False)) as progress:
         for each in counts_to_declare(target.declared_spec().page_servers, target.read_status(), count):
-            wish = ShardsWish(each, target.declare_shards(each), deadline)
-            while not (text := wish.confirmation(status := target.read_status(), person.seconds())):
+            generation = target.declare_shards(each)
+            while not (text := confirmation(status := target.read_status(), generation, each)):
+                if person.seconds() > deadline:
+                    why = "; ".join(status.waiting) or "does the operator run?"
+                    raise CommandFailed(f"not done in time, but still declared: {why}")
                 progress.show(status)
                 person.pause()
     person.tell(text)
 
 
-@dataclass(frozen=True)
-class ShardsWish:
-    """A number of page servers that a command has declared."""
+def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
+    """Returns the success message once this generation's number is in force; empty until then.
 
-    count: int
-    generation: int
-    """The generation of the manifest that has the number."""
-    deadline: float
-    """When the command stops waiting, on its monotonic clock."""
-
-    def confirmation(self, status: ClusterStatus, now: float) -> str:
-        """Returns the success message once the number is in force; empty until then.
-
-        Raises: CommandFailed if waiting would not help, or has taken too long.
-        """
-        if status.refused_generation >= self.generation:
-            raise CommandFailed("declared, but the manifest has a mistake: its event ManifestRefused says which")
-        if status.observed_generation >= self.generation:
-            if status.resharding is None and len(status.shards) == self.count:
-                return f"{self.count} page servers serve" if self.count > 1 else "1 page server serves"
-            self._check(status)
-        if now > self.deadline:
-            why = "; ".join(status.waiting) or "does the operator run?"
-            raise CommandFailed(f"not done in time, but still declared: {why}")
+    Raises: CommandFailed if waiting would not help.
+    """
+    if status.refused_generation >= generation:
+        raise CommandFailed("declared, but the manifest has a mistake: its event ManifestRefused says which")
+    if status.observed_generation < generation:
         return ""
-
-    def _check(self, status: ClusterStatus) -> None:
-        last = status.last_resharding
-        if status.holds("Paused"):
-            raise CommandFailed("declared, but the lakebase is paused: set spec.paused to false")
-        if not status.declared_shards:
-            raise CommandFailed("declared, but this operator cannot change page servers: start the newer one")
-        if status.declared_shards != self.count:
-            raise CommandFailed(f"{status.declared_shards} page servers were declared meanwhile")
-        if status.resharding is None and last is not None and last.problem and last.generation >= self.generation:
-            raise CommandFailed(f"given up: {last.problem}. It is tried again later, unless you declare another number")
+    if status.resharding is None and len(status.shards) == count:
+        return f"{count} page servers serve" if count > 1 else "1 page server serves"
+    if status.holds("Paused"):
+        raise CommandFailed("declared, but the lakebase is paused: set spec.paused to false")
+    if not status.declared_shards:
+        raise CommandFailed("declared, but this operator cannot change page servers: start the newer one")
+    if status.declared_shards != count:
+        raise CommandFailed(f"{status.declared_shards} page servers were declared meanwhile")
+    last = status.last_resharding
+    if status.resharding is None and last is not None and last.problem and last.generation >= generation:
+        raise CommandFailed(f"given up: {last.problem}. It is tried again later, unless you declare another number")
+    return ""
 
 
 def counts_to_declare(declared: PageServers, status: ClusterStatus, count: int) -> list[int]:

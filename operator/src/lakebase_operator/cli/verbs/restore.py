@@ -11,7 +11,7 @@ from lakebase_operator.api.moments import Time, format_time, parse_moment
 from lakebase_operator.api.quantities import format_duration, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, Topic
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
-from lakebase_operator.cli.requests import LATE_SECONDS, replaced, submit, withdraw
+from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.moment import RESTORE_PHASES, STATE_CHARACTERS
@@ -145,21 +145,17 @@ def _await_answer(lakebase: Target, person: Person, request: Request, seconds: f
 
     Raises: CommandFailed if another request has taken its place.
     """
-    began_at, replaced_at = person.seconds(), None
-    heard_at = began_at
-    while not _mentions(status := lakebase.read_status(), request.id):
+    began_at = heard_at = person.seconds()
+    for status, _ in follow(lakebase, person, request):
         now = person.seconds()
+        if _mentions(status, request.id):
+            return status
         if waits := _waits(status):
             heard_at = now
             person.progress(waits)
-        if replaced_at is None and (stored := lakebase.read_request()) is not None and stored.id != request.id:
-            replaced_at = now
-        if replaced_at is None and (now - began_at > seconds or now - heard_at > ANSWER_SECONDS):
-            break
-        if replaced_at is not None and now - replaced_at > LATE_SECONDS:
-            raise replaced(lakebase)
-        person.pause()
-    return status
+        if now - began_at > seconds or now - heard_at > ANSWER_SECONDS:
+            return status
+    raise AssertionError("`follow` ends only with an error")
 
 
 def _await_record(
@@ -169,7 +165,10 @@ def _await_record(
     deadline, kind = person.seconds() + seconds, request.kind.value
     status = _await_answer(lakebase, person, request, seconds)
     if not _mentions(status, request.id):
-        status = _withdraw(lakebase, person, request)
+        # An operator that starts later must not restore anything unexpectedly.
+        withdraw(lakebase, person, request)
+        if not _mentions(status := lakebase.read_status(), request.id):
+            raise CommandFailed(f"the request is withdrawn: {_silence(status)}")
     while (record := next((each for each in status.restores if each.request == request.id), None)) is None:
         if status.restore_answer is not None and status.restore_answer.request == request.id:
             raise CommandFailed(f"the {kind} is refused, and nothing was changed: {status.restore_answer.problem}")
@@ -194,17 +193,6 @@ def _await_clients(lakebase: Target, person: Person, kind: str, deadline: float)
             raise CommandFailed(f"the {kind} has taken effect, but clients may not be able to connect: {why}")
         person.progress("waiting until clients reach the new primary")
         person.pause()
-    return status
-
-
-def _withdraw(lakebase: Target, person: Person, request: Request) -> ClusterStatus:
-    """Withdraws an unanswered request, so that an operator that starts later restores nothing unexpectedly.
-
-    Returns the status if the operator has taken the request after all. Raises: CommandFailed otherwise.
-    """
-    withdraw(lakebase, person, request)
-    if not _mentions(status := lakebase.read_status(), request.id):
-        raise CommandFailed(f"the request is withdrawn: {_silence(status)}")
     return status
 
 

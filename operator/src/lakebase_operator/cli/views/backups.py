@@ -1,5 +1,7 @@
 """Renders backups and proofs for a terminal; a part of `status` and `backup` on both platforms."""
 
+import json
+
 from rich.text import Text
 
 from lakebase_operator.api.backup_status import LastBackup, LastProof
@@ -7,6 +9,8 @@ from lakebase_operator.moment import Backup, Moment, Proof
 from lakebase_operator.platform.conversation import size_text, time_text
 
 _BUSY = "yellow"
+_LISTED = {"number", "at_ms", "lsn", "newest_commit", "bytes", "kept_until"}
+"""What both the status and the store know of a backup."""
 
 
 def backups(moment: Moment) -> list[Text]:
@@ -29,6 +33,11 @@ def backup_text(backup: Backup | LastBackup) -> str:
     newest = f"the commit of {backup.newest_commit}" if backup.newest_commit else f"position {backup.lsn}"
     cost = f"{size_text(backup.bytes)}, {size_text(backup.copied_bytes)} copied in {backup.took_ms / 1000:.1f} s"
     return f"backup {backup.number} of {time_text(backup.at_ms)}, up to {newest}\n  {cost}; {backup.kept} kept"
+
+
+def backups_json(listed: list[LastBackup]) -> str:
+    """Returns the output of `backup list --json`."""
+    return json.dumps([each.model_dump(include=_LISTED, by_alias=True) for each in listed], indent=2)
 
 
 def proof_text(proof: Proof | LastProof) -> str:

@@ -4,8 +4,7 @@ On a terminal this is one line, updated in place and erased at the end; otherwis
 """
 
 import time
-from types import TracebackType
-from typing import Self
+from contextlib import ExitStack
 
 from rich.console import Console
 from rich.status import Status
@@ -14,28 +13,18 @@ from rich.text import Text
 from lakebase_operator.api.status import ClusterStatus
 
 
-class Progress:
+class Progress(ExitStack):
     """A context manager that shows the progress of one command."""
 
     def __init__(self, console: Console) -> None:
         """Starts the clock."""
+        super().__init__()
         self._console = console
-        self._line = Status("", console=console) if console.is_interactive else None
+        self._line = self.enter_context(Status("", console=console)) if console.is_interactive else None
         self._began_at = time.monotonic()
         self._shown = ""
         self.waits_for = ""
         """What the operator last waited for; empty until it reports something."""
-
-    def __enter__(self) -> Self:
-        if self._line is not None:
-            self._line.start()
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        if self._line is not None:
-            self._line.stop()
 
     def show(self, status: ClusterStatus) -> None:
         """Updates the display; writes only if something has changed."""

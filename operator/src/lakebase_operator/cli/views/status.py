@@ -4,43 +4,44 @@ Shared by `lakebase-operator local status` and `kubectl lakebase status`. The la
 can poll them.
 """
 
-import asyncio
 import json
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Mapping
 
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from lakebase_operator.api.status import ClusterStatus, FailoverRecord
+from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
-from lakebase_operator.moment import Change, Member, Moment, finished
+from lakebase_operator.moment import Change, Member, Moment
+from lakebase_operator.platform.conversation import size_text
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
 _WAITING_MAX = 8
 _WATCH_SECONDS = 0.5
 
 
-async def show(
+def show(
     console: Console,
-    render: Callable[[], Awaitable[RenderableType]],
+    render: Callable[[], RenderableType],
     passing: tuple[type[Exception], ...],
+    sleep: Callable[[float], object],
     *,
     watch: bool,
 ) -> None:
     """Prints a picture once, or refreshes it until Ctrl-C. passing: the errors that do not end the watching."""
-    shown = await render()
+    shown = render()
     if not watch:
         # The terminal wraps long lines itself: a command that has a line break cannot be pasted.
         console.print(shown, soft_wrap=True)
         return
     with Live(shown, console=console, auto_refresh=False) as live:
         while True:
-            await asyncio.sleep(_WATCH_SECONDS)
+            sleep(_WATCH_SECONDS)
             try:
-                shown = await render()
+                shown = render()
             except passing as error:
                 shown = Text(f"the state cannot be read: {error}", style="bold red")
             live.update(shown, refresh=True)
@@ -77,12 +78,7 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
         parts.append(Text(f"page servers: {moment.shards_note}", style="dim"))
     if moment.change is not None:
         parts.append(_under_way(moment.change))
-    return Group(*parts, *backups(moment), *past(moment), *(_finished_change(change) for change in moment.changes))
-
-
-def failovers(records: tuple[FailoverRecord, ...]) -> RenderableType:
-    """Returns the changes of the writer, the newest first: three lines each."""
-    return Group(*(_finished_change(finished(record)) for record in records))
+    return Group(*parts, *backups(moment), *past(moment), *map(finished_change, moment.changes))
 
 
 def _headline(moment: Moment) -> Text:
@@ -108,7 +104,7 @@ def _members(members: tuple[Member, ...], ports: Mapping[str, int]) -> Table:
         if member.of_state:
             process = Text(f"{member.of_state} state", style="dim")
         port = [str(ports.get(member.name, ""))] if ports else []
-        lag = "" if member.lag_bytes is None else _bytes(member.lag_bytes)
+        lag = "" if member.lag_bytes is None else size_text(member.lag_bytes) if member.lag_bytes else "0"
         role = Text(member.role, style="bold" if member.role == "primary" else "")
         table.add_row(member.name, role, process, _state(member), member.lsn, lag, *port)
     return table
@@ -122,20 +118,13 @@ def _state(member: Member) -> Text:
     return Text(", ".join(part for part in (member.state, term or generation) if part))
 
 
-def _bytes(count: int) -> str:
-    for unit in ("B", "KiB", "MiB"):
-        if count < 1024:
-            return f"{count} {unit}" if count else "0"
-        count //= 1024
-    return f"{count} GiB"
-
-
 def _under_way(change: Change) -> Text:
     text = f"{change.cause}: {change.source or 'nobody'} -> {change.target}, term {change.term}"
     return Text(f"changing the writer, phase {change.phase}: {text}", style=_BUSY)
 
 
-def _finished_change(change: Change) -> Text:
+def finished_change(change: Change) -> Text:
+    """Renders a change of the writer that is over, in three lines."""
     lost = change.acknowledged_commits_lost
     signals = f" ({', '.join(change.signals)})" if change.signals else ""
     steps = ", ".join(f"{step.name} {step.milliseconds}" for step in change.steps)

@@ -50,6 +50,12 @@ def read_status(directory: Directory) -> Stored | None:
         raise StatusUnreadable(f"the stored status cannot be read: {error}") from error
 
 
+def present_status(directory: Directory) -> ClusterStatus:
+    """Returns the stored status, which is empty until the operator has written one. Raises: StatusUnreadable."""
+    stored = read_status(directory)
+    return stored.status if stored is not None else ClusterStatus()
+
+
 def write_status(directory: Directory, expected_version: str | None, status: ClusterStatus) -> None:
     """Replaces the status by compare-and-swap; durable on return.
 
@@ -61,12 +67,12 @@ def write_status(directory: Directory, expected_version: str | None, status: Clu
 
 def read_primary(directory: Directory) -> str:
     """Returns the primary's name. Raises: NotReady if there is none; StatusUnreadable."""
-    stored = read_status(directory)
-    if stored is not None and stored.status.is_asleep:
+    status = present_status(directory)
+    if status.is_asleep:
         raise asleep(directory)
-    if stored is None or not stored.status.primary:
+    if not status.primary:
         raise NotReady("there is no primary at present")
-    return stored.status.primary
+    return status.primary
 
 
 def asleep(directory: Directory) -> NotReady:
@@ -86,10 +92,20 @@ def read_request(directory: Directory) -> Request | None:
         raise StatusUnreadable(f"the request: {error}; it can be removed") from error
 
 
+def understood_request(directory: Directory) -> Request | None:
+    """Like `read_request`, but None for an invalid request: it halts the operator until another replaces it."""
+    try:
+        return read_request(directory)
+    except StatusUnreadable as error:
+        if isinstance(error.__cause__, ValidationError):
+            return None
+        raise
+
+
 def swap_request(directory: Directory, before: Request | None, request: Request) -> bool:
     """Replaces the request if it is still `before`, and wakes the operator. Raises: StatusUnreadable, StoreDamaged, OSError."""
     version = directory.request.read().version
-    if read_request(directory) != before:
+    if understood_request(directory) != before:
         return False
     try:
         directory.request.replace(version, adapter_of(Request).dump_python(request, mode="json"))
