@@ -180,7 +180,7 @@ def test_other_verbs_take_the_name_of_a_branch(cluster: Cluster, monkeypatch: py
     with pytest.raises(SystemExit):
         main(["psql", "pr-1"])
 
-    assert (run[run.index("--") - 1], run[-1]) == ("pr-1-0", "shop")
+    assert (run[run.index("--") - 1], run[run.index("env") + 1]) == ("pr-1-0", "PGDATABASE=shop")
     assert cluster.type("status pr-1").startswith("branch pr-1  Ready  primary pr-1-0")
     assert cluster.type("status old", 1) == "branch old  Expired\nit expired at 2026-12-29T07:00:00Z\n"
     for verb in ("psql", "logs", "switchover"):

@@ -46,4 +46,4 @@ def test_namespace_is_taken_from_anywhere_before_the_double_dash(
         main(shlex.split(line))
 
     assert words[:3] == ["exec", "--namespace", namespace]
-    assert words[words.index("--dbname") + 2 :] == shlex.split(passed_on)
+    assert words[words.index("--username") + 2 :] == shlex.split(passed_on)

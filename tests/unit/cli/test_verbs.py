@@ -70,6 +70,7 @@ READY: Object = {
     "identity": {"cluster": "c", "branch": "present"},
     "backup": STORE,
 }
+_LOGIN = ("PGDATABASE", "PGPASSWORD")
 WAITING = Request("earlier", RequestKind.SWITCHOVER)
 
 
@@ -150,12 +151,13 @@ def scene(
     found.write()
 
     def become(_: str, words: list[str], environment: dict[str, str] | None = None) -> None:
-        print(f"password={(environment or {}).get('PGPASSWORD', '')}", *words)
+        print(*(f"{name}={it}" for name, it in sorted((environment or {}).items()) if name in _LOGIN), *words)
 
     for name in ("execv", "execve", "execvp"):
         monkeypatch.setattr(os, name, become)
     monkeypatch.setenv("PATH", str(root))
-    monkeypatch.delenv("PGPASSWORD", raising=False)
+    for name in _LOGIN:
+        monkeypatch.delenv(name, raising=False)
     monkeypatch.setattr(Person, "pause", found.pause)
     monkeypatch.setattr(Person, "seconds", staticmethod(lambda: found.seconds))
     monkeypatch.setattr("lakebase_operator.cli.kubernetes.branches.SETTLE_MS", 0)
@@ -353,8 +355,8 @@ def test_psql_has_the_password_of_the_role_that_is_named(scene: Scene) -> None:
     (scene.directory.secrets / "roles" / "till").write_text("a/b\n")
 
     for option in ("--user clerk", "-Uclerk", "--username=clerk"):
-        assert re.fullmatch("password=a/b .*///shop --username clerk\n", scene.type("psql", option))
-    assert re.fullmatch("password= .*///app --username other\n", scene.type("psql", "-U other"))
+        assert re.fullmatch("PGDATABASE=shop PGPASSWORD=a/b .* --username clerk\n", scene.type("psql", option))
+    assert re.fullmatch("PGDATABASE=app /.* --username other\n", scene.type("psql", "-U other"))
 
 
 def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:
@@ -376,7 +378,9 @@ def test_dsn_has_the_password_and_the_database_of_a_role(scene: Scene) -> None:
 def test_status_and_psql_find_the_primary(scene: Scene) -> None:
     """psql gets the words that the verb does not know."""
     assert json.loads(scene.type("status", "--json"))["primary"] == "demo-0"
-    assert scene.type("psql", "-c 'select 1'").endswith("app -c select 1\n")
+    assert re.search("PGDATABASE=app .* -c select 1\n$", scene.type("psql", "-c 'select 1'"))
+    # Regression: psql ignored this word, because an option had named the database.
+    assert "--dbname" not in scene.type("psql", "shop")
 
 
 def test_logs_are_merged_by_time(scene: Scene) -> None:
@@ -519,7 +523,7 @@ def play_log(scene: Scene) -> None:
 
 FENCED: Object = {"conditions": [{"type": "Fenced", "status": "True", "reason": "MajorityFenced"}]}
 SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
-    "psql": (Scene.write, "-c ''", "app -c"),
+    "psql": (Scene.write, "", "PGDATABASE=app"),
     "dsn": (Scene.write, "", "postgresql://app:secret@"),
     "status": (Scene.write, "--json", '"primary": "demo-0"'),
     "logs": (play_log, "", "demo-0 ready"),

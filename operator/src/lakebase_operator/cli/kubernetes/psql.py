@@ -7,9 +7,9 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.kubernetes.kubectl import become, inside, read
-from lakebase_operator.cli.kubernetes.target import KubernetesTarget
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget, superuser_psql
 from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.resources.kubernetes.site import DATA, POSTGRES_BIN
+from lakebase_operator.resources.kubernetes.site import POSTGRES_BIN
 from lakebase_operator.resources.site import Role
 
 _WAKE_SECONDS = 40
@@ -26,8 +26,7 @@ def psql(lakebase: KubernetesTarget, *, passed_on: tuple[str, ...]) -> None:
     bootstrap = cast("dict[str, dict[str, dict[str, str]]]", lakebase.find_host()["spec"])["bootstrap"]
     declared = bootstrap.get("initdb") or bootstrap.get("import") or {}
     terminal = ["--stdin", *(["--tty"] if sys.stdin.isatty() else [])]
-    command = ["psql", "--host", f"{DATA}/run", "--username", "postgres"]
-    command += ["--dbname", declared.get("database", "postgres")]
+    command = superuser_psql(declared.get("database", "postgres"))
     become(["exec", "--namespace", lakebase.namespace, *terminal, primary, "--", *command, *passed_on])
 
 

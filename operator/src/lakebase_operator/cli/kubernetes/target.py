@@ -159,10 +159,9 @@ class KubernetesTarget(Target):
             raise CommandFailed("there is no primary")
 
         def ask(database: str, statements: str) -> str:
-            # Pass the database in the environment: psql would parse an argument that contains `=` as a connection string.
-            command = ["env", f"PGDATABASE={database}", f"PGOPTIONS={shield()}", "PGCLIENTENCODING=UTF8", "psql"]
-            command += ["--host", f"{DATA}/run", "--username", "postgres", "--no-psqlrc", "--quiet", "--tuples-only"]
-            command += ["--no-align", "--set", "ON_ERROR_STOP=1", "--command", statements]
+            command = superuser_psql(database, f"PGOPTIONS={shield()}", "PGCLIENTENCODING=UTF8")
+            command += ["--no-psqlrc", "--quiet", "--tuples-only", "--no-align"]
+            command += ["--set", "ON_ERROR_STOP=1", "--command", statements]
             return read(["exec", "--namespace", self.namespace, primary, "--", *command], _SQL_SECONDS).strip()
 
         return nullcontext(ask)
@@ -181,6 +180,11 @@ class KubernetesTarget(Target):
         """Patches the resource, and returns its generation."""
         patch = self.session.api.merge(self.kind, self.namespace, self.name, changes)
         return cast("int", metadata(self.session.wait(patch))["generation"])
+
+
+def superuser_psql(database: str, *variables: str) -> list[str]:
+    """Returns the command for psql in the primary's pod. As an argument, a database with `=` would be a connection string."""
+    return ["env", f"PGDATABASE={database}", *variables, "psql", "--host", f"{DATA}/run", "--username", "postgres"]
 
 
 def status_of(found: Object) -> ClusterStatus:

@@ -6,7 +6,6 @@ import subprocess
 import time
 from dataclasses import replace
 from pathlib import Path
-from urllib.parse import quote
 
 from lakebase_operator.cli.local.dsn import find_login
 from lakebase_operator.platform.conversation import CommandFailed
@@ -49,7 +48,8 @@ def psql(
         login = replace(find_login(directory, read_only=read_only, pooler=pooler), password="")
     options = ["--host", LOOPBACK, "--port", str(login.port)]
     if login.user:
-        options += ["--username", login.user, "--dbname", f"postgresql:///{quote(login.dbname, safe='')}"]
+        # As defaults, so that `psql DATABASE` works.
+        environment |= {"PGUSER": login.user, "PGDATABASE": login.dbname}
     if login.password:
         # Every user of the machine can read a command line, but not an environment.
         environment["PGPASSWORD"] = login.password
