@@ -121,7 +121,8 @@ def test_status_pod_label_and_event_are_written_once() -> None:
             versions: list[int] = []
             for observed in (OBSERVED, replace(OBSERVED), on_node(OBSERVED, "demo-1", lost=True)):
                 reports.tell(observed)
-                await reports.written()
+                assert reports.task is not None
+                await reports.task
                 versions.append(store.version)
             await reports.close()
             await api.close()

@@ -21,8 +21,9 @@ from lakebase_operator.door.config import read_config
 from lakebase_operator.door.console import Console
 from lakebase_operator.door.door import Door, Port
 from lakebase_operator.door.metrics import door_metrics, pooler_metrics
-from lakebase_operator.door.pgbouncer import PgBouncer, wait_until
+from lakebase_operator.door.pgbouncer import PgBouncer
 from lakebase_operator.door.relay import Relays
+from lakebase_operator.tasks import wait_until
 
 _log = logging.getLogger("lakebase.door")
 

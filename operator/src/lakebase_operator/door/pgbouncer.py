@@ -21,6 +21,7 @@ from lakebase_operator.door.console import Console, ConsoleError, Row
 from lakebase_operator.door.program import find_pgbouncer
 from lakebase_operator.door.sessions import with_sessions
 from lakebase_operator.naming import POOLER_ROLE
+from lakebase_operator.tasks import wait_until
 
 _log = logging.getLogger("lakebase.door")
 
@@ -253,10 +254,3 @@ class PgBouncer:
 def total(rows: list[Row], *columns: str) -> int:
     """Returns the sum of these columns over all rows."""
     return sum(int(row[column]) for row in rows for column in columns)
-
-
-async def wait_until(event: asyncio.Event, seconds: float) -> None:
-    """Waits until the event is set or the time is over."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await event.wait()

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from lakebase_operator.plan.client_model import ActivityReport
 from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.platform import CallFailed
+from lakebase_operator.tasks import Background
 
 # The first failures are retried after this time: usually PostgreSQL is still starting. Later ones wait as answers do.
 _RETRY_MS = 2000
@@ -15,18 +16,17 @@ _RETRIES_MAX = 5
 
 
 @dataclass
-class _Compute:
+class _Compute(Background):
     """What is known about one compute. Times are CLOCK_MONOTONIC."""
 
     last: LastReport[ActivityReport] = field(default_factory=LastReport[ActivityReport])
-    request: asyncio.Task[None] | None = None
     asked_at: float = 0.0
     # When the request for the last report was sent.
     reported_at: float = 0.0
 
     def is_due(self, age_ms_max: int, now: float) -> bool:
         pause_ms = min(age_ms_max, _RETRY_MS) if 0 < self.last.failures <= _RETRIES_MAX else age_ms_max
-        return self.request is None or (self.request.done() and (now - self.asked_at) * 1000 >= pause_ms)
+        return self.task is None or (not self.is_busy and (now - self.asked_at) * 1000 >= pause_ms)
 
 
 class ActivityPoll:
@@ -50,8 +50,8 @@ class ActivityPoll:
         requests: dict[asyncio.Task[None], bool] = {}
         for name, compute in self._computes.items():
             if compute.is_due(age_ms_max, now):
-                compute.asked_at, compute.request = now, asyncio.ensure_future(self._send(name, compute))
-                requests[compute.request] = compute.last.failures > 0
+                compute.asked_at = now
+                requests[compute.spawn(self._send(name, compute))] = compute.last.failures > 0
         return requests
 
     def last_report(self, began_at: float) -> dict[str, LastReport[ActivityReport]]:
@@ -67,9 +67,7 @@ class ActivityPoll:
     async def close(self) -> None:
         """Cancels the requests in flight."""
         for compute in self._computes.values():
-            if compute.request is not None:
-                compute.request.cancel()
-                await asyncio.wait({compute.request})
+            await compute.close()
 
     async def _send(self, name: str, compute: _Compute) -> None:
         try:

@@ -1,6 +1,5 @@
 """Asks a lakebase's page server for the branch list, when that may have changed. Observations never wait for the answer."""
 
-import asyncio
 import logging
 from collections.abc import Mapping
 
@@ -11,6 +10,7 @@ from lakebase_operator.plan.branch_model import BranchList
 from lakebase_operator.plan.reports import LastReport, PageServerReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
+from lakebase_operator.tasks import Background
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -30,12 +30,11 @@ def calm_seconds(unchanged_seconds: float, last_pause_seconds: float) -> float:
     return min(max(_CALM_SECONDS, unchanged_seconds), _CALM_SECONDS_MAX)
 
 
-class BranchListPoll:
+class BranchListPoll(Background):
     """The last known branch list of one lakebase."""
 
     def __init__(self, clients: Clients) -> None:
         self._clients = clients
-        self._request: asyncio.Task[None] | None = None
         self._asked_at: float = 0.0
         self._asked_version: int = 0
         self._changed_at: float = 0.0
@@ -48,7 +47,7 @@ class BranchListPoll:
         """Sends a request if one is due. A lakebase that never had a branch is not asked."""
         server = page_server(name, status.serving_shards[0].shard) if status.shards else ""
         report = page_servers[server].now if server in page_servers else None
-        if report is None or not report.branch_list_version or (self._request is not None and not self._request.done()):
+        if report is None or not report.branch_list_version or self.is_busy:
             return
         version, known = max(report.branch_list_version, status.branch_list_version), self.answer
         is_expecting = (
@@ -67,13 +66,7 @@ class BranchListPoll:
                 self._changed_at = now
             self._calm_seconds = calm_seconds(now - self._changed_at, now - self._asked_at)
             self._asked_at, self._asked_version = now, version
-            self._request = asyncio.ensure_future(self._ask(server))
-
-    async def close(self) -> None:
-        """Cancels the request in flight."""
-        if self._request is not None:
-            self._request.cancel()
-            await asyncio.wait({self._request})
+            self.spawn(self._ask(server))
 
     async def _ask(self, server: str) -> None:
         try:

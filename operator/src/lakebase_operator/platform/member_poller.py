@@ -8,6 +8,7 @@ import time
 import uuid
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Generic, TypeVar
 
 from lakebase_operator.api.branch_status import BranchState
@@ -25,6 +26,7 @@ from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.doors import KNOCK_WAIT_MS, Knocks, door_report
 from lakebase_operator.platform.poll import Poll
 from lakebase_operator.resources.site import DOOR_ROLES, Role, Site
+from lakebase_operator.tasks import Background
 
 Report = TypeVar("Report")
 
@@ -51,27 +53,21 @@ class _RolePolls(Generic[Report]):
 
     def __init__(self, ask: Callable[[str], Awaitable[Report]]) -> None:
         self._ask = ask
-        self._polls: dict[str, Poll[Report]] = {}
+        self.polls: dict[str, Poll[Report]] = {}
 
     def begin(self, names: Iterable[str]) -> dict[asyncio.Task[None], bool]:
         """Polls these members and drops all others. Returns each request, and whether its member was silent before."""
-        wanted = list(names)
-        self._polls = {
-            name: self._polls.get(name) or Poll(lambda name=name: self._ask(name)) for name in wanted
-        }  # A request to a dropped member ends by its own timeout.
-        return {poll.begin(): poll.is_silent for poll in self._polls.values()}
-
-    def poll_of(self, name: str) -> Poll[Report] | None:
-        """Returns a member's poll; None if the member was never polled."""
-        return self._polls.get(name)
+        # A request to a dropped member ends by its own timeout.
+        self.polls = {name: self.polls.get(name) or Poll(partial(self._ask, name)) for name in names}
+        return {poll.begin(): poll.is_silent for poll in self.polls.values()}
 
     def last_report(self, began_at: float) -> dict[str, LastReport[Report]]:
         """Returns each member's last report."""
-        return {name: poll.last_report(began_at) for name, poll in self._polls.items()}
+        return {name: poll.last_report(began_at) for name, poll in self.polls.items()}
 
     async def close(self) -> None:
         """Cancels the requests in flight."""
-        for poll in self._polls.values():
+        for poll in self.polls.values():
             await poll.close()
 
 
@@ -86,25 +82,19 @@ class _Subject:
     """The main branch according to the status. When it changes, an earlier answer is out of date."""
 
 
-class _StorePoll:
+class _StorePoll(Background):
     """Polls object storage. An unreachable store takes seconds to time out, so observations use its last answer instead."""
 
     def __init__(self, describe: Describe, interval_seconds: float) -> None:
         self._describe = describe
         self._interval_seconds = interval_seconds
-        self._request: asyncio.Task[None] | None = None
         # What the request and the answer are about, and whether the status knew it at the time.
         self._subject = _Subject()
         self._is_known = False
-        self._answer = _NO_ANSWER
+        self.answer = _NO_ANSWER
         self._ask_at = 0.0
         # When the shard map was last asked for, or reported by a page server.
         self._map_at = 0.0
-
-    @property
-    def answer(self) -> Description:
-        """The last answer."""
-        return self._answer
 
     def begin(
         self, cluster: Declared, subject: _Subject, now: float, *, is_known: bool, changed: bool, needs_map: bool
@@ -120,9 +110,9 @@ class _StorePoll:
             self._forget()
             self._subject, self._ask_at = subject, now
         self._is_known = is_known
-        if self._request is not None and not self._request.done():
-            return {self._request: True}
-        answer, _, trouble = self._answer
+        if self.task is not None and self.is_busy:
+            return {self.task: True}
+        answer, _, trouble = self.answer
         is_found = answer is StoreAnswer.FOUND
         if not needs_map:
             self._map_at = now
@@ -130,27 +120,20 @@ class _StorePoll:
             return {}
         self._map_at = now
         self._ask_at = now + self._interval_seconds
-        self._request = asyncio.ensure_future(self._ask(cluster, subject))
-        return {self._request: is_found or bool(trouble)}
-
-    async def close(self) -> None:
-        """Cancels the request in flight."""
-        if self._request is not None:
-            self._request.cancel()
-            await asyncio.wait({self._request})
+        return {self.spawn(self._ask(cluster, subject)): is_found or bool(trouble)}
 
     def _forget(self) -> None:
         """Discards the last answer and the request in flight: they concern another lakebase, or are out of date."""
-        if self._request is not None:
-            self._request.cancel()
-        self._request, self._answer = None, _NO_ANSWER
+        if self.task is not None:
+            self.task.cancel()
+        self.task, self.answer = None, _NO_ANSWER
 
     async def _ask(self, cluster: Declared, subject: _Subject) -> None:
         try:
-            self._answer = await self._describe(cluster, subject.cluster, self._is_known, subject.branch)
+            self.answer = await self._describe(cluster, subject.cluster, self._is_known, subject.branch)
         except ValueError as error:
             # Report a file or a credential that is not valid text as trouble with object storage.
-            self._answer = StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
+            self.answer = StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
 
 
 class MemberPoller:
@@ -163,14 +146,14 @@ class MemberPoller:
 
         store_seconds: the interval for polling object storage, until the lakebase's description is found.
         """
-        self._safekeepers = _RolePolls(lambda name: _later(lambda: clients.safekeeper(name).status(self._only_log)))
-        self._page_servers = _RolePolls(lambda name: _later(lambda: clients.page_server(name).status()))
-        self._computes = _RolePolls(lambda name: _later(lambda: clients.compute(name).status()))
+        self._safekeepers = _RolePolls(lambda name: clients.safekeeper(name).status(self._only_log))
+        self._page_servers = _RolePolls(lambda name: clients.page_server(name).status())
+        self._computes = _RolePolls(lambda name: clients.compute(name).status())
         self._doors = _RolePolls(lambda name: door_report(clients, name))
         self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
         self.on_knock: Callable[[], None] = lambda: None
         """Called when a client begins to wait at a door or a pooler of a sleeping lakebase."""
-        self._knocks = Knocks(lambda name: door_report(clients, name, KNOCK_WAIT_MS), self._knocked)
+        self._knocks = Knocks(lambda name: door_report(clients, name, KNOCK_WAIT_MS), lambda: self.on_knock())
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
         self._began_at = 0.0
@@ -268,7 +251,7 @@ class MemberPoller:
 
     async def glance(self, compute: str) -> LastReport[ComputeReport]:
         """Polls a single compute, with the same timeouts as an observation."""
-        poll, began_at = self._computes.poll_of(compute), time.monotonic()
+        poll, began_at = self._computes.polls.get(compute), time.monotonic()
         if poll is None:
             return LastReport()
         request = poll.begin()
@@ -304,9 +287,6 @@ class MemberPoller:
         computes = [grant.name for grant in status.computes if grant.name in roles]
         self._requests |= doors | self._activities.begin(computes, age_ms_max, self._began_at)
 
-    def _knocked(self) -> None:
-        self.on_knock()
-
     async def _wait(self) -> None:
         """Waits until all requests are answered or have run out of time."""
         answering = [request for request, silent in self._requests.items() if not silent]
@@ -336,8 +316,3 @@ def _subject_of(status: ClusterStatus, host: Host | None, hint: str) -> _Subject
     return (
         _Subject(host.status.identity.cluster, host.declared.branch) if is_made and host.status.identity else _Subject()
     )
-
-
-async def _later(ask: Callable[[], Awaitable[Report]]) -> Report:
-    """Creates the client inside the request's task, so that a failure to create it counts as a failed poll."""
-    return await ask()

@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 
 from lakebase_operator.plan.reports import CallProblem, LastReport
 from lakebase_operator.platform import CallFailed
+from lakebase_operator.tasks import Background
 
 Report = TypeVar("Report")
 
@@ -18,12 +19,11 @@ Report = TypeVar("Report")
 _PAUSE_SECONDS_MAX = 0.5
 
 
-class Poll(Generic[Report]):
+class Poll(Background, Generic[Report]):
     """The polling state of one member or endpoint."""
 
     def __init__(self, ask: Callable[[], Awaitable[Report]]) -> None:
         self._ask = ask
-        self._request: asyncio.Task[None] | None = None
         self._is_late = False
         self._report: Report | None = None
         # When the request for the last report was sent.
@@ -44,15 +44,15 @@ class Poll(Generic[Report]):
 
     def begin(self) -> asyncio.Task[None]:
         """Sends a request unless one is in flight; returns the task that completes with the answer."""
-        if self._request is None or self._request.done():
-            self._request = asyncio.ensure_future(self._send(time.monotonic()))
-            self._is_late = False
-        return self._request
+        if self.task is not None and self.is_busy:
+            return self.task
+        self._is_late = False
+        return self.spawn(self._send(time.monotonic()))
 
     def last_report(self, began_at: float) -> LastReport[Report]:
         """Returns the last report, as seen by an observation that began at `began_at` (monotonic)."""
         now = time.monotonic()
-        self._is_late = self._request is not None and not self._request.done()
+        self._is_late = self.is_busy
         since = now - (self._observed_at if self._observed_at is not None else began_at)
         self._observed_at = now
         fresh = self._report is not None and self._sent_at >= began_at and self._failures == 0
@@ -69,12 +69,6 @@ class Poll(Generic[Report]):
             problem=self._problem if self._problem is not CallProblem.NONE else CallProblem.TIMEOUT,
             message=self._message or "has not answered yet",
         )
-
-    async def close(self) -> None:
-        """Cancels the request in flight."""
-        if self._request is not None:
-            self._request.cancel()
-            await asyncio.wait({self._request})
 
     async def _send(self, at: float) -> None:
         try:

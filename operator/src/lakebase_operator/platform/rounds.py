@@ -4,12 +4,13 @@ Knows nothing about where members run. The planner decides what to do, and `plan
 """
 
 import asyncio
-import contextlib
 import logging
 import random
 import time
 from collections.abc import Callable
+from copy import copy
 from dataclasses import replace
+from typing import Self
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
@@ -36,6 +37,7 @@ from lakebase_operator.plan.operations.restore.steps import SaveRestores
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import Platform, StatusUnreadable
+from lakebase_operator.tasks import wait_until
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -75,6 +77,12 @@ class TimeShare:
     def turn(self, *, is_first: bool) -> asyncio.Semaphore:
         """Returns what a lakebase holds while it is observed. Later observations do not queue behind first ones."""
         return self._observing_first if is_first else self._observing
+
+    def paced_as(self, lakebases: Callable[[], int]) -> Self:
+        """Returns a share with a pace of its own, which has its limits on observations in common with this one."""
+        found = copy(self)
+        found.lakebases = lakebases
+        return found
 
 
 class Rounds:
@@ -132,9 +140,7 @@ class Rounds:
         elif not await self._glance():
             self._round_at = 0.0
         glance_seconds = pace.glance_seconds(self._round_seconds, self._share.lakebases())
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(min(glance_seconds, self._round_at - time.monotonic())):
-                await self._woken.wait()
+        await wait_until(self._woken, min(glance_seconds, self._round_at - time.monotonic()))
         if self._woken.is_set():
             self._woken.clear()
             self._round_at = 0.0

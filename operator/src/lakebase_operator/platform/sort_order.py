@@ -13,6 +13,7 @@ from lakebase_operator.plan.model import Observed
 from lakebase_operator.plan.reports import ComputeReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.database import DATABASES, Ask, DeclarationFailed, ask
+from lakebase_operator.tasks import Background
 
 # After a mismatch or a failed check, the check repeats at this interval, to follow the user's repairs.
 _RECHECK_SECONDS = 60.0
@@ -30,7 +31,7 @@ def sorted_otherwise(ask: Ask) -> tuple[str, ...]:
     return tuple(name for name in json.loads(ask("postgres", DATABASES)) if ask(name, _CHANGED) == "true")
 
 
-class SortOrder:
+class SortOrder(Background):
     """Checks the primary's collation versions after each election, in the background."""
 
     def __init__(self, where: Callable[[str], str]) -> None:
@@ -38,7 +39,6 @@ class SortOrder:
         self._where = where
         self._election: tuple[str, int, int] | None = None
         self._affected: tuple[str, ...] | None = None
-        self._check: asyncio.Task[None] | None = None
         self._check_at = 0.0
 
     def seen(self, observed: Observed) -> tuple[str, ...] | None:
@@ -51,21 +51,15 @@ class SortOrder:
             self._start_check(status.primary, report)
         return self._affected
 
-    async def close(self) -> None:
-        """Cancels a running check."""
-        if self._check is not None:
-            self._check.cancel()
-            await asyncio.wait({self._check})
-
     def _start_check(self, primary: str, report: ComputeReport) -> None:
         election = (primary, report.term, report.attempt)
-        if self._check is not None and not self._check.done():
+        if self.is_busy:
             return
         if election != self._election:
             self._election, self._affected, self._check_at = election, None, 0.0
         if self._affected != () and time.monotonic() >= self._check_at:
             self._check_at = time.monotonic() + _RECHECK_SECONDS
-            self._check = asyncio.ensure_future(self._run_check(primary))
+            self.spawn(self._run_check(primary))
 
     async def _run_check(self, primary: str) -> None:
         try:

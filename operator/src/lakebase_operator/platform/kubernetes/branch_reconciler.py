@@ -5,7 +5,6 @@ Kubernetes deletes those of the lakebase, and start again if the lakebase comes 
 """
 
 import asyncio
-import contextlib
 import logging
 from collections.abc import Callable
 
@@ -19,6 +18,7 @@ from lakebase_operator.platform.kubernetes.objects import KINDS, METADATA_KINDS,
 from lakebase_operator.platform.kubernetes.ownership import is_left_over
 from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
 from lakebase_operator.resources.kubernetes.meta import LAKEBASE, Object
+from lakebase_operator.tasks import wait_until
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -85,9 +85,7 @@ class BranchReconciler:
         obstacle = self._obstacle(host)
         if obstacle is not None:
             await self._stand_by(obstacle, is_missing=host is None)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_CHECK_SECONDS):
-                    await self._woken.wait()
+            await wait_until(self._woken, _CHECK_SECONDS)
             return
         assert host is not None, "a missing lakebase is an obstacle"
         try:

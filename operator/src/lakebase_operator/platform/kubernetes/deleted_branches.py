@@ -13,6 +13,7 @@ from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.documents import branch_id
 from lakebase_operator.platform.kubernetes.objects import cluster_of, metadata
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
+from lakebase_operator.tasks import Background
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -20,7 +21,7 @@ _INVALID = 422
 _RETRY_SECONDS = 2.0
 
 
-class DeletedBranches:
+class DeletedBranches(Background):
     """The proofs of deletion for the branches of one lakebase. Requests run in the background, so they delay no failover."""
 
     def __init__(self, api: Api, lakebase: Owner, proven: Callable[[], None]) -> None:
@@ -29,22 +30,15 @@ class DeletedBranches:
         self._lakebase = lakebase
         self._proven = proven
         self._gone: set[str] = set()
-        self._asking: asyncio.Task[None] | None = None
         self._doubt = ""
 
     def are_gone(self, names: Mapping[str, str]) -> bool:
         """Returns whether all these branches are proven to be deleted, and begins to ask if not. names: by the branch's UUID."""
         self._gone &= names.keys()
         unproven = {branch: name for branch, name in names.items() if branch not in self._gone}
-        if unproven and (self._asking is None or self._asking.done()):
-            self._asking = asyncio.create_task(self._ask(unproven))
+        if unproven and not self.is_busy:
+            self.spawn(self._ask(unproven))
         return not unproven
-
-    async def close(self) -> None:
-        """Cancels the requests in flight."""
-        if self._asking is not None:
-            self._asking.cancel()
-            await asyncio.wait({self._asking})
 
     async def _ask(self, names: Mapping[str, str]) -> None:
         try:

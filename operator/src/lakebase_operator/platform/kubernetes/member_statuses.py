@@ -3,7 +3,6 @@
 A changed WAL position alone causes no write, so an idle lakebase writes nothing.
 """
 
-import asyncio
 import logging
 from collections.abc import Callable
 
@@ -17,6 +16,7 @@ from lakebase_operator.platform.kubernetes.objects import Objects, labels, metad
 from lakebase_operator.resources.kubernetes.member import KIND_OF
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
+from lakebase_operator.tasks import Background
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -31,7 +31,7 @@ _MESSAGE_CHARACTERS = 300
 Record = Callable[[Event, Object], None]
 
 
-class MemberStatusWriter:
+class MemberStatusWriter(Background):
     """Writes the member statuses of one lakebase."""
 
     def __init__(self, api: Api, objects: Objects, namespace: str, record: Record) -> None:
@@ -41,7 +41,6 @@ class MemberStatusWriter:
         self._namespace = namespace
         self._record = record
         self._observed: Observed | None = None
-        self._writing: asyncio.Task[None] | None = None
         self._last_error = ""
 
     def tell(self, observed: Observed) -> None:
@@ -49,7 +48,7 @@ class MemberStatusWriter:
 
         Called several times a second; returns at once for an observation that it has already compared.
         """
-        if observed is self._observed or (self._writing is not None and not self._writing.done()):
+        if observed is self._observed or self.is_busy:
             return
         self._observed = observed
         due: list[tuple[Object, MemberStatus]] = []
@@ -63,18 +62,7 @@ class MemberStatusWriter:
             if found != current or self._lacks_label(member.name, found.role):
                 due.append((document, found))
         if due:
-            self._writing = asyncio.create_task(self._write(due))
-
-    async def written(self) -> None:
-        """Waits until the running write has succeeded or failed."""
-        if self._writing is not None:
-            await asyncio.wait({self._writing})
-
-    async def close(self) -> None:
-        """Cancels the running write."""
-        if self._writing is not None:
-            self._writing.cancel()
-            await asyncio.wait({self._writing})
+            self.spawn(self._write(due))
 
     async def _write(self, due: list[tuple[Object, MemberStatus]]) -> None:
         try:

@@ -4,7 +4,6 @@ A Secret counts only if its label names the lakebase. Otherwise whoever may edit
 verifier of any password of the namespace, and read it as a superuser.
 """
 
-import asyncio
 import base64
 import logging
 import time
@@ -19,6 +18,7 @@ from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import labels, metadata
 from lakebase_operator.platform.verifiers import NoPassword, read_password
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.tasks import Background
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -27,7 +27,7 @@ _POLL_SECONDS = 10.0
 """The operator's watch has only its own Secrets. One list of metadata covers all passwords of a lakebase."""
 
 
-class RoleSecrets:
+class RoleSecrets(Background):
     """The Secrets that are labelled for one lakebase. The operator never writes them."""
 
     def __init__(self, api: Api, owner: Owner, poll_seconds: float = _POLL_SECONDS) -> None:
@@ -35,7 +35,6 @@ class RoleSecrets:
         self._owner = owner
         self._poll_seconds = poll_seconds
         self._versions: Mapping[str, str] | None = None
-        self._poll: asyncio.Task[None] | None = None
         self._poll_at = 0.0
         self._has_failed = False
 
@@ -43,9 +42,9 @@ class RoleSecrets:
         """Returns `Observed.password_versions` as last listed, and starts another list in the background if one is due."""
         if self._owner.host or not any(map(secret_of, spec.roles)):
             return None
-        if time.monotonic() >= self._poll_at and (self._poll is None or self._poll.done()):
+        if time.monotonic() >= self._poll_at and not self.is_busy:
             self._poll_at = time.monotonic() + self._poll_seconds
-            self._poll = asyncio.ensure_future(self._list())
+            self.spawn(self._list())
         return self._versions
 
     async def read(self, name: str, role: str) -> str | None:
@@ -62,12 +61,6 @@ class RoleSecrets:
         if "username" in data and base64.b64decode(data["username"]) != role.encode():
             raise NoPassword(f"`username` in Secret {name} is not {role}: correct it, or leave it out")
         return read_password(base64.b64decode(data.get("password", "")), f"`password` in Secret {name}")
-
-    async def close(self) -> None:
-        """Cancels a running list."""
-        if self._poll is not None:
-            self._poll.cancel()
-            await asyncio.wait({self._poll})
 
     async def _list(self) -> None:
         owner = self._owner

@@ -3,13 +3,13 @@
 import asyncio
 import logging
 import signal
-from contextlib import suppress
 
 from lakebase_operator.platform.local.branch_homes import branch_names, forwarder_wake, is_deleted
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.forwarder import Forwarder, Port
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.open_files import raise_open_files_limit
+from lakebase_operator.tasks import cancel
 
 _log = logging.getLogger("lakebase.forwarder")
 
@@ -31,9 +31,7 @@ async def forward(directory: Directory) -> None:
         asyncio.get_running_loop().add_signal_handler(number, own.cancel)
     await asyncio.wait({own, branches}, return_when=asyncio.FIRST_COMPLETED)
     for task in (own, branches):
-        task.cancel()
-        with suppress(asyncio.CancelledError):
-            await task
+        await cancel(task)
 
 
 class BranchEndpoints:
@@ -80,10 +78,7 @@ class BranchEndpoints:
 
     async def _stop(self, keys: set[tuple[str, int, int]]) -> None:
         for key in keys:
-            task = self._tasks.pop(key)
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
+            await cancel(self._tasks.pop(key))
 
     async def _serve(self, name: str, read_write: int, read_only: int) -> None:
         ports, problem = {Port.READ_WRITE: read_write, Port.READ_ONLY: read_only}, ""

@@ -16,6 +16,7 @@ from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.files import read_as, write_durably
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.programs import DENIED, ProgramFailed
+from lakebase_operator.tasks import Background
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -28,8 +29,8 @@ class _JobRecord:
     is_denied: bool = False
 
 
-class Job:
-    """The runs of one job, one at a time."""
+class Job(Background):
+    """The runs of one job, one at a time. A run that `close` cancels counts as interrupted."""
 
     def __init__(self, directory: Directory, name: str) -> None:
         self.name = name
@@ -37,7 +38,6 @@ class Job:
         self.progress = directory.jobs / f"{name}.progress"
         self._file = directory.jobs / f"{name}.json"
         self._listener = directory.listener
-        self._running: asyncio.Task[None] | None = None
         self._has_ended = False
 
     def seen(self) -> ObservedJob | None:
@@ -45,7 +45,7 @@ class Job:
         record = self._read_record()
         if record is None:
             return None
-        if record.state is JobState.RUNNING and (self._running is None or self._running.done()):
+        if record.state is JobState.RUNNING and not self.is_busy:
             return ObservedJob(self.name, record.key, JobState.FAILED, "it was interrupted", is_interrupted=True)
         if record.state is JobState.RUNNING:
             return ObservedJob(self.name, record.key, record.state, record.message, self._last_progress())
@@ -66,10 +66,10 @@ class Job:
 
     def start(self, key: str, work: Callable[[], Awaitable[str]]) -> None:
         """Begins a run, unless one is in progress. work: returns the job's message, or raises ProgramFailed or OSError."""
-        if self._running is None or self._running.done():
+        if not self.is_busy:
             self.progress.unlink(missing_ok=True)
             self._write_record(_JobRecord(key, JobState.RUNNING))
-            self._running = asyncio.ensure_future(self._run(key, work))
+            self.spawn(self._run(key, work))
 
     async def remove(self) -> None:
         """Ends the run, and deletes its files. The record goes last, so the planner repeats an interrupted removal."""
@@ -82,12 +82,6 @@ class Job:
         """Deletes the scratch directory. It may hold gigabytes, so rounds go on meanwhile."""
         if self.scratch.exists():
             await asyncio.to_thread(shutil.rmtree, self.scratch)
-
-    async def close(self) -> None:
-        """Cancels a run; it then counts as interrupted."""
-        if self._running is not None:
-            self._running.cancel()
-            await asyncio.wait({self._running})
 
     async def _run(self, key: str, work: Callable[[], Awaitable[str]]) -> None:
         try:

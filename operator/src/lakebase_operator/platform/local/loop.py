@@ -30,6 +30,7 @@ from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
+from lakebase_operator.tasks import cancel
 from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import serve
 
@@ -57,7 +58,7 @@ class Operator:
         self._has_ui = has_ui
         self._family = Family(directory)
         self._registry = CollectorRegistry()
-        self._branches = _Branches(directory, self._family, planner, self._wake)
+        self._branches = _Branches(directory, self._family, planner, lambda: self._rounds.wake())
         self._platform = LocalPlatform(directory, self._family, self._branches.wake)
         # A share of its own: no number of branches delays the lakebase's failover.
         self._rounds = Rounds(self._platform, planner, Metrics(self._registry), lambda event: _record(directory, event))
@@ -87,7 +88,7 @@ class Operator:
         finally:
             self._rounds.close()
             await self._platform.close()
-            await _cancel(branches)
+            await cancel(branches)
 
     def _document(self, chosen: str) -> str:
         snapshots = [rounds.snapshot for rounds in (self._rounds, *self._branches.rounds)]
@@ -101,9 +102,6 @@ class Operator:
         if name not in ("", self._directory.settings().name):
             raise CommandFailed(f"there is no lakebase or branch {name}")
         return page_servers(self._directory)
-
-    def _wake(self) -> None:
-        self._rounds.wake()
 
     def _woken(self) -> None:
         self._rounds.wake()
@@ -162,13 +160,13 @@ class _Branches:
                     await wait_for(self._woken, _LOOK_SECONDS)
         finally:
             for task in (*self._tasks.values(), *([self._removal] if self._removal else ())):
-                await _cancel(task)
+                await cancel(task)
 
     async def _look(self) -> None:
         self._family.refresh()
         known = self._family.branches
         for name in [name for name in self._tasks if name not in known or known[name].is_deleted]:
-            await _cancel(self._tasks.pop(name))
+            await cancel(self._tasks.pop(name))
         for name, branch in known.items():
             if name not in self._tasks and not branch.is_deleted:
                 self._tasks[name] = asyncio.create_task(self._tend(branch.directory), context=about(f"branch {name}"))
@@ -215,7 +213,7 @@ class _Branches:
     async def _make_rounds(self, directory: Directory) -> None:
         name = directory.branch
         platform = LocalPlatform(directory, self._family, self.wake)
-        share = _BranchShare(self._share, lambda: self._weight(name))
+        share = self._share.paced_as(lambda: self._weight(name))
         # The operator's metrics have no label for a branch, and stay those of the lakebase.
         metrics = Metrics(CollectorRegistry())
         rounds = Rounds(platform, self._planner, metrics, lambda event: _record(directory, event), share=share)
@@ -234,25 +232,6 @@ class _Branches:
         status = known.status if known is not None else None
         is_calm = status is not None and status.phase in _CALM_PHASES and not status.waiting
         return len(self._tasks) * (_READY_WEIGHT if is_calm else 1)
-
-
-class _BranchShare(TimeShare):
-    """One branch's pace, with the limits on observations that all branches have in common."""
-
-    def __init__(self, common: TimeShare, lakebases: Callable[[], int]) -> None:
-        super().__init__(lakebases)
-        self._common = common
-
-    def turn(self, *, is_first: bool) -> asyncio.Semaphore:
-        return self._common.turn(is_first=is_first)
-
-
-async def _cancel(task: asyncio.Task[None]) -> None:
-    """Cancels a task and waits for its end. Raises what the task has raised before."""
-    task.cancel()
-    await asyncio.wait({task})
-    if not task.cancelled():
-        task.result()
 
 
 def _record(directory: Directory, event: Event) -> None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator
 from pathlib import Path
 
 from lakebase_operator.platform.local.wake import drain, open_wake
+from lakebase_operator.tasks import wait_until
 
 
 @contextlib.contextmanager
@@ -28,7 +29,5 @@ def waking(path: Path, woken: Callable[[], None]) -> Generator[None]:
 
 async def wait_for(woken: asyncio.Event, seconds: float) -> None:
     """Waits until the event is set or the time is over, and clears the event."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            await woken.wait()
+    await wait_until(woken, seconds)
     woken.clear()
