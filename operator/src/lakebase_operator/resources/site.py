@@ -74,43 +74,25 @@ class Place:
 class Site(Protocol):
     """The addresses and paths of a platform. Pure: every call within one observation returns the same value."""
 
-    @property
-    def postgres_bin_dir(self) -> str:
-        """Where `postgres` is, on the machine of a compute."""
-        ...
+    postgres_bin_dir: str
+    """Where `postgres` is, on the machine of a compute."""
+    vfs_library: str
+    """Path of `liblakebase_vfs.so` on the machine of a compute."""
+    postgres_user: str
+    """System user for PostgreSQL; empty: the agent's own."""
+    postgres_parameters: Mapping[str, str]
+    """PostgreSQL settings that the platform needs. They override the user's settings of the same name."""
+    operator_role: str
+    """The PostgreSQL role that the operator connects as, with its certificate; empty if it uses the local socket."""
+    ends_with_term: bool
+    """Whether a replaced primary ends, and comes back as a replica at another address.
 
-    @property
-    def vfs_library(self) -> str:
-        """Path of `liblakebase_vfs.so` on the machine of a compute."""
-        ...
-
-    @property
-    def postgres_user(self) -> str:
-        """System user for PostgreSQL; empty: the agent's own."""
-        ...
-
-    @property
-    def postgres_parameters(self) -> Mapping[str, str]:
-        """PostgreSQL settings that the platform needs. They override the user's settings of the same name."""
-        ...
-
-    @property
-    def operator_role(self) -> str:
-        """The PostgreSQL role that the operator connects as, with its certificate; empty if it uses the local socket."""
-        ...
-
-    @property
-    def ends_with_term(self) -> bool:
-        """Whether a replaced primary ends, and comes back as a replica at another address.
-
-        A platform needs this if some clients learn late that the endpoints have changed.
-        """
-        ...
-
-    @property
-    def has_volumes(self) -> bool:
-        """Whether members have disks of the declared sizes."""
-        ...
+    A platform needs this if some clients learn late that the endpoints have changed.
+    """
+    has_volumes: bool
+    """Whether members have disks of the declared sizes."""
+    object_storage_url: str
+    """URL of the lakebase's object storage. A platform may replace the declared URL."""
 
     @property
     def forwarder(self) -> str:
@@ -123,11 +105,6 @@ class Site(Protocol):
     @property
     def superusers(self) -> tuple[str, ...]:
         """System users that may connect as the superuser through the local socket; if empty, every user that can open it."""
-        ...
-
-    @property
-    def object_storage_url(self) -> str:
-        """URL of the lakebase's object storage. A platform may replace the declared URL."""
         ...
 
     def place(self, name: str, role: Role) -> Place:

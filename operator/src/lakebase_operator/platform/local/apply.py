@@ -37,16 +37,13 @@ from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, declare
 from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.backup_store import member_variables
-from lakebase_operator.platform.local.certificates import Authority
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, MemberNote, Settings
+from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, MemberNote
 from lakebase_operator.platform.local.documents import write_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.jobs import Jobs
-from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember, boot_id
-from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.pooler import as_pooler
-from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.store import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
@@ -63,23 +60,11 @@ _CERTIFICATE_ROLES = {Role.POOLER: "client"}
 class Applier:
     """Applies steps for one lakebase."""
 
-    def __init__(
-        self,
-        directory: Directory,
-        settings: Settings,
-        site: LocalSite,
-        authority: Authority,
-        clients: Clients,
-        jobs: Jobs,
-    ) -> None:
-        self._directory = directory
-        self._settings = settings
+    def __init__(self, site: LocalSite, clients: Clients, jobs: Jobs) -> None:
+        self._directory = site.directory
         self._site = site
-        self._authority = authority
         self._clients = clients
         self._jobs = jobs
-        self._passwords = Passwords(directory.secrets)
-        self._role_passwords = RolePasswords(directory.secrets)
 
     async def apply(self, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome."""
@@ -100,7 +85,7 @@ class Applier:
             case DeclareDatabase():
                 return await self._declare(cluster, step)
             case DeclareRoles(member, entries=entries):
-                return await declare_entries(self._site.superuser_at(member), entries, self._role_passwords.read)
+                return await declare_entries(self._site.superuser_at(member), entries, self._site.role_passwords.read)
             case SaveRestores(member) | ReadRestores(member):
                 return await keep_restores(self._site.superuser_at(member), step)
             case PointEndpoints(endpoints):
@@ -118,14 +103,22 @@ class Applier:
         manifest = step.manifest
         name, role = manifest.name, manifest.role
         supervisor = self._directory.supervisor
-        if not step.restarts and _runs_another_revision(manifest, supervisor.state(name)):
+        state = None if step.restarts else supervisor.state(name)
+        if state is not None and state.is_live and state.revision != manifest.revision:
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)
-        await self._authority.ensure(manifest.cluster, _CERTIFICATE_ROLES.get(role, role.value), name, manifest.branch)
+        await self._site.authority.ensure(
+            manifest.cluster, _CERTIFICATE_ROLES.get(role, role.value), name, manifest.branch
+        )
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
-        program = [self._settings.engine.lakebase, role.value, "--config", os.fspath(directory / _main_file(manifest))]
+        program = [
+            self._site.settings.engine.lakebase,
+            role.value,
+            "--config",
+            os.fspath(directory / _main_file(manifest)),
+        ]
         member = WantedMember(
             name=name,
             command=[*self._directory.where(name).wrapper, *program],
@@ -158,7 +151,7 @@ class Applier:
 
     def _postgres_group(self, role: Role) -> int | None:
         """Returns the group ID of PostgreSQL's user, if a member of this role runs PostgreSQL or PgBouncer as another user."""
-        user = self._settings.engine.postgres_user
+        user = self._site.settings.engine.postgres_user
         return pwd.getpwnam(user).pw_gid if user and role in (Role.COMPUTE, Role.POOLER) else None
 
     def _make_volume(self, name: str, role: Role) -> None:
@@ -188,9 +181,10 @@ class Applier:
 
     async def _declare(self, cluster: Declared, step: DeclareDatabase) -> DatabaseReply:
         port = self._directory.endpoint(READ_WRITE)
-        login = self._passwords.login(LOOPBACK, port, step.owner, step.database) if step.owner else None
-        superuser = self._passwords.superuser() if cluster.spec.postgres.superuser_access else None
-        known = self._passwords.application()
+        passwords = self._site.passwords
+        login = passwords.login(LOOPBACK, port, step.owner, step.database) if step.owner else None
+        superuser = passwords.superuser() if cluster.spec.postgres.superuser_access else None
+        known = passwords.application()
         knows_login = known is not None and known.user == step.owner
         source = step.first_start.passwords_from if step.first_start else ""
         previous = self._site.superuser_at(source) if source else ""
@@ -207,9 +201,9 @@ class Applier:
         reply = await asyncio.to_thread(declare, where, declaration)
         # Store the passwords last: a stored login is not declared again, so PostgreSQL must already have its password.
         if login is not None:
-            self._passwords.keep(login)
+            passwords.keep(login)
         if superuser is not None:
-            self._passwords.keep_superuser(superuser)
+            passwords.keep_superuser(superuser)
         return reply
 
     def _point(self, cluster: Declared, endpoints: Endpoints) -> None:
@@ -223,12 +217,6 @@ class Applier:
         self._directory.targets.set(
             read_write, read_only, is_fenced=cluster.spec.fenced, is_asleep=endpoints.is_asleep, why=endpoints.why
         )
-
-
-def _runs_another_revision(manifest: Manifest, state: MemberState | None) -> bool:
-    """Whether the member has a live process, started since the machine booted, with another revision than the manifest's."""
-    is_live = state is not None and state.phase is not Phase.ENDED and state.boot == boot_id()
-    return state is not None and is_live and state.revision != manifest.revision
 
 
 def _incarnation(step: EnsureMember, wanted: WantedMember | None, state: MemberState | None) -> int:

@@ -4,16 +4,12 @@ import asyncio
 import time
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.lifetime import lifetime
 from lakebase_operator.platform.local.directory import LOOPBACK, Directory, Settings
 from lakebase_operator.platform.local.files import write_durably
 from lakebase_operator.platform.programs import ProgramFailed, run
-
-if TYPE_CHECKING:
-    from lakebase_operator.storage_api import Credentials
 
 OPERATOR = "operator"
 
@@ -27,18 +23,6 @@ class Authority:
         self._directory = directory.authority
         self._lakebase = settings.engine.lakebase
         self._lock = lock or asyncio.Lock()
-
-    def cluster(self) -> str:
-        """Returns the UUID of the lakebase that the authority is for; empty where there is no authority yet."""
-        return self._lakebase_directory.cluster()
-
-    def credentials(self) -> "Credentials | None":
-        """Returns the operator's own certificate, None where there is none yet."""
-        # Imported late: the HTTP client would be a third of the start-up time of commands that call no member.
-        from lakebase_operator.storage_api import Credentials
-
-        files = [self._directory / name for name in ("ca.pem", f"{OPERATOR}.pem", f"{OPERATOR}.key")]
-        return Credentials(*files) if all(file.exists() for file in files) else None
 
     def seen(self, members: Iterable[str]) -> Certificates:
         """Returns the renewal times of these members' certificates. The authority is valid for ten years, and is not rotated."""
@@ -67,7 +51,7 @@ class Authority:
                 # Certificates of an earlier authority would be rejected under the new one.
                 self.forget()
                 await self._ca("init", "--cluster", cluster)
-            if self.cluster() != cluster:
+            if self._lakebase_directory.cluster() != cluster:
                 write_durably(self._directory / "cluster", f"{cluster}\n")
             await self._issue("operator", OPERATOR)
             await self._issue(role, name, branch)

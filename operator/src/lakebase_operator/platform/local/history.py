@@ -5,17 +5,16 @@ from contextlib import asynccontextmanager
 
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.history.servers import Servers
-from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.documents import read_status
-from lakebase_operator.platform.local.site import LocalSite, Loopback
+from lakebase_operator.platform.local.site import LocalSite
 
 
 @asynccontextmanager
 async def page_servers(directory: Directory) -> AsyncGenerator[Servers]:
     """Connects with the operator's certificate. Raises: CommandFailed."""
     settings, stored = directory.settings(), read_status(directory)
-    clients = Clients(Loopback(LocalSite(directory, settings), Authority(directory, settings)))
+    clients = Clients(LocalSite(directory, settings))
     try:
         yield Servers(directory.branch or settings.name, stored.status if stored else None, clients.ask_history)
     finally:

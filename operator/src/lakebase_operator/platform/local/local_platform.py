@@ -7,12 +7,11 @@ from lakebase_operator.plan.model import Observed, Outcome, Step, WriteStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.local.apply import Applier
-from lakebase_operator.platform.local.certificates import Authority
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.observe import Observer
-from lakebase_operator.platform.local.site import LocalSite, Loopback
+from lakebase_operator.platform.local.site import LocalSite
 
 
 class LocalPlatform:
@@ -28,12 +27,11 @@ class LocalPlatform:
         family = family or Family(directory)
         self._status_written = status_written
         settings = directory.settings()
-        site = LocalSite(directory, settings)
-        authority = Authority(directory, settings, family.issuing)
-        self._clients = Clients(Loopback(site, authority))
+        site = LocalSite(directory, settings, family.issuing)
+        self._clients = Clients(site)
         self._jobs = Jobs(directory, settings)
-        self._observer = Observer(directory, settings, site, authority, self._clients, self._jobs, family)
-        self._applier = Applier(directory, settings, site, authority, self._clients, self._jobs)
+        self._observer = Observer(site, self._clients, self._jobs, family)
+        self._applier = Applier(site, self._clients, self._jobs)
 
     async def observe(self, cluster: Declared) -> Observed:
         """Reads the stored status and the state of all members."""

@@ -92,6 +92,11 @@ class MemberState:
         """Identifies the current or last process; empty if none has run."""
         return "" if self.pid is None else f"{self.pid}-{self.start_ticks}"
 
+    @property
+    def is_live(self) -> bool:
+        """Whether a process may be left. A report from before the last reboot is about processes that ended with the reboot."""
+        return self.phase is not Phase.ENDED and self.boot == boot_id()
+
 
 @cache
 def boot_id() -> str:

@@ -16,16 +16,13 @@ from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import clusters_in, read_description
-from lakebase_operator.platform.local.certificates import Authority
-from lakebase_operator.platform.local.directory import LOOPBACK, Directory, MemberNote, Settings
+from lakebase_operator.platform.local.directory import LOOPBACK, MemberNote
 from lakebase_operator.platform.local.documents import read_request, read_status
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
 from lakebase_operator.platform.local.forwarder import Targets
 from lakebase_operator.platform.local.jobs import Jobs
-from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember, boot_id, boot_seconds
-from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.local.role_passwords import RolePasswords
+from lakebase_operator.platform.local.members import MemberState, WantedMember, boot_id, boot_seconds
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
 from lakebase_operator.platform.member_poller import Description, MemberPoller
@@ -39,24 +36,11 @@ _STORE_SECONDS = 1.0
 class Observer:
     """Observes one lakebase."""
 
-    def __init__(
-        self,
-        directory: Directory,
-        settings: Settings,
-        site: LocalSite,
-        authority: Authority,
-        clients: Clients,
-        jobs: Jobs,
-        family: Family,
-    ) -> None:
-        self._directory = directory
-        self._settings = settings
+    def __init__(self, site: LocalSite, clients: Clients, jobs: Jobs, family: Family) -> None:
+        self._directory = site.directory
         self._site = site
-        self._authority = authority
         self._jobs = jobs
         self._family = family
-        self._passwords = Passwords(directory.secrets)
-        self._role_passwords = RolePasswords(directory.secrets)
         self.poller = MemberPoller(clients, self._probe, self._describe, _STORE_SECONDS)
         self._sort_order = SortOrder(site.superuser_at)
         self._ends: dict[str, tuple[str, str]] = {}
@@ -90,10 +74,10 @@ class Observer:
             polled,
             members=self._members(roles),
             sorted_otherwise=self._sort_order.seen(polled),
-            certificates=self._authority.seen(roles),
+            certificates=self._site.authority.seen(roles),
             jobs={} if branch else self._jobs.seen(),
-            password_versions=None if branch else self._role_passwords.versions(cluster.spec),
-            lacks_login=self._passwords.lacks(cluster.spec),
+            password_versions=None if branch else self._site.role_passwords.versions(cluster.spec),
+            lacks_login=self._site.passwords.lacks(cluster.spec),
             endpoints=_endpoints(forwarded),
             waiting_clients=forwarded.waiting,
             request=request,
@@ -124,13 +108,11 @@ class Observer:
     ) -> ObservedMember:
         note = MemberNote.read(self._directory.member(name))
         identity = self._directory.volume(name) / "identity"
-        # A report from before the last reboot is about processes that ended with the reboot.
-        earlier = state is not None and state.boot != boot_id()
-        running = state is not None and state.phase is not Phase.ENDED and not earlier
+        running = state is not None and state.is_live
         ended_ms = running_ms = 0
         if state is not None and running and state.started_at is not None:
             running_ms = max(1, round((boot_seconds() - state.started_at) * 1000))
-        if state is not None and not running and not earlier and state.ended_at is not None:
+        if state is not None and not running and state.boot == boot_id() and state.ended_at is not None:
             ended_ms = max(1, round((boot_seconds() - state.ended_at) * 1000))
         return ObservedMember(
             name=name,
@@ -145,7 +127,7 @@ class Observer:
             exit=self._end(name, state) if state is not None and not running else "",
             revision=state.revision if state is not None else "",
             # An empty digest makes the planner rewrite the member's files, which renews a certificate that is due.
-            digest=note.digest if note is not None and not self._authority.is_due(name) else "",
+            digest=note.digest if note is not None and not self._site.authority.is_due(name) else "",
             labels=note.labels if note is not None else {},
             disk=identity.read_text().strip() if identity.exists() else "",
             start_problem=(state.error or "") if state is not None else "",
@@ -177,16 +159,18 @@ class Observer:
 
     def _hint(self) -> str:
         """Returns the lakebase's UUID: from the authority, or else that of the only lakebase in the directory's own objects."""
-        own = self._authority.cluster()
-        if own or not self._settings.object_storage_url.startswith(f"file://{self._directory.root}/"):
+        own = self._directory.cluster()
+        if own or not self._site.object_storage_url.startswith(f"file://{self._directory.root}/"):
             return own
-        found = clusters_in(self._settings.object_storage_url)
+        found = clusters_in(self._site.object_storage_url)
         return found[0] if len(found) == 1 else ""
 
     async def _describe(self, cluster: Declared, identity: str, is_known: bool, branch: str) -> Description:
         del cluster
-        url = self._settings.object_storage_url
-        return await read_description(self._settings.engine.lakebase, url, identity, is_known=is_known, branch=branch)
+        url = self._site.object_storage_url
+        return await read_description(
+            self._site.settings.engine.lakebase, url, identity, is_known=is_known, branch=branch
+        )
 
 
 def _endpoints(forwarded: Targets) -> Endpoints:

@@ -1,5 +1,6 @@
 """Where members live on this machine: loopback as a rule, ports of their own, directories below that of the lakebase."""
 
+import asyncio
 import getpass
 import os
 from collections.abc import Mapping
@@ -13,10 +14,11 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server, pooler, safekeeper
 from lakebase_operator.platform.clients import AdminAddress
 from lakebase_operator.platform.local.backup_store import backup_directories
-from lakebase_operator.platform.local.certificates import Authority
+from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, owner_of
 from lakebase_operator.platform.local.documents import read_manifest
+from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.resources.site import Place, Port, Role
 from lakebase_operator.storage_api import Credentials
@@ -26,59 +28,35 @@ _STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
 
 
 class LocalSite:
-    """The `Site` of one directory."""
+    """The `Site` and the `AddressBook` of one directory, with the certificates and passwords that lie there."""
 
-    def __init__(self, directory: Directory, settings: Settings) -> None:
-        self._directory = directory
-        self._settings = settings
+    operator_role = ""
+    """No special role: the operator connects as the superuser over the Unix socket."""
+    ends_with_term = False
+    """All clients come through the forwarder, which resets their connections after a failover."""
+    has_volumes = False
+    """The members' data directories share one disk."""
+
+    def __init__(self, directory: Directory, settings: Settings, issuing: asyncio.Lock | None = None) -> None:
+        """issuing: held while a certificate is made, and common to a lakebase and its branches."""
+        self.directory = directory
+        self.settings = settings
+        self.postgres_bin_dir = settings.engine.postgres_bin_dir
+        self.vfs_library = settings.engine.vfs_library
+        self.postgres_user = settings.engine.postgres_user
+        self.postgres_parameters: Mapping[str, str] = {}
+        self.object_storage_url = settings.object_storage_url
+        self.authority = Authority(directory, settings, issuing)
+        self.passwords = Passwords(directory.secrets)
+        self.role_passwords = RolePasswords(directory.secrets)
         self._places: dict[str, Place] = {}
         self._removed: set[str] = set()
-
-    @property
-    def postgres_bin_dir(self) -> str:
-        """Where `postgres` is."""
-        return self._settings.engine.postgres_bin_dir
-
-    @property
-    def vfs_library(self) -> str:
-        """Path of `liblakebase_vfs.so`."""
-        return self._settings.engine.vfs_library
-
-    @property
-    def postgres_user(self) -> str:
-        """The system user for PostgreSQL; empty for the current user."""
-        return self._settings.engine.postgres_user
-
-    @property
-    def postgres_parameters(self) -> Mapping[str, str]:
-        """The local platform adds no PostgreSQL settings."""
-        return {}
-
-    @property
-    def operator_role(self) -> str:
-        """No special role: the operator connects as the superuser over the Unix socket."""
-        return ""
-
-    @property
-    def ends_with_term(self) -> bool:
-        """False: all clients come through the forwarder, which resets their connections after a failover."""
-        return False
-
-    @property
-    def has_volumes(self) -> bool:
-        """False: the members' data directories share one disk."""
-        return False
 
     @property
     def superusers(self) -> tuple[str, ...]:
         """The system users that may connect as the superuser: the current user, root, and PostgreSQL's user."""
         me = getpass.getuser()
         return tuple(dict.fromkeys([me, "root", self.postgres_user or me]))
-
-    @property
-    def object_storage_url(self) -> str:
-        """The URL given to `up`, or else a subdirectory of the lakebase."""
-        return self._settings.object_storage_url
 
     @property
     def forwarder(self) -> str:
@@ -88,33 +66,31 @@ class LocalSite:
     @cached_property
     def read_write_port(self) -> int:
         """The port of the read-write endpoint. Read once: the file has the ports of all branches."""
-        return self._directory.endpoint(READ_WRITE)
+        return self.directory.endpoint(READ_WRITE)
 
     def place(self, name: str, role: Role) -> Place:
         """Returns a member's addresses and paths. Its ports are chosen on the first call."""
         known = self._places.get(name)
         if known is None:
-            certificates, host = self._directory.certificates, self._directory.where(name).host
-            data_dir = self._directory.volume(name) / "data"
+            certificates, host = self.directory.certificates, self.directory.where(name).host
+            data_dir = self.directory.volume(name) / "data"
             known = self._places[name] = Place(
                 host=host,
                 listen_host=host,
-                ports=self._directory.ports.member(name, role),
+                ports=self.directory.ports.member(name, role),
                 data_dir=os.fspath(data_dir),
                 # The directory name `in` is no longer than `run`, so the check of the socket path's length covers both sockets.
                 handover_dir=os.fspath(data_dir / "in") if role is Role.COMPUTE else "",
-                password_file=os.fspath(RolePasswords(self._directory.secrets).pooler_file)
-                if role is Role.POOLER
-                else "",
+                password_file=os.fspath(self.role_passwords.pooler_file) if role is Role.POOLER else "",
                 certificate=os.fspath(certificates / f"{name}.pem"),
                 key=os.fspath(certificates / f"{name}.key"),
-                authority=os.fspath(self._directory.authority / "ca.pem"),
+                authority=os.fspath(self.directory.authority / "ca.pem"),
             )
         return known
 
     def confinement(self, name: str, role: Role) -> Confinement | None:
         """Returns what a member may reach. A branch's compute sees only its own files, because its superuser can run programs."""
-        directory = self._directory
+        directory = self.directory
         if not directory.branch or role is not Role.COMPUTE:
             return None
         # Symbolic links may lead to disks and objects outside the directory.
@@ -146,24 +122,24 @@ class LocalSite:
         """
         for name in list(self._removed):
             self._removed.discard(name)
-            if self._directory.member(name).exists() or self._keeps_place(name, status):
+            if self.directory.member(name).exists() or self._keeps_place(name, status):
                 continue
-            self._directory.ports.release(name)
+            self.directory.ports.release(name)
             self._places.pop(name, None)
             for suffix in ("pem", "key"):
-                (self._directory.certificates / f"{name}.{suffix}").unlink(missing_ok=True)
+                (self.directory.certificates / f"{name}.{suffix}").unlink(missing_ok=True)
 
     def _keeps_place(self, name: str, status: ClusterStatus) -> bool:
         """Whether a member is still granted, or something may lead to its ports: an endpoint, a log's membership, or
         the applications that know the pooler's address.
         """
-        owner, targets = owner_of(name), self._directory.targets.wanted()
+        owner, targets = owner_of(name), self.directory.targets.wanted()
         if status.phase in (BranchState.EXPIRED, BranchState.REFUSED):
             return False
         states = [status, *([status.restore.successor] if status.restore and status.restore.successor else [])]
         shards = [*status.owned_shards, *(grant for state in states for grant in state.shards)]
         return name.startswith(safekeeper(owner, 0)[:-1]) or name in (
-            pooler(self._settings.name, 0),
+            pooler(self.settings.name, 0),
             *(grant.name for state in states for grant in state.computes),
             *(page_server(owner, grant.shard) for grant in shards),
             *(target.member for target in (*targets.read_write, *targets.read_only)),
@@ -179,23 +155,16 @@ class LocalSite:
         port = self.place(compute, Role.COMPUTE).ports[Port.POSTGRES]
         return make_conninfo(host=os.fspath(self.socket_of(compute).parent), port=port, user="postgres")
 
-
-class Loopback:
-    """The `AddressBook` of one directory."""
-
-    def __init__(self, site: LocalSite, authority: Authority) -> None:
-        self._site = site
-        self._authority = authority
-
     def admin(self, name: str, role: Role) -> AdminAddress:
         """Returns a member's admin address, whether or not the member runs."""
-        return AdminAddress(self._site.place(name, role).address(Port.ADMIN))
+        return AdminAddress(self.place(name, role).address(Port.ADMIN))
 
     def postgres(self, compute: str) -> tuple[str, int]:
         """Returns the host and port of a compute's PostgreSQL."""
-        place = self._site.place(compute, Role.COMPUTE)
+        place = self.place(compute, Role.COMPUTE)
         return place.host, place.ports[Port.POSTGRES]
 
     def credentials(self) -> Credentials | None:
-        """The operator's certificate."""
-        return self._authority.credentials()
+        """Returns the operator's own certificate, None where there is none yet."""
+        files = [self.directory.authority / name for name in ("ca.pem", f"{OPERATOR}.pem", f"{OPERATOR}.key")]
+        return Credentials(*files) if all(file.exists() for file in files) else None

@@ -38,17 +38,9 @@ class PodSite:
     """A node that is cut off from the API server keeps sending clients to the old pod, which must not answer as a replica."""
 
     def __init__(self, object_storage_url: str) -> None:
-        self._object_storage_url = object_storage_url
-
-    @property
-    def object_storage_url(self) -> str:
-        """The URL that the manifest declares."""
-        return self._object_storage_url
-
-    @property
-    def postgres_parameters(self) -> Mapping[str, str]:
-        """Turns TLS on: clients may use it, and the operator needs it."""
-        return {
+        self.object_storage_url = object_storage_url
+        # Clients may use TLS, and the operator needs it.
+        self.postgres_parameters: Mapping[str, str] = {
             "ssl": "on",
             "ssl_ca_file": f"{CERTIFICATES}/ca.crt",
             "ssl_cert_file": f"{CERTIFICATES}/tls.crt",
