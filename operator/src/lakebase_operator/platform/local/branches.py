@@ -5,17 +5,13 @@
     branches/NAME/...           status, passwords, endpoints, members and events, as in the lakebase's own directory
 
 The planner removes the data of a branch that is not declared any more. So a branch is declared for as long as its directory
-exists, whatever has happened to the files in it. Knows nothing about processes.
+exists, whatever has happened to the files in it. `branches/` is locked while a branch is declared, changed or removed.
 """
 
-import fcntl
 import json
-import os
 import shutil
 import time
 import uuid
-from collections.abc import Generator
-from contextlib import contextmanager
 from dataclasses import dataclass
 
 from lakebase_operator.api.branch import BRANCHES_MAX, Branch
@@ -33,7 +29,14 @@ from lakebase_operator.platform.local.branch_homes import (
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.files import FileDamaged, make_way, read_json, sync_directory, write_durably
+from lakebase_operator.platform.local.files import (
+    FileDamaged,
+    locked,
+    make_way,
+    read_json,
+    sync_directory,
+    write_durably,
+)
 from lakebase_operator.platform.local.wake import wake
 
 MANIFEST = "branch.json"
@@ -110,7 +113,7 @@ def create_branch(host: Directory, manifest: Branch) -> StoredBranch:
             f"{len(settings.name)} characters, or stop the lakebase and move it to a shorter path"
         )
     allow_branches(host)
-    with locked(host):
+    with locked(host.branches):
         names = branch_names(host)
         if name in names:
             state = "is being deleted: try again in a moment" if is_deleted(directory) else _TAKEN
@@ -147,7 +150,7 @@ def change_branch(directory: Directory, known: StoredBranch, manifest: Branch) -
     generation = before.metadata.generation + (before.spec != manifest.spec)
     metadata = manifest.metadata.model_copy(update={"uid": before.metadata.uid, "generation": generation})
     stored = StoredBranch(manifest.model_copy(update={"metadata": metadata}), known.created_ms)
-    with locked(directory):
+    with locked(directory.branches):
         if not directory.home.exists() or is_deleted(directory) or read_branch(directory) != known:
             raise NotReady(f"another command has changed or deleted the branch {directory.branch}: try again")
         _write(directory, stored)
@@ -160,7 +163,7 @@ def delete_branch(directory: Directory, uid: str = "") -> None:
 
     Raises: FileDamaged only with `uid`; OSError.
     """
-    with locked(directory):
+    with locked(directory.branches):
         if directory.home.exists() and (not uid or read_branch(directory).manifest.metadata.uid == uid):
             write_durably(directory.home / DELETED, "")
     announce(directory)
@@ -170,17 +173,6 @@ def announce(directory: Directory) -> None:
     """Has the operator and the forwarder read the branches again."""
     wake(operator_wake(directory))
     wake(forwarder_wake(directory))
-
-
-@contextmanager
-def locked(directory: Directory) -> Generator[None]:
-    """Keeps other processes and threads from declaring, changing and removing branches. Only for short blocks."""
-    descriptor = os.open(directory.branches, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX)
-        yield
-    finally:
-        os.close(descriptor)
 
 
 def _write(directory: Directory, stored: StoredBranch) -> None:

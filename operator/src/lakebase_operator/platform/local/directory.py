@@ -15,7 +15,6 @@ branches/NAME/        what a branch has of its own (`branches.py`); its disks ar
 """
 
 import base64
-import fcntl
 import hashlib
 import json
 import os
@@ -34,7 +33,7 @@ from typing import TYPE_CHECKING, Any
 from lakebase_operator.naming import MEMBER_ENDS, compute
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.engine import Engine, NotReady
-from lakebase_operator.platform.local.files import adapter_of, make_way, read_as, read_json, write_durably
+from lakebase_operator.platform.local.files import adapter_of, locked, make_way, read_as, read_json, write_durably
 from lakebase_operator.platform.local.marks import is_same, make_mark, mark_of
 from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.store import Store
@@ -381,14 +380,10 @@ class Ports:
     @contextmanager
     def _editing(self) -> Generator[dict[str, int]]:
         """Yields the ports to change, and writes them. Locks the directory, because commands choose ports beside the operator."""
-        descriptor = os.open(self._path.parent, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        with locked(self._path.parent):
             known = self.all()
             yield known
             write_durably(self._path, json.dumps(known, indent=1))
-        finally:
-            os.close(descriptor)
 
     def _take_preferred(self, port: int | None) -> int | None:
         if port is not None and not self._take(port):

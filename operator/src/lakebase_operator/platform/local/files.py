@@ -1,10 +1,12 @@
 """Reads and writes small files: atomically for readers and, where needed, durably."""
 
+import fcntl
 import json
 import os
 import shutil
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Generic, TypeVar, cast
@@ -62,6 +64,18 @@ def remove_durably(path: Path) -> None:
     """Removes `path` if it is there; durable on return."""
     path.unlink(missing_ok=True)
     sync_directory(path.parent)
+
+
+@contextmanager
+def locked(path: Path, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Generator[None]:
+    """Keeps other processes and threads from locking a directory, or a file opened with `flags`. Only for short blocks."""
+    descriptor = os.open(path, flags | os.O_CLOEXEC, 0o644)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        # Closing gives the lock back, as does the end of the process.
+        os.close(descriptor)
 
 
 def read_json(path: Path) -> dict[str, object] | None:

@@ -74,12 +74,10 @@ class Jobs:
                 last = seen.get(IMPORT_JOB)
                 if last is None or last.key != step.key or last.state is JobState.FAILED:
                     self._import_job.start(step.key, partial(self._import, cluster, step))
-            case BackupJob():
+            case BackupJob() | LookupJob():
                 if BACKUP_JOB not in seen:
-                    self._jobs[BACKUP_JOB].start(step.key, partial(self._back_up, step))
-            case LookupJob():
-                if BACKUP_JOB not in seen:
-                    self._jobs[BACKUP_JOB].start(step.key, partial(self._look_up, step))
+                    work = partial(self._back_up, step) if isinstance(step, BackupJob) else partial(self._look_up, step)
+                    self._jobs[BACKUP_JOB].start(step.key, work)
             case ProofJob():
                 if PROOF_JOB not in seen:
                     self._jobs[PROOF_JOB].start(step.key, partial(self._prove, cluster, step))

@@ -29,11 +29,7 @@ def is_alive(process: Process) -> bool:
 
 def state(pid: int) -> str | None:
     """Returns the state letter (`R`, `S`, `T` for stopped...), None when it has ended."""
-    try:
-        text = (_PROC / str(pid) / "stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    return text.rpartition(")")[2].split()[0]
+    return next(iter(_stat_fields(pid)), None)
 
 
 def children() -> dict[int, list[Process]]:
@@ -61,20 +57,15 @@ def descendants(pid: int, known: dict[int, list[Process]] | None = None) -> list
 def environment(pid: int) -> dict[str, str]:
     """Returns the environment that a process was started with; empty if it is gone or belongs to another user."""
     try:
-        content = (_PROC / str(pid) / "environ").read_bytes()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        pairs = [part.partition("=") for part in _read(pid, "environ").split("\0") if part]
+    except PermissionError:
         return {}
-    pairs = (part.decode(errors="replace").partition("=") for part in content.split(b"\0") if part)
     return {name: value for name, _, value in pairs}
 
 
 def command(pid: int) -> list[str]:
     """Returns the command line of a process; empty when it is gone."""
-    try:
-        content = (_PROC / str(pid) / "cmdline").read_bytes()
-    except (FileNotFoundError, ProcessLookupError):
-        return []
-    return [part.decode(errors="replace") for part in content.split(b"\0")[:-1]]
+    return _read(pid, "cmdline").split("\0")[:-1]
 
 
 def send(process: Process, number: signal.Signals) -> bool:
@@ -89,12 +80,20 @@ def send(process: Process, number: signal.Signals) -> bool:
 
 
 def _stat(pid: int) -> tuple[Process, int] | None:
-    try:
-        text = (_PROC / str(pid) / "stat").read_text()
-    except (FileNotFoundError, ProcessLookupError):
-        return None
-    # proc(5): pid (name) state parent ...; the start is field 22. The name may hold spaces and parentheses.
-    fields = text.rpartition(")")[2].split()
-    if fields[0] in "ZX":
+    fields = _stat_fields(pid)
+    if not fields or fields[0] in "ZX":
         return None
     return Process(pid, int(fields[19])), int(fields[1])
+
+
+def _stat_fields(pid: int) -> list[str]:
+    # proc(5): pid (name) state parent ...; the start is field 22. The name may hold spaces and parentheses.
+    return _read(pid, "stat").rpartition(")")[2].split()
+
+
+def _read(pid: int, name: str) -> str:
+    """Returns a file of a process; empty if the process is gone."""
+    try:
+        return (_PROC / str(pid) / name).read_bytes().decode(errors="replace")
+    except (FileNotFoundError, ProcessLookupError):
+        return ""

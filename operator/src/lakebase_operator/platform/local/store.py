@@ -3,17 +3,15 @@
 The counterpart of a Kubernetes resource with a `resourceVersion`. Knows nothing about what the status says.
 """
 
-import fcntl
 import json
 import os
-from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
 from lakebase_operator.platform import VersionConflict
-from lakebase_operator.platform.local.files import read_json, write_durably
+from lakebase_operator.platform.local.files import locked, read_json, write_durably
 
 
 @dataclass(frozen=True)
@@ -58,18 +56,8 @@ class Store:
 
         Raises: VersionConflict, StoreDamaged; OSError, and then the old status stays.
         """
-        with self._locked():
+        with locked(self._lock, os.O_RDWR | os.O_CREAT):
             found = self.read()
             if found.version != expected_version:
                 raise VersionConflict(f"the stored status has version {found.version}, not {expected_version}")
             write_durably(self.path, json.dumps({"version": expected_version + 1, "status": status}, indent=1))
-
-    @contextmanager
-    def _locked(self) -> Generator[None]:
-        descriptor = os.open(self._lock, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
-            yield
-        finally:
-            # Closing gives the lock back, as does the end of the process.
-            os.close(descriptor)

@@ -11,9 +11,9 @@ from collections.abc import Collection
 from lakebase_operator.naming import pooler_service
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.branch_homes import branch_names, is_deleted
-from lakebase_operator.platform.local.branches import announce, locked
+from lakebase_operator.platform.local.branches import announce
 from lakebase_operator.platform.local.directory import Directory, owner_of, owner_of_port
-from lakebase_operator.platform.local.files import remove_tree, sync_directory
+from lakebase_operator.platform.local.files import locked, remove_tree, sync_directory
 from lakebase_operator.platform.local.members import Phase, boot_id
 
 _REMOVED = ".removed"
@@ -34,7 +34,7 @@ def tear_down(directory: Directory) -> bool:
     removed = directory.branches / _REMOVED
     if removed.exists():
         shutil.rmtree(removed)
-    with locked(directory):
+    with locked(directory.branches):
         directory.ports.release_where(lambda what: owner_of_port(what) == directory.branch)
         # Renamed first: a directory that has lost only its mark `deleted` would be a branch again.
         directory.home.rename(removed)
@@ -49,7 +49,7 @@ def remove_strays(host: Directory, name: str, busy: Collection[str]) -> None:
 
     name: the lakebase's; busy: branches whose rounds have not stopped yet. Raises: as `tear_down`.
     """
-    with locked(host):
+    with locked(host.branches):
         # The pooler has the name that the compute of a branch NAME-pooler would have.
         known = {"", name, pooler_service(name), *busy, *branch_names(host)}
         owners = {*map(owner_of, host.supervisor.names()), *map(owner_of_port, host.ports.all())}
