@@ -20,6 +20,7 @@ from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority, next_change
 from lakebase_operator.platform.kubernetes.objects import Objects
 from lakebase_operator.platform.kubernetes.signer import lifetime
@@ -91,7 +92,7 @@ async def scene(directory: Path) -> AsyncGenerator[Scene]:
         objects = Objects(api, ["shop"], lambda _found, _is_gone: None)
         lakebase, owner = str(environment().lakebase), Owner("demo", "shop", "u")
         try:
-            authority = Authority(api, objects, owner, lakebase, directory / "operator", "corp.example")
+            authority = Authority(ObjectWriter(api, objects, owner), lakebase, directory / "operator", "corp.example")
             yield Scene(store, authority, directory)
         finally:
             await api.close()

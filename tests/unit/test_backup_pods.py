@@ -21,6 +21,7 @@ from lakebase_operator.cli.kubernetes.report import named_secrets
 from lakebase_operator.plan.model import JobState
 from lakebase_operator.plan.operations.backup.steps import BackupJob, ProofJob
 from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.documents import read_manifest
 from lakebase_operator.platform.kubernetes.jobs import Jobs, job_of
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, metadata
@@ -221,7 +222,7 @@ def test_backup_and_proof_start_once_and_are_removed_separately() -> None:
     async def whole() -> dict[str, str]:
         async with served(server.answer) as access:
             api = Api(access)
-            jobs = Jobs(api, Objects(api, (), lambda found, is_gone: None), OWNER, DEFAULTS)
+            jobs = Jobs(ObjectWriter(api, Objects(api, (), lambda found, is_gone: None), OWNER), DEFAULTS)
             for key in ("first", "late"):
                 await jobs.back_up(CLUSTER, BackupJob(backup, "c", key))
                 await jobs.prove(CLUSTER, ProofJob(backup, "c", key, (1, 4)))

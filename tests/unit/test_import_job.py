@@ -18,6 +18,7 @@ from lakebase_operator.api.status import Identity
 from lakebase_operator.cli.local.up import bring_up
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.documents import read_manifest
 from lakebase_operator.platform.kubernetes.jobs import Jobs, job_of, reader_of
 from lakebase_operator.platform.kubernetes.objects import Objects
@@ -123,7 +124,9 @@ def test_retry_does_not_wait_for_the_first_pod_to_terminate() -> None:
             api = Api(access)
             objects = Objects(api, (), lambda found, is_gone: None)
             objects.put(before)
-            await Jobs(api, objects, OWNER, Defaults("image")).start(cluster, ImportJob(IDENTITY, 1, "key"))
+            await Jobs(ObjectWriter(api, objects, OWNER), Defaults("image")).start(
+                cluster, ImportJob(IDENTITY, 1, "key")
+            )
             await api.close()
 
     asyncio.run(whole())
@@ -143,10 +146,10 @@ def test_an_import_that_waits_for_an_image_gets_the_corrected_one(image: str, is
         async with served(store.answer) as access:
             api = Api(access)
             objects = Objects(api, (), lambda found, is_gone: None)
-            await Jobs(api, objects, OWNER, Defaults("none-such")).start(demo(), step)
+            await Jobs(ObjectWriter(api, objects, OWNER), Defaults("none-such")).start(demo(), step)
             before = store.write(path, {"metadata": {}, "status": status})
             objects.put(before)
-            await Jobs(api, objects, OWNER, Defaults(image)).start(demo(), step)
+            await Jobs(ObjectWriter(api, objects, OWNER), Defaults(image)).start(demo(), step)
             await api.close()
             return before
 

@@ -14,12 +14,11 @@ from lakebase_operator.plan.planner import plan
 
 PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
-    "kubernetes/apply.py": 25,
+    "kubernetes/apply.py": 27,
     "kubernetes/apply_endpoints.py": 6,
-    "kubernetes/apply_errors.py": 3,
-    "kubernetes/apply_members.py": 41,
-    "kubernetes/apply_objects.py": 10,
-    "local/apply.py": 31,
+    "kubernetes/apply_members.py": 39,
+    "kubernetes/apply_objects.py": 22,
+    "local/apply.py": 29,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses
 what happens to a member belongs in `plan/`, as a step or a field of one."""

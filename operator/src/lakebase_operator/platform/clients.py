@@ -43,7 +43,9 @@ class AddressBook(Protocol):
 class Clients:
     """The admin clients of one lakebase."""
 
-    def __init__(self, address_book: AddressBook) -> None:
+    def __init__(self, address_book: AddressBook, shared: "Clients | None" = None) -> None:
+        """shared: has the clients of the safekeepers, if those are another owner's."""
+        self._shared = shared
         self._address_book = address_book
         self._certificate_mtime_ns: int | None = None
         self._clients: dict[str, tuple[AdminAddress, AdminClient]] = {}
@@ -51,7 +53,7 @@ class Clients:
 
     def safekeeper(self, name: str) -> Safekeeper:
         """Returns the client of a safekeeper. Raises: CallFailed while there is no certificate."""
-        return self._client(name, Role.SAFEKEEPER, Safekeeper)
+        return self._shared.safekeeper(name) if self._shared else self._client(name, Role.SAFEKEEPER, Safekeeper)
 
     def page_server(self, name: str) -> PageServer:
         """Returns the client of a page server. Raises: CallFailed while there is no certificate."""

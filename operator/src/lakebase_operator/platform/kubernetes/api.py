@@ -32,6 +32,10 @@ _FORCED_SECONDS = 0
 _NOT_FOUND = 404
 _CONFLICT = 409
 _TOO_MANY = 429
+REFUSALS = (400, 403, 413, 422)
+"""HTTP statuses of requests that would fail again if they were repeated unchanged."""
+_WEBHOOK_DOWN = "failed calling webhook"
+"""A required admission webhook does not answer. The API server reports that as an internal error, and admits nothing."""
 # Naming the charset stops the official client from re-encoding the body with JSON escapes. The server parses the body as YAML,
 # which rejects surrogate pairs.
 _APPLIED = {"Content-Type": "application/apply-patch+yaml; charset=utf-8"}
@@ -90,6 +94,11 @@ class ApiFailed(Exception):
     def is_conflict(self) -> bool:
         """The object has changed since it was read, already exists, or has a different UID than expected."""
         return self.status == _CONFLICT
+
+    @property
+    def is_refusal(self) -> bool:
+        """Repeating the request will not help: a person has to fix something."""
+        return self.status in REFUSALS or _WEBHOOK_DOWN in str(self)
 
 
 class Api:

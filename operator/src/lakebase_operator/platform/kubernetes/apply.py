@@ -5,7 +5,7 @@ counts their branches.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 from psycopg.conninfo import make_conninfo
 
@@ -29,40 +29,32 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.restore.steps import ReadRestores, SaveRestores
 from lakebase_operator.plan.roles_model import DeclareRoles
-from lakebase_operator.platform import StatusUnreadable, VersionConflict
+from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
 from lakebase_operator.platform.calls import call, outcome_of
-from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import Declaration, admit, declare
 from lakebase_operator.platform.declared_entries import declare_entries
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
-from lakebase_operator.platform.kubernetes.apply_errors import reporting_refusals
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
-from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.documents import read_status, with_status
-from lakebase_operator.platform.kubernetes.jobs import Jobs
-from lakebase_operator.platform.kubernetes.logins import SUPERUSER, Logins
-from lakebase_operator.platform.kubernetes.objects import Objects, metadata
+from lakebase_operator.platform.kubernetes.logins import SUPERUSER
+from lakebase_operator.platform.kubernetes.objects import metadata
 from lakebase_operator.platform.kubernetes.ownership import (
     change_owner,
     is_kept,
     misplaced,
     retains,
 )
+from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import members_of_branches
-from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.resize import resize
-from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
-from lakebase_operator.platform.kubernetes.settings import Settings
-from lakebase_operator.platform.kubernetes.superuser import superuser_at
 from lakebase_operator.platform.saved_restores import keep_restores
 from lakebase_operator.resources.access import FIRST_DATABASE
 from lakebase_operator.resources.kubernetes.doors import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
-from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.network_policy import policies
-from lakebase_operator.resources.kubernetes.pod import Template, template
+from lakebase_operator.resources.kubernetes.pod import template
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
 from lakebase_operator.resources.site import Role
 
@@ -72,54 +64,27 @@ _NOT_FOUND = 404
 class Applier:
     """Applies steps for one lakebase."""
 
-    def __init__(
-        self,
-        api: Api,
-        objects: Objects,
-        owner: Owner,
-        authority: AnyAuthority,
-        clients: Clients,
-        newest: Clients,
-        jobs: Jobs,
-        unborn: set[str],
-        accepted: Mapping[Role, Template],
-        exits: ProcessExits,
-        written: Callable[[Object], None],
-        settings: Settings,
-    ) -> None:
-        """newest: clients that accept only certificates of the newest authority.
-
-        unborn, accepted, exits: shared with the observer; `MemberApplier` describes them.
-
-        written: is called with the LakebaseCluster after each write of its status.
-        """
-        self._api = api
-        self._objects = objects
-        self._owner = owner
-        self._authority = authority
-        self._clients = clients
-        self._newest = newest
-        self._jobs = jobs
-        self._logins = Logins(api, objects, owner)
-        self._role_secrets = RoleSecrets(api, owner)
-        self._writer = ObjectWriter(api, objects, owner)
-        self._members = MemberApplier(self._writer, authority, unborn, accepted, exits, settings)
+    def __init__(self, parts: Parts, written: Callable[[Object], None]) -> None:
+        """written: is called with the LakebaseCluster after each write of its status."""
+        self._parts = parts
+        self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
+        self._writer = parts.writer
+        self._members = MemberApplier(parts)
         self._written = written
-        self._settings = settings
         # The steps of all members run concurrently, and each one corrects the owner references of the whole lakebase.
         self._owning = asyncio.Lock()
 
     async def apply(self, found: Object, cluster: Declared, step: Step) -> Outcome:
         """Carries out one step, and returns a failure as its outcome. found: the LakebaseCluster as it was last seen."""
-        return await outcome_of(reporting_refusals(self._carry_out(found, cluster, step)), ApiFailed, StatusUnreadable)
+        return await outcome_of(_reporting_refusals(self._carry_out(found, cluster, step)), ApiFailed, StatusUnreadable)
 
     async def let_in(self) -> None:
         """Writes the network policies that admit this operator: it may run in another namespace than its predecessor.
 
         Raises: ApiFailed, CallRefused.
         """
-        if self._settings.has_network_policies:
-            for policy in policies(self._owner, self._settings.namespace):
+        if self._parts.settings.has_network_policies:
+            for policy in policies(self._owner, self._parts.settings.namespace):
                 await self._writer.put(policy)
 
     async def _carry_out(self, found: Object, cluster: Declared, step: Step) -> Answer:
@@ -129,7 +94,7 @@ class Applier:
             case EnsureMember():
                 await self._ensure(found, cluster, step)
             case ResizeMember():
-                await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._settings.pods))
+                await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
             case RemoveMember():
                 # Before the member: once the last pooler is gone, no step would be repeated.
                 for kind, name in undeclared(self._owner, cluster.spec):
@@ -138,26 +103,26 @@ class Applier:
                 # The disruption budget must shrink with the number of safekeepers, or no node could be drained.
                 await self._put_budget(found, cluster)
             case ImportJob():
-                await self._jobs.start(cluster, step)
+                await self._parts.jobs.start(cluster, step)
             case BackupJob() | LookupJob():
-                await self._jobs.back_up(cluster, step)
+                await self._parts.jobs.back_up(cluster, step)
             case ProofJob():
-                await self._jobs.prove(cluster, step)
+                await self._parts.jobs.prove(cluster, step)
             case RemoveJob(name):
-                await self._jobs.remove(name)
+                await self._parts.jobs.remove(name)
             case DeclareDatabase():
                 return await self._declare(found, cluster, step)
             case DeclareRoles(member, entries=entries):
-                where = superuser_at(self._objects, self._owner, self._authority, member)
-                return await declare_entries(where, entries, self._role_secrets.read)
+                where = self._parts.superuser_at(member)
+                return await declare_entries(where, entries, self._parts.role_secrets.read)
             case SaveRestores(member) | ReadRestores(member):
-                return await keep_restores(superuser_at(self._objects, self._owner, self._authority, member), step)
+                return await keep_restores(self._parts.superuser_at(member), step)
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted)
             case RenewAuthority(due_ms, members):
                 await self._renew_authority(due_ms, members)
             case _:
-                return await call(self._clients, step)
+                return await call(self._parts.clients, step)
         return None
 
     async def _write_status(self, found: Object, expected: str | None, status: ClusterStatus) -> None:
@@ -172,10 +137,10 @@ class Applier:
     async def _renew_authority(self, due_ms: int, members: Sequence[tuple[str, Role]]) -> None:
         """Takes the step once all members have a certificate of the newest authority, those of the branches included."""
         everybody = dict((*members, *members_of_branches(self._objects, self._owner)))
-        self._newest.keep_only(everybody)
+        self._parts.newest.keep_only(everybody)
         for name, role in everybody.items():
-            await self._newest.of(name, role).status()
-        await self._authority.renew(due_ms)
+            await self._parts.newest.of(name, role).status()
+        await self._parts.authority.renew(due_ms, self._parts.branch)
 
     # --- Members -------------------------------------------------------------------------------------------------------
 
@@ -187,12 +152,12 @@ class Applier:
             # Set owners and the removal note even if the pod is refused. Otherwise deleting the lakebase could delete retained
             # volumes, or leave data in the bucket.
             await self._set_owners(kept=retains(self._owner, cluster.spec))
-            if self._authority.cluster():
-                await self._jobs.removal.ensure(cluster.spec, self._authority.cluster())
+            if identity := self._parts.authority.cluster():
+                await self._parts.jobs.removal.ensure(cluster.spec, identity)
         if step.manifest.role is Role.SAFEKEEPER:
             await self._put_budget(found, cluster)
         await self.let_in()
-        has_policies = self._settings.has_network_policies
+        has_policies = self._parts.settings.has_network_policies
         for document in shared_by(step.manifest.role, self._owner, cluster.spec, has_network_policies=has_policies):
             await self._writer.put(document)
 
@@ -221,13 +186,13 @@ class Applier:
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 
     async def _declare(self, found: Object, cluster: Declared, step: DeclareDatabase) -> DatabaseReply:
-        logins, stored = await self._logins.read(cluster.spec), read_status(found)
+        logins, stored = await self._parts.logins.read(cluster.spec), read_status(found)
         first, reply = step.first_start, DatabaseReply()
         # The status is about the state that serves, also while a restore prepares its successor.
         is_declared = first is None and stored is not None and stored.status.bootstrap.declared
         source = first.passwords_from if first is not None else ""
         if not is_declared or not all(kept.is_known for kept in logins.values()):
-            where = superuser_at(self._objects, self._owner, self._authority, step.member)
+            where = self._parts.superuser_at(step.member)
             login, superuser = logins.get(step.owner), logins.get(SUPERUSER)
             declaration = Declaration(
                 login=login.login if login is not None else None,
@@ -235,7 +200,7 @@ class Applier:
                 superuser_password=superuser.login.password if superuser is not None else None,
                 knows_login=login is not None and login.is_known,
                 first_start=first,
-                previous=source and superuser_at(self._objects, self._owner, self._authority, source),
+                previous=source and self._parts.superuser_at(source),
             )
             if step.lacks_operator:
                 await asyncio.to_thread(admit, make_conninfo(where, user="postgres"), FIRST_DATABASE, OPERATOR_ROLE)
@@ -246,5 +211,15 @@ class Applier:
         for kept in logins.values():
             # Write the Secrets last: a login that its Secret marks as known is not declared again, so PostgreSQL must have the
             # password.
-            await self._logins.write(kept)
+            await self._parts.logins.write(kept)
         return reply
+
+
+async def _reporting_refusals(work: Awaitable[Answer]) -> Answer:
+    """Awaits `work`, and turns a refusal of the API server into CallRefused, which the status shows to people."""
+    try:
+        return await work
+    except ApiFailed as error:
+        if error.is_refusal:
+            raise CallRefused(error.status, error.reason, str(error)) from error
+        raise

@@ -4,7 +4,6 @@ The step says whether a running pod is stopped and whether its volume is abandon
 and makes the next requests.
 """
 
-from collections.abc import Mapping
 from datetime import datetime
 from typing import cast
 
@@ -13,17 +12,11 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import EnsureMember, RemoveMember
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.apply_errors import is_refusal
-from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
 from lakebase_operator.platform.kubernetes.objects import annotations, metadata
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
+from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import is_abandoned_door, made_for, node_of, process_of
-from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.resize import is_as_declared
-from lakebase_operator.platform.kubernetes.settings import Settings
-from lakebase_operator.platform.kubernetes.writing import create
-from lakebase_operator.resources.kubernetes.endpoints import leading_to
 from lakebase_operator.resources.kubernetes.member import KIND_OF, companions, configuration
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, Template, certificate, pod, template, volume_claim
@@ -35,26 +28,10 @@ from lakebase_operator.resources.site import Role
 class MemberApplier:
     """Starts, stops and removes the members of one lakebase."""
 
-    def __init__(
-        self,
-        writer: ObjectWriter,
-        authority: AnyAuthority,
-        unborn: set[str],
-        accepted: Mapping[Role, Template],
-        exits: ProcessExits,
-        settings: Settings,
-    ) -> None:
-        """unborn: receives the names of new computes, so that the observer does not report them as lost before they have a pod.
-
-        accepted: for each role, the last declared pod template that the API server accepted.
-        """
-        self._writer = writer
-        self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
-        self._authority = authority
-        self._unborn = unborn
-        self._accepted = accepted
-        self._exits = exits
-        self._settings = settings
+    def __init__(self, parts: Parts) -> None:
+        self._parts = parts
+        self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
+        self._writer = parts.writer
         # The node of each abandoned page server. The next pod avoids it: Kubernetes may not know yet that the node is dead.
         self._abandoned_nodes: dict[str, str] = {}
 
@@ -65,18 +42,18 @@ class MemberApplier:
         """
         manifest, owner = step.manifest, self._owner
         name, role = manifest.name, manifest.role
-        declared = template(cluster.spec, role, self._settings.pods)
+        declared = template(cluster.spec, role, self._parts.settings.pods)
         present, now = self._pod(name), self._api.now()
         if role is Role.COMPUTE and present is None and self._objects.get("ConfigMap", owner.namespace, name) is None:
-            self._unborn.add(name)
-            self._exits.forget(name)
+            self._parts.unborn.add(name)
+            self._parts.exits.forget(name)
         live = None if present is None or _has_ended(present, role, now) else present
-        kept, reached_by = retains(owner, cluster.spec), [name, *leading_to(role, owner)]
+        kept = retains(owner, cluster.spec)
         if live is not None and not _matches(live, manifest, declared, now):
             if step.restarts:
                 await self._stop_outdated(step, declared, live)
             else:
-                await self._authority.ensure(manifest.cluster, manifest, reached_by, kept=kept)
+                await self._parts.certify(manifest, kept=kept)
                 await self._dry_run(manifest, declared, live)
             return
         if role in CLAIM_ROLES:
@@ -85,9 +62,9 @@ class MemberApplier:
                 if present is not None:
                     # Kubernetes does not finish deleting a claim while a pod uses it.
                     await self._dry_run(manifest, declared, present)
-                    await self._delete_pod(present)
+                    await self._writer.delete_pod(present)
                 return
-        await self._authority.ensure(manifest.cluster, manifest, reached_by, kept=kept)
+        await self._parts.certify(manifest, kept=kept)
         has_new_files = not self._objects.has(hashed(configuration(manifest, owner)))
         for document in companions(manifest, owner):
             await self._writer.put(document)
@@ -103,7 +80,7 @@ class MemberApplier:
         present = self._pod(name)
         if present is not None:
             # A pod on a node that does not answer would stay in `Terminating` for ever.
-            await self._delete_pod(present, force=step.at_once or process_of(present, self._api.now()).abandoned)
+            await self._writer.delete_pod(present, force=step.at_once or process_of(present, self._api.now()).abandoned)
         else:
             for kind in (*KIND_OF.values(), "Service", "ConfigMap"):
                 await self._writer.delete(kind, name)
@@ -112,7 +89,7 @@ class MemberApplier:
             if claim is not None and is_ours(claim, self._owner):
                 await self._api.delete("PersistentVolumeClaim", namespace, name, str(metadata(claim)["uid"]))
             await self._writer.delete("Secret", certificate(name))
-        self._unborn.discard(name)
+        self._parts.unborn.discard(name)
 
     async def _stop_outdated(self, step: EnsureMember, declared: Template, live: Object) -> None:
         """Stops a pod of another revision in the way that the step says."""
@@ -121,27 +98,27 @@ class MemberApplier:
         if step.abandons_generation is not None and step.abandons_generation == self._generation(step.manifest.name):
             await self._abandon(live)
         else:
-            await self._delete_pod(live)
+            await self._writer.delete_pod(live)
 
     async def _start(self, manifest: Manifest, declared: Template, ended: Object | None, now: datetime) -> None:
         """Creates the member's pod, in place of the pod `ended` if there is one."""
         name, used = manifest.name, declared
-        last = self._exits.get(name, now)
+        last = self._parts.exits.get(name, now)
         try:
             await self._dry_run(manifest, used, ended)
         except CallRefused:
             # A mistake in the manifest must not keep a lost member away: fall back to the last accepted template. The member then
             # counts as outdated, and its restart reports the refusal.
-            used = self._accepted.get(manifest.role, declared)
+            used = self._parts.accepted.get(manifest.role, declared)
             await self._dry_run(manifest, used, ended)
         if ended is not None:
             last = process_of(ended, now)
             # By force if the process has provably ended: the node's cleanup takes seconds, and the new pod needs the name.
-            await self._delete_pod(ended, force=not last.running)
+            await self._writer.delete_pod(ended, force=not last.running)
         quick_ends, avoided = last.quick_ends if last is not None else 0, self._abandoned_nodes.get(name, "")
         document = pod(manifest, self._owner, used, quick_ends, avoided)
         # If the old pod still exists, nothing is created, and the next plan repeats the step.
-        if await create(self._api, self._objects, self._owner, document):
+        if await self._writer.create(document):
             self._abandoned_nodes.pop(name, None)
 
     async def _dry_run(self, manifest: Manifest, used: Template, present: Object | None) -> None:
@@ -161,7 +138,7 @@ class MemberApplier:
             # The API server checks the name last, so `AlreadyExists` means that the pod is valid. A quota counts both pods.
             if error.reason == "AlreadyExists" or (present is not None and has_room_without(str(error), present)):
                 return
-            if not is_refusal(error):
+            if not error.is_refusal:
                 raise
             text = str(error) if present is None else f"keeps its pod, since the next one is refused: {error}"
             raise CallRefused(error.status, error.reason, text) from error
@@ -172,12 +149,6 @@ class MemberApplier:
         if found is not None:
             check_ours(found, self._owner)
         return found
-
-    async def _delete_pod(self, present: Object, *, force: bool = False) -> None:
-        """Deletes a pod gracefully, unless that is under way. `force` removes the object without waiting for the process."""
-        meta = metadata(present)
-        if force or "deletionTimestamp" not in meta:
-            await self._api.delete("Pod", self._owner.namespace, str(meta["name"]), str(meta["uid"]), force=force)
 
     def _generation(self, name: str) -> int:
         """The shard generation that a page server's objects were made for; 0 if they do not say."""
@@ -193,7 +164,7 @@ class MemberApplier:
         if claim is not None:
             check_ours(claim, self._owner)
             await self._api.delete("PersistentVolumeClaim", namespace, name, str(metadata(claim)["uid"]))
-        await self._delete_pod(live, force=True)
+        await self._writer.delete_pod(live, force=True)
 
 
 def _has_ended(present: Object, role: Role, now: datetime) -> bool:

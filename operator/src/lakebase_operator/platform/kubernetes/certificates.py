@@ -14,6 +14,7 @@ import logging
 import shutil
 import time
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
@@ -21,11 +22,11 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.kubernetes import copies
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, metadata
+from lakebase_operator.platform.kubernetes.api import ApiFailed
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.objects import annotations, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, name_taken
 from lakebase_operator.platform.kubernetes.signer import Signer, certificates_in, lifetime, sign
-from lakebase_operator.platform.kubernetes.writing import apply
 from lakebase_operator.platform.programs import run
 from lakebase_operator.resources.kubernetes.member import secret
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
@@ -64,19 +65,19 @@ class Authority:
 
     Keys of its Secret: `ca.crt` holds all trusted authorities, the issuing one first; `ca.key` is the issuing one's key; during a
     rotation, `chain.crt` is the new authority as signed by the old one.
+
+    The lakebase's Branches use it, too, and name themselves as `branch`. They never create, replace or renew it.
     """
 
-    def __init__(
-        self, api: Api, objects: Objects, owner: Owner, lakebase: str, directory: Path, cluster_domain: str
-    ) -> None:
+    def __init__(self, writer: ObjectWriter, lakebase: str, directory: Path, cluster_domain: str) -> None:
         """lakebase: the engine's binary; directory: private to this lakebase; cluster_domain: the DNS suffix of Services."""
-        self._api = api
-        self._objects = objects
-        self._owner = owner
+        self._writer = writer
+        self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
+        self._name = naming.authority(writer.owner.name)
         self._lakebase = lakebase
         self._directory = directory
         self._cluster_domain = cluster_domain
-        self._signer = Signer(api, owner.namespace, directory)
+        self._signer = Signer(writer.api, writer.owner.namespace, directory)
         self._declared: SecretReference | None = None
         # The contents of the authority's Secret; empty until it is loaded or created.
         self._content: Mapping[str, str] = {}
@@ -103,24 +104,27 @@ class Authority:
         return self._credentials("newest.pem")
 
     def seen(self, members: Iterable[str], branch: Owner | None = None) -> Certificates:
-        """Returns the renewal times of these members' certificates and of the authority. branch: the members' Branch, if any."""
+        """Returns the renewal times of these members' certificates and of the authority, which a Branch is not told."""
         secrets = {name: self._secret(certificate(name), branch) for name in members}
-        own = self._secret(naming.authority(self._owner.name))
+        own = None if branch else self._secret(self._name)
         return Certificates(
             members={name: _due_ms(found) for name, found in secrets.items() if found is not None},
             authority=_due_ms(own) if own is not None else None,
             signer=self._signer.seen,
         )
 
-    async def load(self, declared: SecretReference | None) -> None:
+    async def load(self, declared: SecretReference | None, branch: Owner | None = None) -> None:
         """Loads the authority if it exists, and renews the operator's certificate. Raises: ApiFailed, ProgramFailed, OSError.
 
         declared: the Secret of the external authority that is to sign this one, so that clients trust it.
         """
+        if branch is not None and (self.cluster() or self.copy):
+            # A Branch loads the authority only if the lakebase's own first round has not.
+            return
         async with self._lock:
             self._declared = declared
             if not self._content:
-                found = await self._api.get("Secret", self._owner.namespace, naming.authority(self._owner.name))
+                found = await self._api.get("Secret", self._owner.namespace, self._name)
                 self._foreign_secret = None if found is None or _is_authority(found) else found
                 if self._foreign_secret is not None:
                     found = None
@@ -129,7 +133,7 @@ class Authority:
                     await self._adopt(await copies.mark(self._api, found))
             elif time.time() > self._renew_after:
                 self._renew_after = await self._issue(OPERATOR, OPERATOR, ())
-            known = self._objects.get("Secret", self._owner.namespace, naming.authority(self._owner.name))
+            known = self._objects.get("Secret", self._owner.namespace, self._name)
             if self._content and known is not None and copies.is_restored(known):
                 # The Secret was restored while this operator kept running the lakebase, so the lakebase is not a copy.
                 self._objects.put(await copies.mark(self._api, known))
@@ -156,7 +160,7 @@ class Authority:
         Raises: ApiFailed, ProgramFailed, OSError; CallRefused if a foreign Secret has the name.
         """
         async with self._lock:
-            known = self._objects.get("Secret", self._owner.namespace, naming.authority(self._owner.name))
+            known = self._objects.get("Secret", self._owner.namespace, self._name)
             if self._foreign_secret is not None:
                 raise name_taken(self._foreign_secret, self._owner)
             if not self._content:
@@ -166,23 +170,32 @@ class Authority:
                 # The Secret was deleted. Recreate it from memory: the members trust only this authority.
                 self._objects.put(await self._put(self._content, kept=kept))
             if self.is_due(manifest.name):
-                await apply(self._api, self._objects, self._owner, await self._certify(manifest, services))
+                await self._writer.apply(await self._certify(manifest, services))
 
-    async def certify_for_branch(self, branch: Owner, manifest: Manifest, services: Sequence[str]) -> None:
-        """Makes the certificate of a Branch's member. Arguments and errors are those of `ensure`, and ValueError."""
+    async def ensure_for_branch(self, cluster: str, manifest: Manifest, services: Sequence[str], branch: Owner) -> None:
+        """Makes a certificate that is valid for one Branch only. Arguments and errors are those of `ensure`, and ValueError."""
+        if not manifest.branch:
+            raise ValueError(f"{manifest.name}: a certificate without a branch would open the whole lakebase")
+        if cluster != self.cluster():
+            raise ValueError(f"{manifest.name}: the lakebase {cluster} has no certificate authority here")
+        if not self.is_due(manifest.name, branch):
+            return
         async with self._branches_lock, self._lock:
             if not self._content:
                 raise ValueError("the lakebase's certificate authority is not loaded")
             document = await self._certify(manifest, services, branch)
-        await apply(self._api, self._objects, branch, document)
+        await replace(self._writer, owner=branch).apply(document)
 
-    async def renew(self, due_ms: int) -> None:
+    async def renew(self, due_ms: int, branch: Owner | None = None) -> None:
         """Rotates to a new authority or, if a rotation has already happened, drops the old authority.
 
         due_ms: the renewal time that was observed; does nothing if that has changed. Raises: ApiFailed, ProgramFailed, OSError.
         """
+        if branch is not None:
+            # No plan asks for this, since `seen` tells a Branch no renewal time of the authority.
+            raise ValueError(f"a branch cannot replace the authority of its lakebase, due at {due_ms}")
         async with self._lock:
-            found = await self._api.get("Secret", self._owner.namespace, naming.authority(self._owner.name))
+            found = await self._api.get("Secret", self._owner.namespace, self._name)
             if found is None or not _is_authority(found) or _due_ms(found) != due_ms:
                 return
             await self._adopt(found)
@@ -205,7 +218,7 @@ class Authority:
                 name: None if text is None else base64.b64encode(text.encode()).decode()
                 for name, text in changes.items()
             }
-            where = "Secret", self._owner.namespace, naming.authority(self._owner.name)
+            where = "Secret", self._owner.namespace, self._name
             try:
                 changed = await self._api.merge(*where, {"metadata": meta, "data": data})
             except ApiFailed:
@@ -258,14 +271,14 @@ class Authority:
     async def _put(self, content: Mapping[str, str], *, kept: bool) -> Object:
         """Creates the authority's Secret and returns it; if one was created concurrently, returns that one."""
         noted = _annotations(content["ca.crt"])
-        meta = new_metadata(self._owner, naming.authority(self._owner.name), annotations=noted, owned=not kept)
+        meta = new_metadata(self._owner, self._name, annotations=noted, owned=not kept)
         document: Object = {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "stringData": dict(content)}
         try:
             return await copies.mark(self._api, await self._api.create(document))
         except ApiFailed as error:
             if not error.is_conflict:
                 raise
-        found = await self._api.get("Secret", self._owner.namespace, naming.authority(self._owner.name))
+        found = await self._api.get("Secret", self._owner.namespace, self._name)
         if found is None or is_left_over(found, self._owner):
             raise ApiFailed(0, "", "the Secret with an earlier authority is still being deleted")
         if not _is_authority(found):

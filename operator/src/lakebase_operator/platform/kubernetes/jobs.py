@@ -7,17 +7,16 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
-from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.platform.kubernetes.removal import Removal
-from lakebase_operator.platform.kubernetes.writing import create
 from lakebase_operator.platform.programs import DENIED
 from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
 from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, lookup_pod, proof_pod
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT, import_pod, reader
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
+from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.pod import Defaults
 
 _MESSAGE_CHARACTERS = 500
@@ -29,12 +28,11 @@ _ERROR = "lakebase: "
 class Jobs:
     """The jobs of one lakebase."""
 
-    def __init__(self, api: Api, objects: Objects, owner: Owner, defaults: Defaults) -> None:
-        self._api = api
-        self._objects = objects
-        self._owner = owner
+    def __init__(self, writer: ObjectWriter, defaults: Defaults) -> None:
+        self._writer = writer
+        self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
         self._defaults = defaults
-        self.removal = Removal(api, objects, owner)
+        self.removal = Removal(writer)
 
     def seen(self) -> dict[str, ObservedJob]:
         """Returns the state of each job."""
@@ -55,7 +53,7 @@ class Jobs:
             if has_begun or self._objects.has(document):
                 return
         await self.remove(IMPORT)
-        await create(self._api, self._objects, self._owner, document)
+        await self._writer.create(document)
 
     async def back_up(self, cluster: Declared, step: BackupJob | LookupJob) -> None:
         """Starts a backup or a lookup, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
@@ -65,12 +63,12 @@ class Jobs:
             if isinstance(step, LookupJob)
             else backup_pod(*common, step.keep_hours, step.committed)
         )
-        await create(self._api, self._objects, self._owner, made)
+        await self._writer.create(made)
 
     async def prove(self, cluster: Declared, step: ProofJob) -> None:
         """Starts a proof, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
         made = proof_pod(cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults)
-        await create(self._api, self._objects, self._owner, made)
+        await self._writer.create(made)
 
     async def remove(self, job: str) -> None:
         """Removes a job's pod, if there is one. Raises: ApiFailed."""
@@ -80,10 +78,7 @@ class Jobs:
         # Forced deletion is safe: an import on an unreachable node writes only to its own branch, and backups and proofs may run
         # twice at once. For a finished pod it saves a second or two before the next pod can take the name.
         process = process_of(pod, self._api.now())
-        force = process.abandoned or not process.running
-        if force or "deletionTimestamp" not in metadata(pod):
-            name, uid = str(metadata(pod)["name"]), str(metadata(pod)["uid"])
-            await self._api.delete("Pod", self._owner.namespace, name, uid, force=force)
+        await self._writer.delete_pod(pod, force=process.abandoned or not process.running)
 
     def _pod(self, job: str) -> Object | None:
         """Returns a job's pod. A user's pod of that name may have the lakebase's label, but has not this role."""

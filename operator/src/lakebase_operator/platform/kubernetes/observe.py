@@ -15,18 +15,15 @@ from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
-from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import read_description
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.branch_certificates import AnyAuthority
+from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.copies import is_stray
 from lakebase_operator.platform.kubernetes.documents import read_request, read_status
-from lakebase_operator.platform.kubernetes.jobs import Jobs
-from lakebase_operator.platform.kubernetes.logins import Logins
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced, own, retains
+from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import (
     Process,
     is_at_work,
@@ -39,20 +36,16 @@ from lakebase_operator.platform.kubernetes.pods import (
     since,
     waits_for_dead_node,
 )
-from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.resize import is_as_declared, resize_of
-from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
-from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.slices import read_endpoints
 from lakebase_operator.platform.kubernetes.storage import environment
-from lakebase_operator.platform.kubernetes.superuser import superuser_at
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
+from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import (
     CLAIM_ROLES,
@@ -75,42 +68,16 @@ _UNBOUND = "unbound immediate PersistentVolumeClaims"
 class Observer:
     """Observes one lakebase."""
 
-    def __init__(
-        self,
-        api: Api,
-        objects: Objects,
-        nodes: Nodes,
-        owner: Owner,
-        authority: AnyAuthority,
-        clients: Clients,
-        jobs: Jobs,
-        unborn: set[str],
-        taken: dict[Role, Template],
-        ends: ProcessExits,
-        clocks: NodeClocks,
-        settings: Settings,
-    ) -> None:
-        """unborn: computes being created that have had no pod yet, and so are not lost; each is removed once its pod is seen.
-
-        taken: filled with each role's declared template, once a pod is seen to use it.
-        """
-        self._api = api
-        self._objects = objects
+    def __init__(self, parts: Parts, nodes: Nodes) -> None:
+        self._parts = parts
+        self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
         self._nodes = nodes
-        self._owner = owner
-        self._authority = authority
-        self._jobs = jobs
-        self._logins = Logins(api, objects, owner)
-        self._role_secrets = RoleSecrets(api, owner)
-        self._unborn = unborn
-        self._taken = taken
-        self._exits = ends
-        self._clocks = clocks
-        self._settings = settings
+        self.clocks = NodeClocks()
+        owner, settings = self._owner, parts.settings
         wanted = policies(owner, settings.namespace) if settings.has_network_policies else []
         self._policies = [hashed(policy) for policy in wanted]
-        self.poller = MemberPoller(clients, self._probe, self._describe, _STORE_SECONDS)
-        self._sort_order = SortOrder(lambda compute: superuser_at(objects, owner, authority, compute))
+        self.poller = MemberPoller(parts.clients, self._probe, self._describe, _STORE_SECONDS)
+        self._sort_order = SortOrder(parts.superuser_at)
         # The PodDisruptionBudget that the current observation's status calls for.
         self._budget = hashed(safekeeper_budget(owner, 0))
         # Whether owner references and the removal note match the deletion policy, in the current observation.
@@ -128,38 +95,38 @@ class Observer:
         status = stored.status if stored is not None else None
         self._budget = hashed(safekeeper_budget(self._owner, cluster.spec.safekeepers.count, status))
         try:
-            await self._authority.load(cluster.spec.certificate_authority)
+            await self._parts.authority.load(cluster.spec.certificate_authority, self._parts.branch)
             members = await self._members(cluster)
         except (ApiFailed, ProgramFailed) as error:
             raise StatusUnreadable(f"the lakebase's objects cannot be read: {error}") from error
         roles = {name: member.role for name, member in members.items()}
-        site, hint = PodSite(cluster.spec.object_storage.url), self._authority.cluster()
+        site, hint = PodSite(cluster.spec.object_storage.url), self._parts.authority.cluster()
         polled = await self.poller.observe(cluster, site, stored, hint, roles, began_at, host=host, declared=declared)
         return replace(
             polled,
             members=members,
             sorted_otherwise=self._sort_order.seen(polled),
-            certificates=self._authority.seen(members),
-            jobs=self._jobs.seen(),
-            password_versions=self._role_secrets.versions(cluster.spec),
-            lacks_login=not await self._logins.are_whole(cluster.spec),
+            certificates=self._parts.authority.seen(members, self._parts.branch),
+            jobs=self._parts.jobs.seen(),
+            password_versions=self._parts.role_secrets.versions(cluster.spec),
+            lacks_login=not await self._parts.logins.are_whole(cluster.spec),
             endpoints=read_endpoints(self._objects, self._owner, cluster.spec.services),
             request=request,
-            copy=self._authority.copy,
+            copy=self._parts.authority.copy,
         )
 
     async def close(self) -> None:
         """Cancels the requests in flight."""
         await self.poller.close()
         await self._sort_order.close()
-        await self._role_secrets.close()
+        await self._parts.role_secrets.close()
 
     # --- Pods and disks ------------------------------------------------------------------------------------------------
 
     async def _members(self, cluster: Declared) -> dict[str, ObservedMember]:
         """Returns every member that still has a ConfigMap, a volume claim or a pod."""
-        kept, identity = retains(self._owner, cluster.spec), self._authority.cluster()
-        are_noted = self._jobs.removal.is_as_declared(cluster.spec, identity)
+        kept, identity = retains(self._owner, cluster.spec), self._parts.authority.cluster()
+        are_noted = self._parts.jobs.removal.is_as_declared(cluster.spec, identity)
         self._is_owned = are_noted and not misplaced(self._objects, self._owner, kept=kept)
         found: dict[str, Role] = {}
         for kind in ("ConfigMap", "PersistentVolumeClaim", "Pod"):
@@ -172,14 +139,14 @@ class Observer:
     async def _member(self, name: str, role: Role, cluster: Declared) -> ObservedMember:
         pod, now = await self._get_confirmed("Pod", name), self._api.now()
         if pod is not None:
-            pod = self._clocks.corrected(pod, now)
+            pod = self.clocks.corrected(pod, now)
             # Even if its creation got no answer, the pod exists: only its exit can prove that the compute is not running.
-            self._unborn.discard(name)
+            self._parts.unborn.discard(name)
         files = own(self._objects, self._owner, "ConfigMap", name)
         claim = await self._get_confirmed("PersistentVolumeClaim", name) if role in CLAIM_ROLES else None
         process = process_of(pod, now) if pod is not None else None
         if pod is None and role is Role.COMPUTE:
-            process = self._exits.get(name, now)
+            process = self._parts.exits.get(name, now)
         disk = process.uid if role is Role.COMPUTE and process is not None and process.running else ""
         if claim is not None and "deletionTimestamp" not in metadata(claim) and not is_left_over(claim, self._owner):
             disk = str(metadata(claim)["uid"])
@@ -189,8 +156,10 @@ class Observer:
                 disk = ""
         has_failed = role is not Role.COMPUTE and pod is not None and is_over(pod, now)
         # A compute whose pod vanished without a reported exit may still be running on an unreachable node.
-        is_lost = role is Role.COMPUTE and (process.abandoned if process is not None else name not in self._unborn)
-        declared = template(cluster.spec, role, self._settings.pods)
+        is_lost = role is Role.COMPUTE and (
+            process.abandoned if process is not None else name not in self._parts.unborn
+        )
+        declared = template(cluster.spec, role, self._parts.settings.pods)
         return ObservedMember(
             name=name,
             role=role,
@@ -224,7 +193,7 @@ class Observer:
     async def _get_confirmed(self, kind: str, name: str) -> Object | None:
         """Returns one of the lakebase's objects; a cache miss is confirmed with the API server. Raises: ApiFailed."""
         known = self._objects.get(kind, self._owner.namespace, name)
-        if known is not None or (kind == "Pod" and self._exits.get(name, self._api.now()) is not None):
+        if known is not None or (kind == "Pod" and self._parts.exits.get(name, self._api.now()) is not None):
             return known if known is None or is_ours(known, self._owner) else None
         found = await self._api.get(kind, self._owner.namespace, name)
         if found is None or not is_ours(found, self._owner):
@@ -238,7 +207,7 @@ class Observer:
         revision = annotations(pod).get(naming.ANNOTATION_REVISION, "")
         if not is_as_declared(pod, wanted, now):
             return f"{revision} (other pod)"
-        self._taken[role] = wanted
+        self._parts.accepted[role] = wanted
         return revision
 
     def _digest(self, name: str, role: Role, files: Object | None, claim: Object | None, spec: ClusterSpec) -> str:
@@ -255,10 +224,10 @@ class Observer:
         if claim is None and role in CLAIM_ROLES:
             return ""
         if claim is not None:
-            volume = template(spec, role, self._settings.pods).volume
+            volume = template(spec, role, self._parts.settings.pods).volume
             if is_smaller(claim, volume) or asks_for_too_much(claim, volume):
                 return ""
-        if self._authority.is_due(name) or not self._is_owned:
+        if self._parts.authority.is_due(name, self._parts.branch) or not self._is_owned:
             return ""
         # The disruption budget depends on the number of voting safekeepers, which changes.
         if role is Role.SAFEKEEPER and not self._objects.has(self._budget):
@@ -266,7 +235,7 @@ class Observer:
         # Network policies may have been enabled after the member was created.
         if not all(self._objects.has(policy) for policy in self._policies):
             return ""
-        shared = shared_by(role, self._owner, spec, has_network_policies=self._settings.has_network_policies)
+        shared = shared_by(role, self._owner, spec, has_network_policies=self._parts.settings.has_network_policies)
         if not all(self._objects.has(hashed(document)) for document in shared):
             return ""
         return annotations(files).get(naming.ANNOTATION_DIGEST, "")
@@ -285,12 +254,12 @@ class Observer:
     async def _describe(self, cluster: Declared, identity: str, is_known: bool, branch: str) -> Description:
         storage = cluster.spec.object_storage
         try:
-            directory = self._settings.directory / self._owner.uid
+            directory = self._parts.settings.directory / self._owner.uid
             variables = await environment(self._api, self._owner, storage, directory)
         except ApiFailed as error:
             return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error), is_denied=error.reason == "NotFound")
         return await read_description(
-            self._settings.lakebase, storage.url, identity, variables, is_known=is_known, branch=branch
+            self._parts.settings.lakebase, storage.url, identity, variables, is_known=is_known, branch=branch
         )
 
 

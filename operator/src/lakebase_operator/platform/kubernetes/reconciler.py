@@ -63,7 +63,7 @@ class ClusterReconciler:
         # The manifest in force, and the object that it was read from.
         self._manifest: tuple[Object, Declared] | None = None
         self._rounds = Rounds(self._platform, planner, metrics, self._record, _ROUND_SECONDS, share)
-        self._platform.on_knock(self._rounds.wake)
+        self._platform.observer.poller.on_knock = self._rounds.wake
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()
 
@@ -80,7 +80,7 @@ class ClusterReconciler:
     def page_servers(self) -> Servers:
         """Returns the serving page servers, for one search in the history. Raises: CommandFailed."""
         stored = self.snapshot.observed.stored if self.snapshot is not None else None
-        return Servers(self._owner.name, stored.status if stored else None, self._platform.ask_history)
+        return Servers(self._owner.name, stored.status if stored else None, self._platform.parts.clients.ask_history)
 
     def manifest(self) -> Declared:
         """Returns a lakebase's manifest in force, for its branches. Raises: ManifestError if none was ever valid."""

@@ -13,11 +13,11 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_left_over
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.storage import places
-from lakebase_operator.platform.kubernetes.writing import apply
 from lakebase_operator.resources.kubernetes.job import place_of_computes
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.removal import REMOVAL, Remains, read_remains, removal_job, removal_note
@@ -28,10 +28,9 @@ _log = logging.getLogger("lakebase.operator")
 class Removal:
     """Maintains the removal note of one lakebase."""
 
-    def __init__(self, api: Api, objects: Objects, owner: Owner) -> None:
-        self._api = api
-        self._objects = objects
-        self._owner = owner
+    def __init__(self, writer: ObjectWriter) -> None:
+        self._writer = writer
+        self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
         # Members are created concurrently, and each of those steps ensures the note.
         self._lock = asyncio.Lock()
         # UID of the note that was just deleted; the watch reports the deletion only later.
@@ -55,7 +54,7 @@ class Removal:
             found, where = self._present(identity), ("Secret", self._owner.namespace, self._name(identity))
             if spec.deletion_policy is DeletionPolicy.DELETE:
                 note = removal_note(self._owner, identity)
-                found = found or await apply(self._api, self._objects, self._owner, note)
+                found = found or await self._writer.apply(note)
                 text = {naming.ANNOTATION_MADE_FOR: self._text(found, spec, identity)}
                 self._objects.put(await self._api.annotate(*where, text))
             elif found is not None:

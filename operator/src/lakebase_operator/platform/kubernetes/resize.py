@@ -18,7 +18,6 @@ from lakebase_operator.api.container import Quantities, Resources
 from lakebase_operator.api.quantities import parse_quantity
 from lakebase_operator.plan.model import ObservedResize, ResizeMember, ResizeState
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.apply_errors import is_refusal
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import own
@@ -106,7 +105,7 @@ async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -
     except ApiFailed as error:
         if error.status == HTTPStatus.NOT_FOUND:
             refusal = "this Kubernetes cannot resize pods: that needs version 1.33"
-        elif is_refusal(error):
+        elif error.is_refusal:
             refusal = str(error)[:_MESSAGE_CHARACTERS] or f"the API server answered {error.status}"
         else:
             raise

@@ -1,0 +1,106 @@
+"""What the observer and the applier of one lakebase or branch share: its authority, clients and jobs, and what they remember."""
+
+from collections.abc import Callable
+
+from psycopg.conninfo import make_conninfo
+
+from lakebase_operator.plan.reports import CallProblem
+from lakebase_operator.platform import CallFailed
+from lakebase_operator.platform.clients import AdminAddress, Clients
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.certificates import Authority
+from lakebase_operator.platform.kubernetes.jobs import Jobs
+from lakebase_operator.platform.kubernetes.logins import Logins
+from lakebase_operator.platform.kubernetes.objects import Objects
+from lakebase_operator.platform.kubernetes.pods import target_of
+from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
+from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
+from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.resources.kubernetes.endpoints import leading_to
+from lakebase_operator.resources.kubernetes.meta import Owner
+from lakebase_operator.resources.kubernetes.pod import Template
+from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
+from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.storage_api import Credentials
+
+
+class Parts:
+    """The parts of one lakebase or branch."""
+
+    def __init__(
+        self, writer: ObjectWriter, settings: Settings, accepted: dict[Role, Template], host: "Parts | None"
+    ) -> None:
+        """accepted: see `PreviousSpec.templates`; host: the parts of a Branch's lakebase."""
+        api, objects, owner = writer.api, writer.objects, writer.owner
+        self.writer = writer
+        self.settings = settings
+        self.accepted = accepted
+        self.branch = None if host is None else owner
+        directory = settings.directory / owner.uid
+        self.authority: Authority = (
+            host.authority if host else Authority(writer, settings.lakebase, directory, settings.cluster_domain)
+        )
+        addresses = _PodAddresses(objects, owner, self.authority.credentials)
+        # All branches share their connections to the safekeepers, whose admin ports take 64. The lakebase has its own, so its
+        # failover never queues behind the branches.
+        self.for_branches = Clients(addresses)
+        self.clients = Clients(addresses, host.for_branches if host else None)
+        self.newest = Clients(_PodAddresses(objects, owner, self.authority.newest))
+        """Clients that accept only certificates of the newest authority."""
+        self.jobs = Jobs(writer, settings.pods)
+        self.logins = Logins(api, objects, owner)
+        self.role_secrets = RoleSecrets(api, owner)
+        self.unborn = set[str]()
+        """New computes that have had no pod yet, and so are not lost. The observer removes each once it sees the pod."""
+        self.exits = ProcessExits()
+
+    async def certify(self, manifest: Manifest, *, kept: bool) -> None:
+        """Makes a member's certificate where it is missing or old. Arguments and errors are those of `Authority.ensure`."""
+        services = [manifest.name, *leading_to(manifest.role, self.writer.owner)]
+        if self.branch is None:
+            await self.authority.ensure(manifest.cluster, manifest, services, kept=kept)
+        else:
+            await self.authority.ensure_for_branch(manifest.cluster, manifest, services, self.branch)
+
+    def superuser_at(self, member: str) -> str:
+        """Returns libpq's connection string of the operator's own role, without a database. Raises: CallFailed."""
+        files, target = (
+            self.authority.credentials(),
+            target_of(self.writer.objects, self.writer.owner.namespace, member),
+        )
+        if files is None:
+            raise CallFailed(CallProblem.TLS, "there is no certificate of the operator yet")
+        return make_conninfo(
+            host=member,
+            hostaddr=target.address,
+            port=PORTS[Port.POSTGRES],
+            user=OPERATOR_ROLE,
+            sslmode="verify-full",
+            sslrootcert=str(files.authority),
+            sslcert=str(files.certificate),
+            sslkey=str(files.key),
+        )
+
+
+class _PodAddresses:
+    """Addresses members by pod IP, so that a failover depends neither on DNS nor on kube-proxy being up to date."""
+
+    def __init__(self, objects: Objects, owner: Owner, credentials: Callable[[], Credentials | None]) -> None:
+        self._objects = objects
+        self._owner = owner
+        self._credentials = credentials
+
+    def admin(self, name: str, role: Role) -> AdminAddress:
+        """Returns the admin address of a member's pod. Raises: CallFailed if the pod has no IP address."""
+        del role
+        target = target_of(self._objects, self._owner.namespace, name)
+        return AdminAddress(f"{target.address}:{PORTS[Port.ADMIN]}", server_name=name)
+
+    def postgres(self, compute: str) -> tuple[str, int]:
+        """Returns the IP address and port of a compute's PostgreSQL. Raises: CallFailed if its pod has no address."""
+        return target_of(self._objects, self._owner.namespace, compute).address, PORTS[Port.POSTGRES]
+
+    def credentials(self) -> Credentials | None:
+        """The operator's certificate."""
+        return self._credentials()
