@@ -14,9 +14,9 @@ from lakebase_operator.plan.planner import plan
 
 PLATFORM = Path(lakebase_operator.platform.__file__).parent
 BRANCHES = {
-    "kubernetes/apply.py": 27,
+    "kubernetes/apply.py": 26,
     "kubernetes/apply_endpoints.py": 6,
-    "kubernetes/apply_members.py": 39,
+    "kubernetes/apply_members.py": 38,
     "kubernetes/apply_objects.py": 22,
     "local/apply.py": 29,
 }

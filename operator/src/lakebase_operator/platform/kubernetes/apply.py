@@ -36,7 +36,7 @@ from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
-from lakebase_operator.platform.kubernetes.documents import read_status, with_status
+from lakebase_operator.platform.kubernetes.documents import read_status, stored_status, with_status
 from lakebase_operator.platform.kubernetes.logins import SUPERUSER
 from lakebase_operator.platform.kubernetes.objects import metadata
 from lakebase_operator.platform.kubernetes.ownership import (
@@ -179,9 +179,7 @@ class Applier:
         """Writes the safekeepers' PodDisruptionBudget for the membership in the stored status. A Branch has no safekeepers."""
         if self._owner.host:
             return
-        stored = read_status(found)
-        status = stored.status if stored is not None else None
-        await self._writer.put(safekeeper_budget(self._owner, cluster.spec.safekeepers.count, status))
+        await self._writer.put(safekeeper_budget(self._owner, cluster.spec.safekeepers.count, stored_status(found)))
 
     # --- PostgreSQL ----------------------------------------------------------------------------------------------------
 

@@ -5,14 +5,13 @@ and makes the next requests.
 """
 
 from datetime import datetime
-from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import EnsureMember, RemoveMember
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.objects import annotations, metadata
+from lakebase_operator.platform.kubernetes.objects import annotations, metadata, status_of
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import is_abandoned_door, made_for, node_of, process_of
@@ -169,7 +168,7 @@ class MemberApplier:
 
 def _has_ended(present: Object, role: Role, now: datetime) -> bool:
     """Whether a pod will never run its member again. A compute's container runs once, and sidecars may outlive it."""
-    phase = cast("Object", present.get("status") or {}).get("phase")
+    phase = status_of(present).get("phase")
     is_over = phase in ("Succeeded", "Failed") or is_abandoned_door(present, now)
     return is_over or (role is Role.COMPUTE and not process_of(present, now).running)
 

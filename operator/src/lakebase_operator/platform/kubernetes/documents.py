@@ -20,7 +20,7 @@ from lakebase_operator.plan.branch_model import DeclaredBranch
 from lakebase_operator.plan.conditions import manifest_refused
 from lakebase_operator.plan.model import Event, Request, RequestKind, Stored
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.kubernetes.objects import annotations, cluster_of, metadata
+from lakebase_operator.platform.kubernetes.objects import annotations, cluster_of, conditions, metadata
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
 from lakebase_operator.resources.manifest import digest
 
@@ -233,13 +233,16 @@ def read_status(found: Object) -> Stored | None:
     return Stored(status, str(metadata(found)["resourceVersion"]))
 
 
+def stored_status(found: Object) -> ClusterStatus | None:
+    """Like `read_status`, but without the version."""
+    stored = read_status(found)
+    return stored.status if stored is not None else None
+
+
 def with_status(found: Object, status: ClusterStatus) -> Object:
     """Returns the object with a new status. A condition keeps its `lastTransitionTime` unless its status changed."""
     written = cast("Object", status.model_dump(mode="json", by_alias=True, exclude_none=True))
-    before = {
-        condition["type"]: condition
-        for condition in cast("list[dict[str, str]]", cast("Object", found.get("status") or {}).get("conditions") or [])
-    }
+    before = conditions(found)
     now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
     for condition in cast("list[dict[str, object]]", written["conditions"]):
         known = before.get(str(condition["type"]), {})
@@ -254,8 +257,7 @@ def with_mistake(found: Object, mistake: str, generation: int) -> Object | None:
 
     Raises: StatusUnreadable.
     """
-    stored, refused = read_status(found), manifest_refused(mistake)
-    status = stored.status if stored is not None else ClusterStatus()
+    status, refused = stored_status(found) or ClusterStatus(), manifest_refused(mistake)
     others = (condition for condition in status.conditions if condition.type != refused.type)
     changes = {"refused_generation": generation, "phase": "Degraded", "conditions": (*others, refused)}
     changed = status.model_copy(update=changes)
@@ -267,8 +269,7 @@ def with_obstacle(found: Object, obstacle: Obstacle) -> Object | None:
 
     The grants stay. Raises: StatusUnreadable.
     """
-    stored = read_status(found)
-    status = stored.status if stored is not None else ClusterStatus()
+    status = stored_status(found) or ClusterStatus()
 
     def condition(kind: str, answer: str) -> Condition:
         return Condition(type=kind, status=answer, reason=obstacle.reason, message=obstacle.message)

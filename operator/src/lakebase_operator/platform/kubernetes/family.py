@@ -22,7 +22,7 @@ from lakebase_operator.platform.kubernetes.documents import (
     declared_branch,
     owner_of,
     read_branch,
-    read_status,
+    stored_status,
 )
 from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata, version
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
@@ -67,8 +67,7 @@ class Family:
         self._generation, self._status = metadata(found).get("generation"), None
         # The lakebase's own rounds report an unreadable status.
         with suppress(StatusUnreadable):
-            stored = read_status(found)
-            self._status = stored.status if stored is not None else None
+            self._status = stored_status(found)
         self.branches_changed()
 
     def branches_changed(self) -> None:
@@ -169,8 +168,7 @@ class Family:
 def _read(found: Object) -> _Branch:
     status: ClusterStatus | None = None
     try:
-        stored = read_status(found)
-        status = stored.status if stored is not None else None
+        status = stored_status(found)
         return _Branch(version(found), declared_branch(read_branch(found), found, status), status)
     except (StatusUnreadable, ManifestError) as error:
         name, parent = str(metadata(found)["name"]), cast("dict[str, str]", found["spec"]).get("parent", "")

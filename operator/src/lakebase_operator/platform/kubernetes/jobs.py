@@ -8,7 +8,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.objects import annotations, conditions, labels, metadata, status_of
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.platform.kubernetes.removal import Removal
@@ -129,10 +129,8 @@ def _end(pod: Object) -> Object:
 
 def _why_evicted(pod: Object) -> str:
     """Returns why Kubernetes has ended the pod, as in a drain, a preemption or a node's shortage; empty if it has not."""
-    status = cast("Object", pod.get("status") or {})
-    for condition in cast("list[dict[str, str]]", status.get("conditions") or []):
-        if (condition["type"], condition["status"]) == ("DisruptionTarget", "True"):
-            return condition.get("message") or "Kubernetes gives no reason"
+    if (condition := conditions(pod).get("DisruptionTarget", {})).get("status") == "True":
+        return condition.get("message") or "Kubernetes gives no reason"
     return "it was deleted" if "deletionTimestamp" in metadata(pod) else ""
 
 
@@ -148,7 +146,7 @@ def _init_failure(pod: Object) -> str:
 
 def _failure(pod: Object) -> str:
     """Returns why a backup or a proof has failed; empty if unknown. The message is the end of the log, with its progress."""
-    end, status = _end(pod), cast("Object", pod.get("status") or {})
+    end, status = _end(pod), status_of(pod)
     if end.get("reason") == "OOMKilled":
         return "its pod ran out of memory: raise spec.pageServers.resources.limits.memory"
     errors = [line for line in str(end.get("message", "")).splitlines() if line.startswith(_ERROR)]
@@ -157,5 +155,4 @@ def _failure(pod: Object) -> str:
 
 
 def _message(pod: Object) -> str:
-    status = cast("Object", pod.get("status") or {})
-    return str(_end(pod).get("message") or status.get("message") or "")[-_MESSAGE_CHARACTERS:].strip()
+    return str(_end(pod).get("message") or status_of(pod).get("message") or "")[-_MESSAGE_CHARACTERS:].strip()

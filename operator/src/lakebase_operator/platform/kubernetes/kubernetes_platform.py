@@ -16,7 +16,7 @@ from lakebase_operator.platform.kubernetes.documents import (
     AcceptedBranch,
     AcceptedManifest,
     owner_of,
-    read_status,
+    stored_status,
     with_mistake,
 )
 from lakebase_operator.platform.kubernetes.family import Family
@@ -86,8 +86,7 @@ class KubernetesPlatform:
                     await self._applier.let_in()
         found, declared, host = self.found, self._declared, None
         if isinstance(declared, AcceptedBranch):
-            stored = read_status(found)
-            host = self._family.host(declared.declared(found, stored.status if stored is not None else None))
+            host = self._family.host(declared.declared(found, stored_status(found)))
         observed = await self.observer.observe(found, cluster, host, self._family.declared())
         self.parts.for_branches.keep_only(observed.members)
         roles = (member.role for member in observed.members.values())

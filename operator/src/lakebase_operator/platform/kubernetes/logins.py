@@ -9,7 +9,6 @@ import asyncio
 import base64
 import re
 from dataclasses import asdict, dataclass
-from typing import cast
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
@@ -19,7 +18,7 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import Objects, metadata
+from lakebase_operator.platform.kubernetes.objects import Objects, metadata, texts_of
 from lakebase_operator.platform.kubernetes.ownership import is_controlled, is_ours, name_taken
 from lakebase_operator.platform.login import Login, draw_password
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
@@ -47,14 +46,14 @@ class StoredLogin:
     def is_known(self) -> bool:
         """Whether PostgreSQL got this password before. It is not set again: a user may have changed it with `ALTER ROLE`."""
         try:
-            return conninfo_to_dict(_texts(self.secret).get("uri", "")).get("password") == self.login.password
+            return conninfo_to_dict(texts_of(self.secret).get("uri", "")).get("password") == self.login.password
         except psycopg.ProgrammingError:
             return False
 
     @property
     def is_complete(self) -> bool:
         """Whether the Secret has all keys, with the right values."""
-        return _content(self.login).items() <= _texts(self.secret).items()
+        return _content(self.login).items() <= texts_of(self.secret).items()
 
 
 class Logins:
@@ -130,7 +129,7 @@ class Logins:
 
     async def _read(self, name: str, user: str, database: str) -> StoredLogin:
         secret = await self._api.get("Secret", self._owner.namespace, name)
-        found = _texts(secret)
+        found = texts_of(secret)
         if _NO_TEXT in found.get("password", ""):
             raise CallRefused(422, "no_text", f"the password in Secret {name} is no text in UTF-8: write another one")
         host = f"{naming.read_write(self._owner.name)}.{self._owner.namespace}"
@@ -185,8 +184,3 @@ def _content(login: Login) -> dict[str, str]:
         "type": "postgresql",
         "provider": "lakebase",
     }
-
-
-def _texts(secret: Object | None) -> dict[str, str]:
-    data = cast("dict[str, str]", (secret or {}).get("data") or {})
-    return {key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()}

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import cast
 
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.objects import conditions, metadata, status_of
 from lakebase_operator.platform.kubernetes.pods import NEVER, PREPARED, node_of
 from lakebase_operator.resources.kubernetes.meta import Object
 
@@ -45,24 +45,15 @@ class NodeClocks:
         return found
 
     def _correct(self, pod: Object, now: datetime) -> Object:
-        status, node = cast("Object", pod.get("status") or {}), node_of(pod)
+        status, node = status_of(pod), node_of(pod)
         ahead = self._ahead.get(node, timedelta())
-        started_at, scheduled_at = status.get("startTime"), _scheduled_at(status)
-        if started_at is not None and scheduled_at is not None:
-            ahead = min(
-                ahead, datetime.fromisoformat(str(started_at)) + _RESOLUTION - datetime.fromisoformat(scheduled_at)
-            )
+        # The API server writes when the pod was assigned to its node.
+        started_at, scheduled = status.get("startTime"), conditions(pod).get("PodScheduled", {})
+        if started_at is not None and scheduled.get("status") == "True" and (at := scheduled.get("lastTransitionTime")):
+            ahead = min(ahead, datetime.fromisoformat(str(started_at)) + _RESOLUTION - datetime.fromisoformat(at))
         ahead = max([ahead, *(datetime.fromisoformat(text) - now - _RESOLUTION for text in _node_times(status))])
         self._ahead[node] = ahead
         return {**pod, "status": _shifted(status, ahead)} if ahead else pod
-
-
-def _scheduled_at(status: Object) -> str | None:
-    """Returns when the pod was assigned to its node. The API server writes this time."""
-    for condition in cast("list[Mapping[str, str]]", status.get("conditions") or []):
-        if (condition["type"], condition["status"]) == ("PodScheduled", "True"):
-            return condition.get("lastTransitionTime")
-    return None
 
 
 def _is_of_node(name: str, parent: Mapping[str, object]) -> bool:

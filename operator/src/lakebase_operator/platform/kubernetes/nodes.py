@@ -6,11 +6,10 @@ Nodes are cluster-scoped. An operator restricted to some namespaces may not list
 import asyncio
 import logging
 import time
-from collections.abc import Mapping
 from typing import cast
 
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.objects import conditions, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _log = logging.getLogger("lakebase.operator")
@@ -67,9 +66,5 @@ class Nodes:
     async def _read_is_down(self, name: str) -> bool:
         # The chart grants `list` on nodes, but not `get`.
         listed = await self._api.list("Node", "", "", fields=f"metadata.name={name}")
-        statuses = (cast("Object", node.get("status") or {}) for node in cast("list[Object]", listed["items"]))
-        return any(
-            condition["type"] == "Ready" and condition["status"] != "True"
-            for status in statuses
-            for condition in cast("list[Mapping[str, str]]", status.get("conditions") or [])
-        )
+        ready = (conditions(node).get("Ready") for node in cast("list[Object]", listed["items"]))
+        return any(each is not None and each["status"] != "True" for each in ready)

@@ -7,6 +7,7 @@ Branches are cached, too, but nothing waits for them: an installation may lack t
 """
 
 import asyncio
+import base64
 import logging
 import math
 import time
@@ -267,6 +268,22 @@ def labels(found: Object) -> dict[str, str]:
 def annotations(found: Object) -> dict[str, str]:
     """Returns the annotations of an object."""
     return cast("dict[str, str]", metadata(found).get("annotations") or {})
+
+
+def status_of(found: Object) -> Object:
+    """Returns the status of an object; empty if it has none yet."""
+    return cast("Object", found.get("status") or {})
+
+
+def conditions(found: Object) -> dict[str, dict[str, str]]:
+    """Returns the conditions of an object by their types."""
+    return {each["type"]: each for each in cast("list[dict[str, str]]", status_of(found).get("conditions") or [])}
+
+
+def texts_of(secret: Object | None) -> dict[str, str]:
+    """Returns the contents of a Secret. What is not UTF-8 is replaced."""
+    data = cast("dict[str, str]", (secret or {}).get("data") or {})
+    return {key: base64.b64decode(value).decode(errors="replace") for key, value in data.items()}
 
 
 def version(found: Object) -> int:

@@ -9,7 +9,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.objects import Objects, annotations, conditions, labels, metadata, status_of
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.site import DOOR_ROLES, Role
@@ -83,19 +83,15 @@ def members_of_branches(objects: Objects, lakebase: Owner) -> list[tuple[str, Ro
 
 def is_at_work(pod: Object) -> bool:
     """Returns whether the member's container runs, and is not being stopped."""
-    return "running" in cast("Object", container_of(pod).get("state") or {}) and "deletionTimestamp" not in metadata(
-        pod
-    )
+    return "running" in state_of(container_of(pod)) and "deletionTimestamp" not in metadata(pod)
 
 
 def is_unready(pod: Object, now: datetime) -> bool:
     """Returns whether the node reports the pod as not ready, or as ready for so short a time that Services may lack it."""
-    conditions = cast("list[dict[str, str]]", cast("Object", pod.get("status") or {}).get("conditions") or [])
-    return any(
-        it["status"] != "True" or abs(since(it.get("lastTransitionTime") or NEVER, now)) < _JOINING_SECONDS
-        for it in conditions
-        if it["type"] == "Ready"
-    )
+    ready = conditions(pod).get("Ready")
+    if ready is None:
+        return False
+    return ready["status"] != "True" or abs(since(ready.get("lastTransitionTime") or NEVER, now)) < _JOINING_SECONDS
 
 
 def node_of(pod: Object) -> str:
@@ -108,19 +104,23 @@ def container_of(pod: Object) -> Object:
 
     Sidecars, added by the manifest or a webhook, are ignored: their exits prove nothing.
     """
-    status = cast("Object", pod.get("status") or {})
-    containers = cast("list[Object]", status.get("containerStatuses") or [])
+    containers = cast("list[Object]", status_of(pod).get("containerStatuses") or [])
     ours = labels(pod).get(naming.LABEL_ROLE)
     return next((container for container in containers if container["name"] == ours), Object())
 
 
+def state_of(container: Object, which: str = "state") -> Mapping[str, Mapping[str, str]]:
+    """Returns `running`, `waiting` or `terminated` of a container's status, with its details."""
+    return cast("Mapping[str, Mapping[str, str]]", container.get(which) or {})
+
+
 def process_of(pod: Object, now: datetime) -> Process:
     """Returns the state of the process in a pod."""
-    meta, status = metadata(pod), cast("Object", pod.get("status") or {})
+    meta, status = metadata(pod), status_of(pod)
     uid = str(meta["uid"])
     container = container_of(pod)
     restarts = int(str(container.get("restartCount", 0)))
-    state = cast("Mapping[str, Mapping[str, str]]", container.get("state") or {})
+    state = state_of(container)
     instance = f"{uid}.{restarts}"
     before = int(annotations(pod).get(naming.ANNOTATION_QUICK_ENDS, "0"))
     has_failed = status.get("phase") in _OVER
@@ -142,11 +142,10 @@ def process_of(pod: Object, now: datetime) -> Process:
         return Process(uid, instance, True, abandoned, gone_at is not None, running_ms)
     waiting = state.get("waiting", {})
     if waiting.get("reason") == "CrashLoopBackOff":
-        last = cast("Mapping[str, Mapping[str, str]]", container.get("lastState") or {})
-        ended = _ended(uid, instance, last.get("terminated", {}), before, now)
+        ended = _ended(uid, instance, state_of(container, "lastState").get("terminated", {}), before, now)
         return Process(uid, instance, False, quick_ends=restarts, exit=ended.exit, ended_ms=ended.ended_ms)
     # Pending on a node, an image or volumes. It may start at any moment, so it counts as just started.
-    return Process(uid, instance, True, abandoned, gone_at is not None, 1, trouble=_trouble(status, waiting, now))
+    return Process(uid, instance, True, abandoned, gone_at is not None, 1, trouble=_trouble(pod, waiting, now))
 
 
 def is_over(pod: Object, now: datetime) -> bool:
@@ -154,9 +153,8 @@ def is_over(pod: Object, now: datetime) -> bool:
 
     The kubelet restarts a failed container, but nothing restarts a pod that has failed as a whole.
     """
-    status = cast("Object", pod.get("status") or {})
     is_old = since(str(metadata(pod)["creationTimestamp"]), now) > _REFUSED_SECONDS
-    return is_old and (status.get("phase") in _OVER or is_abandoned_door(pod, now))
+    return is_old and (status_of(pod).get("phase") in _OVER or is_abandoned_door(pod, now))
 
 
 def is_abandoned_door(pod: Object, now: datetime) -> bool:
@@ -174,8 +172,7 @@ def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:
         return False
     if not container_of(pod) and since(str(metadata(pod)["creationTimestamp"]), now) > _NO_PROGRESS_SECONDS:
         return True
-    status = cast("Object", pod.get("status") or {})
-    return _lacks(status, "PodScheduled", _STRANDED_SECONDS, now) or _lacks(status, PREPARED, _NO_PROGRESS_SECONDS, now)
+    return _lacks(pod, "PodScheduled", _STRANDED_SECONDS, now) or _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now)
 
 
 def waits_for_dead_node(pod: Object, claim: Object, is_down: Callable[[str], bool], now: datetime) -> bool:
@@ -185,8 +182,8 @@ def waits_for_dead_node(pod: Object, claim: Object, is_down: Callable[[str], boo
     confirmed the pod's deletion. Kubernetes evicts the pods of a dead node after five minutes, which an operator that may not
     read nodes sees, too. A running page server is left to the planner: it may still answer while its kubelet does not.
     """
-    meta, phase = metadata(pod), cast("Object", pod.get("status") or {}).get("phase")
-    if phase in _OVER or "running" in cast("Object", container_of(pod).get("state") or {}):
+    meta, phase = metadata(pod), status_of(pod).get("phase")
+    if phase in _OVER or "running" in state_of(container_of(pod)):
         return False
     gone_at = meta.get("deletionTimestamp")
     if gone_at is not None and since(str(gone_at), now) > _ABANDONED_SECONDS:
@@ -205,7 +202,9 @@ def made_for(*documents: Object | None) -> dict[str, str]:
 def _ended(uid: str, instance: str, end: Mapping[str, str], before: int, now: datetime) -> Process:
     started, finished = end.get("startedAt"), end.get("finishedAt")
     was_quick = started == NEVER or (
-        started is not None and finished is not None and _lasted(started, finished) < QUICK_SECONDS
+        started is not None
+        and finished is not None
+        and since(started, datetime.fromisoformat(finished)) < QUICK_SECONDS
     )
     message = str(end.get("message") or "").strip().splitlines()
     text = f"exit status {end.get('exitCode')}" + (f": {message[-1][:_MESSAGE_CHARACTERS]}" if message else "")
@@ -213,23 +212,19 @@ def _ended(uid: str, instance: str, end: Mapping[str, str], before: int, now: da
     return Process(uid, instance, False, ended_ms=ended_ms, quick_ends=before + 1 if was_quick else 0, exit=text)
 
 
-def _lacks(status: Object, kind: str, seconds: float, now: datetime) -> bool:
+def _lacks(pod: Object, kind: str, seconds: float, now: datetime) -> bool:
     """Whether a condition has been False for longer than this."""
-    return any(
-        (condition["type"], condition["status"]) == (kind, "False")
-        and since(condition["lastTransitionTime"], now) > seconds
-        for condition in cast("list[Mapping[str, str]]", status.get("conditions") or [])
-    )
+    condition = conditions(pod).get(kind, {})
+    return condition.get("status") == "False" and since(condition["lastTransitionTime"], now) > seconds
 
 
-def _trouble(status: Object, waiting: Mapping[str, str], now: datetime) -> str:
+def _trouble(pod: Object, waiting: Mapping[str, str], now: datetime) -> str:
     """Returns why a pod does not start, if its status says so: no node or no image, for example."""
     if waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
         return f"{waiting['reason']}: {waiting.get('message', '')}"[:_MESSAGE_CHARACTERS]
-    for condition in cast("list[Mapping[str, str]]", status.get("conditions") or []):
-        if condition["type"] == "PodScheduled" and condition["status"] == "False":
-            return f"{condition.get('reason', '')}: {condition.get('message', '')}"[:_MESSAGE_CHARACTERS]
-    if waiting and _lacks(status, PREPARED, _NO_PROGRESS_SECONDS, now):
+    if (condition := conditions(pod).get("PodScheduled", {})).get("status") == "False":
+        return f"{condition.get('reason', '')}: {condition.get('message', '')}"[:_MESSAGE_CHARACTERS]
+    if waiting and _lacks(pod, PREPARED, _NO_PROGRESS_SECONDS, now):
         return "its node does not get its volumes or its network ready: `kubectl describe pod` says why"
     return ""
 
@@ -237,7 +232,3 @@ def _trouble(status: Object, waiting: Mapping[str, str], now: datetime) -> str:
 def since(time: str, now: datetime) -> float:
     """Returns the seconds since a time that the API server wrote."""
     return (now - datetime.fromisoformat(time)).total_seconds()
-
-
-def _lasted(begin: str, end: str) -> float:
-    return (datetime.fromisoformat(end) - datetime.fromisoformat(begin)).total_seconds()

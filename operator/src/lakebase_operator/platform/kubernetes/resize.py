@@ -19,7 +19,7 @@ from lakebase_operator.api.quantities import parse_quantity
 from lakebase_operator.plan.model import ObservedResize, ResizeMember, ResizeState
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.objects import annotations, conditions, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -75,8 +75,7 @@ def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize 
     # If a webhook or an autoscaler has specified another size, that stands, as it does in a new pod.
     if _has(_size(container_of(pod)), wanted) or not _has(specified, wanted):
         return None
-    conditions = cast("list[dict[str, str]]", cast("Object", pod.get("status") or {}).get("conditions") or [])
-    said = next((each for each in conditions if each["type"] in _CONDITIONS), dict[str, str]())
+    said = next((each for kind, each in conditions(pod).items() if kind in _CONDITIONS), dict[str, str]())
     return ObservedResize(
         ResizeState.REFUSED if said.get("reason") == "Infeasible" else ResizeState.PENDING,
         revision,

@@ -4,18 +4,17 @@
 """
 
 import asyncio
-import base64
 import logging
 import re
 import ssl
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import cast
 
 from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.plan.model import ObservedSigner
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.objects import texts_of
 from lakebase_operator.platform.programs import ProgramFailed, run
 from lakebase_operator.resources.manifest import digest
 
@@ -75,19 +74,15 @@ class Signer:
         self._refresh_at = 0.0
         # The certificate and key that were validated last.
         self._validated: tuple[str, str] | None = None
-        self._seen: ObservedSigner | None = None
-
-    @property
-    def seen(self) -> ObservedSigner | None:
+        self.seen: ObservedSigner | None = None
         """The signer's state; None if no signer is declared or it has not been read yet."""
-        return self._seen
 
     @property
     def name(self) -> str | None:
         """A digest that identifies the signer. Empty if none is declared; None while the declared signer is unusable."""
         if not self._secret:
             return ""
-        return digest(self._validated[0]) if self._validated and self._seen and not self._seen.problem else None
+        return digest(self._validated[0]) if self._validated and self.seen and not self.seen.problem else None
 
     async def refresh(self, declared: SecretReference | None, issued: Path) -> None:
         """Rereads the signer's Secret, at most once a minute, because it is renewed externally. Raises: OSError.
@@ -96,7 +91,7 @@ class Signer:
         """
         secret = declared.secret_name if declared is not None else ""
         if secret != self._secret:
-            self._secret, self._refresh_at, self._validated, self._seen = secret, 0.0, None, None
+            self._secret, self._refresh_at, self._validated, self.seen = secret, 0.0, None, None
         if not secret or time.monotonic() < self._refresh_at:
             return
         self._refresh_at = time.monotonic() + _POLL_SECONDS
@@ -107,15 +102,12 @@ class Signer:
         except (ApiFailed, TimeoutError):
             # The Secret cannot be read now: keep the signer's last known state.
             return
-        data = cast("dict[str, str]", (found or {}).get("data") or {})
-        certificate, key = (
-            base64.b64decode(data.get(name, "")).decode(errors="replace") for name in ("tls.crt", "tls.key")
-        )
+        certificate, key = (texts_of(found).get(name, "") for name in ("tls.crt", "tls.key"))
         has_changed = self._validated != (certificate, key)
-        if has_changed or (self._seen is not None and self._seen.problem):
+        if has_changed or (self.seen is not None and self.seen.problem):
             # Retry an unchanged certificate that failed: it may not have been valid yet.
             self._validated = certificate, key
-            self._seen = await self._validate(certificate, key, issued, has_changed=has_changed)
+            self.seen = await self._validate(certificate, key, issued, has_changed=has_changed)
 
     async def sign(self, authorities: Sequence[str], hosts: Sequence[str]) -> list[str]:
         """Returns the chain from the lakebase's authorities to the signer; empty without a usable signer.

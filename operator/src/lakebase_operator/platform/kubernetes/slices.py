@@ -5,7 +5,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Services
 from lakebase_operator.plan.model import Endpoints
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
+from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata, status_of
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
@@ -61,7 +61,7 @@ def _pod(objects: Objects, owner: Owner, entry: Object) -> Object | None:
     pod = objects.get("Pod", owner.namespace, reference.get("name", ""))
     if pod is None or metadata(pod)["uid"] != reference.get("uid"):
         return None
-    has_moved = [cast("Object", pod.get("status") or {}).get("podIP")] != entry.get("addresses")
+    has_moved = [status_of(pod).get("podIP")] != entry.get("addresses")
     return None if has_moved and labels(pod).get(naming.LABEL_ROLE) == Role.DOOR else pod
 
 

@@ -4,16 +4,15 @@ Users choose the store, but the program runs in the operator's pod, which has a 
 role. So the program gets only the variables listed here: any other could send those tokens to a host that a user chose.
 """
 
-import base64
 import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
-from typing import cast
 from urllib.parse import urlsplit
 
 from lakebase_operator.api.cluster import ObjectStorage, SecretReference
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.objects import texts_of
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.object_storage import AUTHORITY_KEY, variables
 
@@ -117,8 +116,7 @@ async def _secret(api: Api, owner: Owner, declared: SecretReference | None, fiel
     found = await api.get("Secret", owner.namespace, declared.secret_name)
     if found is None:
         raise ApiFailed(404, "NotFound", f"there is no Secret {declared.secret_name}: objectStorage.{field} names it")
-    data = cast("dict[str, str]", found.get("data") or {})
-    return {name: base64.b64decode(value).decode(errors="replace") for name, value in data.items()}
+    return texts_of(found)
 
 
 def _places(secret: Mapping[str, str]) -> dict[str, str]:
