@@ -1,6 +1,7 @@
 """Names and help texts of the operator's metrics, in one place; all begin with `lakebase_operator_`."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import product
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 
@@ -46,38 +47,25 @@ class Metrics:
         def by_member(name: str, text: str) -> _ByLabel:
             return _ByLabel(gauge(name, text, "member"))
 
-        self._round = Histogram(
-            f"{_PREFIX}_round_seconds",
-            "Time of a round: observe, plan, apply",
-            registry=registry,
-            buckets=_ROUND_BUCKETS,
-        )
-        self._step = Histogram(
-            f"{_PREFIX}_step_seconds", "Time of a step", ["step"], registry=registry, buckets=_STEP_BUCKETS
-        )
-        self._steps = Counter(f"{_PREFIX}_steps", "Steps by result", ["step", "result"], registry=registry)
-        self._glances = Counter(
-            f"{_PREFIX}_glances", "Polls of the primary between rounds, by result", ["result"], registry=registry
-        )
-        for result in _GLANCES.values():
-            # Export each series at 0, so that Prometheus sees its first increase.
-            self._glances.labels(result)
-        self._unplanned = Counter(f"{_PREFIX}_unplanned_rounds", "Rounds that ended before a plan", registry=registry)
-        self._events = Counter(f"{_PREFIX}_events", "Events by reason", ["reason"], registry=registry)
-        self._writes = Counter(
-            f"{_PREFIX}_api_writes", "Requests to write to the API server", ["verb"], registry=registry
-        )
-        for verb in _WRITES:
-            self._writes.labels(verb)
-        self._failovers = Counter(
-            f"{_PREFIX}_failovers", "Finished changes of the writer", ["cause"], registry=registry
-        )
-        for cause in FailoverCause:
-            # Export each series at 0, so that Prometheus sees the first failover as an increase.
-            self._failovers.labels(cause.value)
-        self._failover_seconds = Gauge(
-            f"{_PREFIX}_last_failover_seconds", "Time of the last change of the writer", ["phase"], registry=registry
-        )
+        def histogram(name: str, text: str, buckets: Sequence[float], *labels: str) -> Histogram:
+            return Histogram(f"{_PREFIX}_{name}", text, labels, registry=registry, buckets=buckets)
+
+        def counter(name: str, text: str, **labels: Iterable[str]) -> Counter:
+            """labels: with their known values. Each series is exported at 0, so that Prometheus sees its first increase."""
+            found = Counter(f"{_PREFIX}_{name}", text, labels, registry=registry)
+            for values in product(*labels.values()) if labels else ():
+                found.labels(*values)
+            return found
+
+        self._round = histogram("round_seconds", "Time of a round: observe, plan, apply", _ROUND_BUCKETS)
+        self._step = histogram("step_seconds", "Time of a step", _STEP_BUCKETS, "step")
+        self._steps = counter("steps", "Steps by result", step=(), result=())
+        self._glances = counter("glances", "Polls of the primary between rounds, by result", result=_GLANCES.values())
+        self._unplanned = counter("unplanned_rounds", "Rounds that ended before a plan")
+        self._events = counter("events", "Events by reason", reason=())
+        self._writes = counter("api_writes", "Requests to write to the API server", verb=_WRITES)
+        self._failovers = counter("failovers", "Finished changes of the writer", cause=FailoverCause)
+        self._failover_seconds = gauge("last_failover_seconds", "Time of the last change of the writer", "phase")
         self._condition = _ByLabel(gauge("condition", "1: the condition is True; 0: False; -1: Unknown", "type"))
         self._term = gauge("term", "The highest term granted")
         self._failover = gauge("failover_under_way", "1 while the writer changes")
@@ -92,12 +80,9 @@ class Metrics:
         self._branches = gauge("branches", "Branches by state", "state")
         self._history = gauge("history_bytes", "Layers in object storage that only the history needs")
         self._restore = gauge("restore_under_way", "1 during a restore or an undo")
-        self._restores = Counter(
-            f"{_PREFIX}_restores", "Restores and undos that have ended", ["kind", "result"], registry=registry
+        self._restores = counter(
+            "restores", "Restores and undos that have ended", kind=RestoreKind, result=_RESTORED.values()
         )
-        for kind in RestoreKind:
-            for result in _RESTORED.values():
-                self._restores.labels(kind.value, result)
         self._backup_overdue = gauge("backup_overdue", "1 while the last backup or proof is too old", "kind")
         self._backup_failures = gauge("backup_failures", "Failed backups or proofs since the last success", "kind")
         self._backup_at = gauge("backup_success_timestamp_seconds", "When a backup or proof last succeeded", "kind")

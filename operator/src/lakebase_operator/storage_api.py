@@ -20,7 +20,7 @@ from pydantic_core import from_json
 from lakebase_operator.api import door as wire
 from lakebase_operator.api.moments import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn
-from lakebase_operator.api.status import Configuration, ConfigurationMember, Identity
+from lakebase_operator.api.status import Configuration, Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch
 from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions
 from lakebase_operator.plan.model import CreateLog, DemoteReply, FenceReply, ShardAddress
@@ -197,7 +197,9 @@ class Safekeeper(AdminClient):
     async def fence(self, identity: Identity, term: int, writer: str) -> FenceReply:
         """`POST .../fence`; durable on the safekeeper when this returns. Raises: CallFailed."""
         body = {"term": term, "writer": writer}
-        return _fence_reply(await self._call("POST", f"{_log(identity)}/fence", replies.Fenced, body))
+        reply = await self._call("POST", f"{_log(identity)}/fence", replies.Fenced, body)
+        ballot = reply.last_ballot
+        return FenceReply(reply.flush_lsn, ballot.term, ballot.attempt, reply.generation, reply.promise_remaining_ms)
 
     async def set_membership(self, identity: Identity, configuration: Configuration) -> None:
         """`PUT .../membership`. Raises: CallFailed."""
@@ -235,9 +237,8 @@ class PageServer(AdminClient):
     async def find_moment(self, moment: Moment) -> FoundMoment:
         """`GET /v1/moment`. Raises: CallFailed."""
         query = {"time_us": str(moment.unix_us)} if isinstance(moment, Time) else {"lsn": format_lsn(moment)}
-        return _found_moment(
-            await self._call("GET", f"/v1/moment?{urlencode(query)}", replies.Moment, seconds=LONG_CALL_SECONDS)
-        )
+        reply = await self._call("GET", f"/v1/moment?{urlencode(query)}", replies.Moment, seconds=LONG_CALL_SECONDS)
+        return FoundMoment(reply.lsn, reply.commit_ms, reply.newest_lsn, reply.newest_commit_ms, reply.commits_after)
 
     async def ask_history(self, questions: list[dict[str, object]]) -> list[dict[str, object]]:
         """`POST /v1/history`; `platform/history/` parses the replies. Raises: CallFailed."""
@@ -278,9 +279,8 @@ class PageServer(AdminClient):
         return await self._call_list("POST", f"/{quote(step.branch, safe='')}/main", body)
 
     async def _call_list(self, method: str, path: str, body: object = None) -> BranchList:
-        return _branch_list(
-            await self._call(method, f"/v1/branches{path}", replies.BranchList, body, LONG_CALL_SECONDS)
-        )
+        reply = await self._call(method, f"/v1/branches{path}", replies.BranchList, body, LONG_CALL_SECONDS)
+        return BranchList(reply.version, reply.main, tuple(map(_listed_branch, reply.branches)), reply.removed)
 
 
 class ComputeAgent(AdminClient):
@@ -308,11 +308,7 @@ class ComputeAgent(AdminClient):
 
     async def replace_shards(self, version: int, shards: tuple[ShardAddress, ...]) -> None:
         """`PUT /v1/shards`. Raises: CallFailed."""
-        entries = [
-            {"shard": s.shard, "generation": s.generation, "begin": s.begin, "end": s.end, "pages": s.pages}
-            for s in shards
-        ]
-        await self._call("PUT", "/v1/shards", Reply, {"version": version, "shards": entries})
+        await self._call("PUT", "/v1/shards", Reply, {"version": version, "shards": [asdict(each) for each in shards]})
 
 
 class Door(AdminClient):
@@ -343,13 +339,7 @@ def _log(identity: Identity) -> str:
 
 
 def _configuration(configuration: Configuration) -> dict[str, object]:
-    def members(of: tuple[ConfigurationMember, ...]) -> list[dict[str, object]]:
-        return [{"member": m.member, "disk": m.disk, "address": m.address} for m in of]
-
-    body: dict[str, object] = {"generation": configuration.generation, "members": members(configuration.members)}
-    if configuration.new_members is not None:
-        body["new_members"] = members(configuration.new_members)
-    return body
+    return configuration.model_dump(mode="json", by_alias=False, exclude_none=True)
 
 
 def _problem(error: ValueError) -> str:
@@ -379,11 +369,6 @@ def _verifying_peer(role: str, name: str) -> type[ssl.SSLObject]:
 
 
 # --- From the engine's replies to the planner's reports ---
-
-
-def _fence_reply(reply: replies.Fenced) -> FenceReply:
-    ballot = reply.last_ballot
-    return FenceReply(reply.flush_lsn, ballot.term, ballot.attempt, reply.generation, reply.promise_remaining_ms)
 
 
 def _safekeeper_report(reply: replies.SafekeeperStatus) -> SafekeeperReport:
@@ -461,14 +446,6 @@ def _storage_trouble(reply: replies.PageServerStatus) -> StorageTrouble | None:
 def _trouble_by_text(reply: replies.PageServerStatus, prefix: str) -> str:
     """Finds a trouble for which older page servers have no field. They keep running after the operator is upgraded."""
     return next((f"{what}: {why}" for what, why in sorted(reply.troubles.items()) if what.startswith(prefix)), "")
-
-
-def _found_moment(reply: replies.Moment) -> FoundMoment:
-    return FoundMoment(reply.lsn, reply.commit_ms, reply.newest_lsn, reply.newest_commit_ms, reply.commits_after)
-
-
-def _branch_list(reply: replies.BranchList) -> BranchList:
-    return BranchList(reply.version, reply.main, tuple(_listed_branch(each) for each in reply.branches), reply.removed)
 
 
 def _listed_branch(reply: replies.Branch) -> ListedBranch:

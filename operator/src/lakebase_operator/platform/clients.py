@@ -12,6 +12,7 @@ from lakebase_operator.resources.site import Role
 from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, Door, PageServer, Safekeeper
 
 AnyClient = TypeVar("AnyClient", bound=AdminClient)
+_KINDS = {Role.SAFEKEEPER: Safekeeper, Role.PAGE_SERVER: PageServer, Role.COMPUTE: ComputeAgent}
 
 
 @dataclass(frozen=True)
@@ -74,15 +75,7 @@ class Clients:
 
     def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door:
         """Returns the client of any member. Raises: CallFailed while there is no certificate."""
-        match role:
-            case Role.SAFEKEEPER:
-                return self.safekeeper(name)
-            case Role.PAGE_SERVER:
-                return self.page_server(name)
-            case Role.COMPUTE:
-                return self.compute(name)
-            case Role.POOLER | Role.DOOR:
-                return self.door(name)
+        return self._client(name, role, _KINDS.get(role, Door))
 
     async def ask_history(self, name: str, questions: list[dict[str, object]]) -> list[dict[str, object]]:
         """Asks a page server about the history. Raises: CallFailed."""

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
-from pydantic import BaseModel, BeforeValidator, ConfigDict, TypeAdapter, ValidationError
+from pydantic import BaseModel, BeforeValidator, TypeAdapter, ValidationError
 
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import Identity
@@ -42,57 +42,73 @@ async def read_description(
     """
     if not cluster:
         return StoreAnswer.UNKNOWN, None, None
+    store, what = _Store(lakebase, url, environment), "cluster.json"
     try:
-        directory = Path(url.removeprefix("file://")) / cluster
-        if (
-            url.startswith("file://")
-            and not branch
-            and not await asyncio.to_thread((directory / "branch-lists").exists)
-        ):
-            text = await asyncio.to_thread(_read, directory / "cluster.json")
-        else:
-            command = ["inspect", "lakebase", "--object-storage", url, "--cluster", cluster]
-            command += ["--branch", branch] if branch else []
-            text = await run([lakebase, *command], environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
-    except FileNotFoundError:
-        return StoreAnswer.ABSENT, None, None
-    except ProgramFailed as error:
-        if error.exit_status == NO_LAKEBASE:
+        text = await store.description(cluster, branch)
+        if text is None:
             return StoreAnswer.ABSENT, None, None
-        return StoreAnswer.UNKNOWN, None, _trouble(error)
-    except OSError as error:
-        return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
-    try:
-        found = TypeAdapter(_ClusterJson).validate_json(text).description()
-    except ValidationError as error:
-        problem = error.errors()[0]
-        return StoreAnswer.UNKNOWN, None, StorageTrouble(f"cluster.json: {problem['loc']}: {problem['msg']}")
-    try:
+        found, what = _ClusterJson.model_validate_json(text).description(), "the shards"
         if not is_known:
-            may_be_written = await _may_have_owners(lakebase, url, found.identity, environment, is_branch=bool(branch))
-            found = replace(found, may_be_written=may_be_written)
-        found = replace(found, shard_map=await _read_shard_map(lakebase, url, found.identity, environment))
+            found = replace(found, may_be_written=await store.may_have_owners(found.identity, is_branch=bool(branch)))
+        return StoreAnswer.FOUND, replace(found, shard_map=await store.shard_map(found.identity)), None
     except ProgramFailed as error:
-        return StoreAnswer.UNKNOWN, None, _trouble(error)
+        trouble = StorageTrouble(str(error), is_denied=error.exit_status == DENIED)
     except OSError as error:
-        return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
+        trouble = StorageTrouble(str(error))
     except ValidationError as error:
         problem = error.errors()[0]
-        return StoreAnswer.UNKNOWN, None, StorageTrouble(f"the shards: {problem['loc']}: {problem['msg']}")
-    return StoreAnswer.FOUND, found, None
+        trouble = StorageTrouble(f"{what}: {problem['loc']}: {problem['msg']}")
+    return StoreAnswer.UNKNOWN, None, trouble
 
 
-async def _read_shard_map(
-    lakebase: str, url: str, identity: Identity, environment: Mapping[str, str] | None
-) -> StoredShardMap | None:
-    """Returns the newest shard map; None or version 0 if none is stored. Raises: ProgramFailed, OSError, ValidationError."""
-    if url.startswith("file://"):
-        maps = Path(url.removeprefix("file://")) / identity.cluster / identity.branch / "shard-maps"
-        text = await asyncio.to_thread(_read_newest, maps)
-    else:
-        where = ["--object-storage", url, "--cluster", identity.cluster, "--branch", identity.branch]
-        text = await run([lakebase, "inspect", "shard-map", *where], environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
-    return None if text is None else stored_shard_map(admin_replies.StoredShardMap.model_validate_json(text))
+class _Store:
+    """An object store. The engine reads it, unless it is a directory. Raises: ProgramFailed, OSError, ValidationError."""
+
+    def __init__(self, lakebase: str, url: str, environment: Mapping[str, str] | None) -> None:
+        self._lakebase = lakebase
+        self._url = url
+        self._environment = environment
+        self._root = Path(url.removeprefix("file://")) if url.startswith("file://") else None
+
+    async def description(self, cluster: str, branch: str) -> str | None:
+        """Returns the text of `cluster.json`; None if the store has no such lakebase."""
+        root = self._root
+        try:
+            if root and not branch and not await asyncio.to_thread((root / cluster / "branch-lists").exists):
+                # A missing root counts as an empty store, although a volume that is not mounted looks the same.
+                return await asyncio.to_thread((root / cluster / "cluster.json").read_text)
+            return await self._inspect("lakebase", cluster, branch)
+        except FileNotFoundError:
+            return None
+        except ProgramFailed as error:
+            if error.exit_status == NO_LAKEBASE:
+                return None
+            raise
+
+    async def shard_map(self, identity: Identity) -> StoredShardMap | None:
+        """Returns the newest shard map; None or version 0 if none is stored."""
+        if self._root is not None:
+            text = await asyncio.to_thread(_read_newest, self._root / identity.cluster / identity.branch / "shard-maps")
+        else:
+            text = await self._inspect("shard-map", identity.cluster, identity.branch)
+        return None if text is None else stored_shard_map(admin_replies.StoredShardMap.model_validate_json(text))
+
+    async def may_have_owners(self, identity: Identity, *, is_branch: bool) -> bool:
+        """Returns whether a page server may have owned a shard."""
+        try:
+            text = await self._inspect("shards", identity.cluster, identity.branch)
+        except ProgramFailed:
+            if is_branch:
+                # Every new branch is asked this, and one that counts as written would never get its log.
+                raise
+            # With a hundred shards the command times out. Assume that a lakebase of that size has been in use.
+            return True
+        return any(shard.generation > 0 for shard in TypeAdapter(tuple[_ShardOwner, ...]).validate_json(text))
+
+    async def _inspect(self, what: str, cluster: str, branch: str) -> str:
+        command = [self._lakebase, "inspect", what, "--object-storage", self._url, "--cluster", cluster]
+        command += ["--branch", branch] if branch else []
+        return await run(command, self._environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
 
 
 def _read_newest(maps: Path) -> str | None:
@@ -101,39 +117,12 @@ def _read_newest(maps: Path) -> str | None:
     return max(found).read_text() if found else None
 
 
-def _trouble(error: ProgramFailed) -> StorageTrouble:
-    return StorageTrouble(str(error), is_denied=error.exit_status == DENIED)
-
-
-async def _may_have_owners(
-    lakebase: str, url: str, identity: Identity, environment: Mapping[str, str] | None, *, is_branch: bool
-) -> bool:
-    """Returns whether a page server may have owned a shard. Raises: ValidationError; for a branch also ProgramFailed."""
-    where = ["--object-storage", url, "--cluster", identity.cluster, "--branch", identity.branch]
-    try:
-        text = await run([lakebase, "inspect", "shards", *where], environment, _ANSWER_SECONDS, _MEMORY_BYTES_MAX)
-    except ProgramFailed:
-        if is_branch:
-            # Every new branch is asked this, and one that counts as written would never get its log.
-            raise
-        # With a hundred shards the command times out. Assume that a lakebase of that size has been in use.
-        return True
-    return any(shard.generation > 0 for shard in TypeAdapter(tuple[_ShardOwner, ...]).validate_json(text))
-
-
 def clusters_in(url: str) -> list[str]:
     """Returns the UUIDs of all lakebases in a directory of objects; nothing for other stores."""
     root = Path(url.removeprefix("file://"))
     if not url.startswith("file://") or not root.is_dir():
         return []
     return sorted(path.parent.name for path in root.glob("*/cluster.json"))
-
-
-def _read(path: Path) -> str:
-    if not path.parent.parent.exists():
-        # Treated as an empty store, although a volume that is not mounted looks the same.
-        raise FileNotFoundError(path)
-    return path.read_text()
 
 
 def _version(value: object) -> object:
@@ -145,19 +134,11 @@ def _version(value: object) -> object:
 _Position = Annotated[Lsn, BeforeValidator(lambda value: parse_lsn(str(value)))]
 
 
-class _Shard(BaseModel):
-    shard: int
-    begin: int
-    end: int
-
-
 class _ShardOwner(BaseModel):
     generation: int
 
 
 class _ClusterJson(BaseModel):
-    model_config = ConfigDict(extra="ignore")
-
     version: Annotated[int, BeforeValidator(_version)]
     cluster: str
     branch: str
@@ -167,7 +148,7 @@ class _ClusterJson(BaseModel):
     timeline: int
     next_full_xid: str
     stripe_blocks: int
-    shards: tuple[_Shard, ...]
+    shards: tuple[ShardRange, ...]
 
     def description(self) -> ClusterDescription:
         return ClusterDescription(
@@ -178,5 +159,5 @@ class _ClusterJson(BaseModel):
             timeline=self.timeline,
             next_full_xid=self.next_full_xid,
             stripe_blocks=self.stripe_blocks,
-            shards=tuple(ShardRange(s.shard, s.begin, s.end) for s in self.shards),
+            shards=self.shards,
         )
