@@ -9,7 +9,7 @@ from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.resources.access import hba, ident
-from lakebase_operator.resources.manifest import Manifest, Value, digest, table, tables, tls
+from lakebase_operator.resources.manifest import Manifest, Value, digest, listen, table, tables, tls
 from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
 from lakebase_operator.resources.wal_limits import backpressure, settings
@@ -78,10 +78,7 @@ def compute(
         reloadable |= _NO_JOBS
     taken_over = [_parameters(reloadable, "[postgres.reloadable]")] if reloadable else []
     before = [table(agent), table(postgres, "[postgres]")]
-    behind = [
-        table({"admin": place.listen(Port.ADMIN), "metrics": place.listen(Port.METRICS)}, "[listen]"),
-        tls(place),
-    ]
+    behind = [listen(place), tls(place)]
     page_service = {
         "version": shard_map.version,
         "stripe_blocks": shard_map.stripe_blocks,
@@ -90,19 +87,7 @@ def compute(
     changing = [
         tables("safekeepers", [_safekeeper(safekeeper, site) for safekeeper in safekeepers]),
         table(page_service, "[page_service]"),
-        tables(
-            "page_service.shards",
-            [
-                {
-                    "shard": shard.shard,
-                    "generation": shard.generation,
-                    "begin": shard.begin,
-                    "end": shard.end,
-                    "pages": shard.pages,
-                }
-                for shard in shard_map.shards
-            ],
-        ),
+        tables("page_service.shards", [vars(shard) for shard in shard_map.shards]),
     ]
     if limits := backpressure(disk_size):
         changing.append(table(limits, "[backpressure]"))

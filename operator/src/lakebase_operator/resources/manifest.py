@@ -9,7 +9,7 @@ from hashlib import sha256
 from lakebase_operator.api.compute import Compute
 from lakebase_operator.api.page_server_shard import PageServerShard
 from lakebase_operator.api.safekeeper import Safekeeper
-from lakebase_operator.resources.site import Place, Role
+from lakebase_operator.resources.site import Place, Port, Role
 
 Value = str | int | bool
 """A value in a configuration file."""
@@ -81,6 +81,11 @@ def table(entries: Mapping[str, Value], header: str = "") -> str:
 def tables(header: str, rows: Sequence[Mapping[str, Value]]) -> str:
     """Returns an array of tables."""
     return "\n".join(table(row, f"[[{header}]]") for row in rows)
+
+
+def listen(place: Place, *ports: Port) -> str:
+    """Returns the `[listen]` table of a member of the engine: these ports, and those that every member has."""
+    return table({port.value: place.listen(port) for port in (*ports, Port.ADMIN, Port.METRICS)}, "[listen]")
 
 
 def tls(place: Place) -> str:

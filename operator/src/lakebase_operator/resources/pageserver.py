@@ -7,7 +7,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.page_server_shard import PageServerShard, PageServerShardSpec
 from lakebase_operator.api.status import Identity, SafekeeperGrant, ShardGrant
-from lakebase_operator.resources.manifest import Manifest, digest, table, tables, tls
+from lakebase_operator.resources.manifest import Manifest, digest, listen, table, tables, tls
 from lakebase_operator.resources.site import Port, Role, Site
 
 
@@ -51,14 +51,7 @@ def page_server(
                 "safekeepers",
                 [{"append": site.place(grant.name, Role.SAFEKEEPER).address(Port.APPEND)} for grant in safekeepers],
             ),
-            table(
-                {
-                    "pages": place.listen(Port.PAGES),
-                    "admin": place.listen(Port.ADMIN),
-                    "metrics": place.listen(Port.METRICS),
-                },
-                "[listen]",
-            ),
+            listen(place, Port.PAGES),
             tls(place),
             table(retention, "[retention]"),
         ]

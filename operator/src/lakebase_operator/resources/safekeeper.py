@@ -3,7 +3,7 @@
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.safekeeper import Safekeeper, SafekeeperSpec
 from lakebase_operator.api.status import Identity, SafekeeperGrant
-from lakebase_operator.resources.manifest import Manifest, digest, table, tls
+from lakebase_operator.resources.manifest import Manifest, digest, listen, table, tls
 from lakebase_operator.resources.site import Port, Role, Site
 
 
@@ -13,15 +13,7 @@ def safekeeper(cluster: str, identity: Identity, grant: SafekeeperGrant, site: S
     text = "\n".join(
         [
             table({"member": grant.member, "data_dir": place.data_dir}),
-            table(
-                {
-                    "append": place.listen(Port.APPEND),
-                    "replication": place.listen(Port.REPLICATION),
-                    "admin": place.listen(Port.ADMIN),
-                    "metrics": place.listen(Port.METRICS),
-                },
-                "[listen]",
-            ),
+            listen(place, Port.APPEND, Port.REPLICATION),
             tls(place),
             table({"object_storage": site.object_storage_url}, "[archive]"),
         ]

@@ -10,7 +10,7 @@ from lakebase_operator.resources.site import Port, Role, Site
 
 @dataclass(frozen=True)
 class ShardAddress:
-    """One entry of the shard map that compute agents get."""
+    """One entry of the shard map that compute agents get. The fields are the keys of `[[page_service.shards]]`."""
 
     shard: int
     generation: int

@@ -25,6 +25,7 @@ from lakebase_operator.resources.kubernetes.job import (
     job_spec,
     literal,
     place_of_computes,
+    shell,
 )
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
@@ -142,14 +143,8 @@ def _with_engine_of(image: str, pod: Object) -> Object:
 
 
 def _container(job: str, image: str, arguments: Sequence[str], script: str = _SCRIPT) -> Object:
-    return {
-        "name": job,
-        "image": image,
-        "command": ["sh", "-ceu", script, job],
-        "args": literal(arguments),
-        "resources": {"requests": {"ephemeral-storage": _SCRATCH_SIZES[job]}},
-        "volumeMounts": list(SCRATCH_MOUNTS),
-    }
+    container = shell(job, image, script, literal(arguments), SCRATCH_MOUNTS)
+    return {**container, "resources": {"requests": {"ephemeral-storage": _SCRATCH_SIZES[job]}}}
 
 
 def _pod(

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared, Volume
 from lakebase_operator.api.status import Identity
-from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes
+from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, shell
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
 from lakebase_operator.resources.kubernetes.pod import Defaults, certificate, claim_spec
@@ -43,16 +43,11 @@ def export_pod(
     for shard, name in zip(shards, servers, strict=True):
         arguments += ["--shard", f"{shard}={name}:{PORTS[Port.PAGES]}"]
     arguments += ["--tls-dir", CERTIFICATES, "--tls-name", "own", *(["--at", at] if at else [])]
-    container: Object = {
-        "name": EXPORT,
-        "image": defaults.engine_image,
-        "command": ["sh", "-ceu", _SCRIPT, EXPORT],
-        "args": arguments,
-        "volumeMounts": [
-            {"name": "to", "mountPath": _TO},
-            {"name": "certificates", "mountPath": CERTIFICATES, "readOnly": True},
-        ],
-    }
+    mounts: list[Object] = [
+        {"name": "to", "mountPath": _TO},
+        {"name": "certificates", "mountPath": CERTIFICATES, "readOnly": True},
+    ]
+    container = shell(EXPORT, defaults.engine_image, _SCRIPT, arguments, mounts)
     # The file names that `--tls-dir` expects.
     files = {"ca.crt": "ca.pem", "tls.crt": "own.pem", "tls.key": "own.key"}
     secret: Object = {

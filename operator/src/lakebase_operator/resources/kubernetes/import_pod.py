@@ -19,6 +19,7 @@ from lakebase_operator.resources.kubernetes.job import (
     job_spec,
     literal,
     place_of_computes,
+    shell,
 )
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
@@ -106,13 +107,7 @@ def import_pod(
         image, of_servers = defaults.engine_image, cast("Object", cluster.spec.overlay.page_servers.get("spec") or {})
         if secrets := of_servers.get("imagePullSecrets"):
             where = merged(where, {"imagePullSecrets": secrets})
-    container: Object = {
-        "name": IMPORT,
-        "image": image,
-        "command": ["sh", "-ceu", script, IMPORT],
-        "args": arguments,
-        "volumeMounts": mounts,
-    }
+    container = shell(IMPORT, image, script, arguments, mounts)
     spec = job_spec(container, cluster.spec.page_servers.resources, where, defaults)
     if claim is not None:
         # With fsGroup, Kubernetes would change the group and modes of the source files, and PostgreSQL would not start on

@@ -42,6 +42,12 @@ def literal(arguments: Sequence[str]) -> list[str]:
     return [argument.replace("$", "$$") for argument in arguments]
 
 
+def shell(job: str, image: str, script: str, arguments: Sequence[str], mounts: Sequence[Object]) -> Object:
+    """Returns a container that runs a script with these arguments."""
+    command = ["sh", "-ceu", script, job]
+    return {"name": job, "image": image, "command": command, "args": list(arguments), "volumeMounts": list(mounts)}
+
+
 def job_spec(container: Object, declared: Resources, where: Object, defaults: Defaults) -> Object:
     """Returns the `spec` of a pod that runs the container once. declared: its resources; where: the result of `place`."""
     common: Object = {

@@ -32,9 +32,7 @@ def companions(manifest: Manifest, owner: Owner) -> tuple[Object, ...]:
 def service(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's Service: an address that outlives the pod, and leads to the pod even while it is not ready."""
     return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": metadata(owner, manifest.name, role=manifest.role.value, member=manifest.name),
+        **_of_member("Service", manifest, owner),
         "spec": {
             "selector": {**owner.labels, naming.LABEL_MEMBER: manifest.name},
             "publishNotReadyAddresses": True,
@@ -52,14 +50,7 @@ def configuration(manifest: Manifest, owner: Owner) -> Object:
         naming.ANNOTATION_DIGEST: manifest.digest,
         naming.ANNOTATION_MADE_FOR: json.dumps(dict(manifest.labels), sort_keys=True),
     }
-    return {
-        "apiVersion": "v1",
-        "kind": "ConfigMap",
-        "metadata": metadata(
-            owner, manifest.name, role=manifest.role.value, member=manifest.name, annotations=annotations
-        ),
-        "data": dict(manifest.files),
-    }
+    return {**_of_member("ConfigMap", manifest, owner, notes=annotations), "data": dict(manifest.files)}
 
 
 def secret(manifest: Manifest, owner: Owner, files: Mapping[str, str], renew_after: int, issuer: str) -> Object:
@@ -70,9 +61,7 @@ def secret(manifest: Manifest, owner: Owner, files: Mapping[str, str], renew_aft
     name = certificate(manifest.name)
     notes = {naming.ANNOTATION_RENEW: str(renew_after), naming.ANNOTATION_ISSUER: issuer}
     return {
-        "apiVersion": "v1",
-        "kind": "Secret",
-        "metadata": metadata(owner, name, role=manifest.role.value, member=manifest.name, annotations=notes),
+        **_of_member("Secret", manifest, owner, name, notes),
         "type": "kubernetes.io/tls",
         "stringData": dict(files),
     }
@@ -106,8 +95,15 @@ def resource(manifest: Manifest, owner: Owner) -> Object:
     assert manifest.resource is not None, "poolers and doors have no custom resource"
     written = cast("Object", manifest.resource.model_dump(mode="json", by_alias=True))
     return {
+        **_of_member(str(written["kind"]), manifest, owner),
         "apiVersion": written["apiVersion"],
-        "kind": written["kind"],
-        "metadata": metadata(owner, manifest.name, role=manifest.role.value, member=manifest.name),
         "spec": written["spec"],
     }
+
+
+def _of_member(
+    kind: str, manifest: Manifest, owner: Owner, name: str = "", notes: Mapping[str, str] | None = None
+) -> Object:
+    """Returns the head of a member's object. name: if it is not the member's; notes: its annotations."""
+    meta = metadata(owner, name or manifest.name, role=manifest.role.value, member=manifest.name, annotations=notes)
+    return {"apiVersion": "v1", "kind": kind, "metadata": meta}

@@ -23,39 +23,34 @@ def policies(owner: Owner, operator_namespace: str) -> list[Object]:
         "podSelector": {"matchLabels": {"app.kubernetes.io/name": naming.MANAGER}},
     }
     everybody: Object = {"namespaceSelector": {}}
-    found = [
-        _policy(
-            owner,
-            "members",
-            members,
-            [
-                {"from": [{"podSelector": {"matchLabels": members}}, operator]},
-                {"from": [everybody], "ports": [{"protocol": "TCP", "port": PORTS[Port.METRICS]}]},
-            ],
-        ),
-        # The rule has no `from`, because clients may come from outside the cluster through a load balancer.
-        _policy(
-            owner,
-            "clients",
-            {**members, naming.LABEL_ROLE: Role.COMPUTE.value},
-            [{"ports": [{"protocol": "TCP", "port": PORTS[Port.POSTGRES]}]}],
-        ),
+    inner: list[Object] = [
+        {"from": [{"podSelector": {"matchLabels": members}}, operator]},
+        {"from": [everybody], **_ports(Port.METRICS)},
     ]
+    # The clients' rule has no `from`, because clients may come from outside the cluster through a load balancer.
+    clients = _policy(owner, "clients", _of_role(owner, Role.COMPUTE), [_ports(Port.POSTGRES)])
+    found = [_policy(owner, "members", members, inner), clients]
     if owner.host:
         return found
     branches: Object = {
         "from": [{"podSelector": {"matchLabels": {naming.LABEL_BRANCH_OF: owner.name}}}],
-        "ports": [{"protocol": "TCP", "port": PORTS[port]} for port in (Port.APPEND, Port.REPLICATION)],
+        **_ports(Port.APPEND, Port.REPLICATION),
     }
-    return [*found, _policy(owner, "branches", {**members, naming.LABEL_ROLE: Role.SAFEKEEPER.value}, [branches])]
+    return [*found, _policy(owner, "branches", _of_role(owner, Role.SAFEKEEPER), [branches])]
 
 
 def door_policy(owner: Owner, role: Role) -> Object:
     """Returns the policy that admits any client to the poolers, or to the door."""
-    ports = [
-        {"protocol": "TCP", "port": PORTS[port]} for port in (Port.POSTGRES, Port.READ_ONLY) if port in PORTS_OF[role]
-    ]
-    return _policy(owner, role.value, {**owner.labels, naming.LABEL_ROLE: role.value}, [{"ports": ports}])
+    ports = (port for port in (Port.POSTGRES, Port.READ_ONLY) if port in PORTS_OF[role])
+    return _policy(owner, role.value, _of_role(owner, role), [_ports(*ports)])
+
+
+def _ports(*ports: Port) -> Object:
+    return {"ports": [{"protocol": "TCP", "port": PORTS[port]} for port in ports]}
+
+
+def _of_role(owner: Owner, role: Role) -> dict[str, str]:
+    return {**owner.labels, naming.LABEL_ROLE: role.value}
 
 
 def _policy(owner: Owner, name: str, pods: dict[str, str], ingress: list[Object]) -> Object:

@@ -1,16 +1,16 @@
 """The pod of a member: one container, without privileges, that reads its configuration and writes to one volume."""
 
 import json
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
+from fractions import Fraction
 from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.pooler import Pooler
-from lakebase_operator.api.quantities import format_size, shortest
+from lakebase_operator.api.quantities import format_size, parse_quantity, shortest
 from lakebase_operator.resources.compute import NO_HAND_OVER
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
@@ -58,13 +58,8 @@ quorum answers no query, so the hook ends after the query's timeout.
 
 _NODES_MAX = 1_000_000
 """More nodes than any Kubernetes cluster has."""
-_QUANTITY = re.compile("([0-9]+(?:e[0-9]+)?)([numkMGTPE]?|[KMGTPE]i)")
 _MORE_BYTES = 1 << 20
 """Added to a volume's capacity so that Kubernetes sees a larger request. Storage classes round up, most to a GiB."""
-_UNITS = {
-    **{unit: 1000.0**power for power, unit in enumerate(("n", "u", "m", "", *"kMGTPE"), -3)},
-    **{f"{unit}i": 1024.0**power for power, unit in enumerate("KMGTPE", 1)},
-}
 
 
 @dataclass(frozen=True)
@@ -291,9 +286,9 @@ def asks_for_too_much(claim: Object, volume: Volume) -> bool:
     The volume would grow to that size one day. A size that a person has set on the claim by hand does not count.
     """
     notes = cast("dict[str, dict[str, str]]", claim["metadata"]).get("annotations") or {}
-    is_set_by_operator = naming.ANNOTATION_ASKED_SIZE in notes and _bytes(notes[naming.ANNOTATION_ASKED_SIZE]) == _size(
-        claim
-    )
+    is_set_by_operator = naming.ANNOTATION_ASKED_SIZE in notes and parse_quantity(
+        notes[naming.ANNOTATION_ASKED_SIZE]
+    ) == _size(claim)
     is_covered = 0 < disk_bytes(claim) <= volume.size
     return (
         is_set_by_operator
@@ -306,7 +301,7 @@ def asks_for_too_much(claim: Object, volume: Volume) -> bool:
 def disk_bytes(claim: Object) -> int:
     """Returns the capacity of a claim's volume in bytes; 0 if it has no volume yet."""
     capacity = cast("dict[str, dict[str, str]]", claim.get("status") or {}).get("capacity") or {}
-    return int(_bytes(capacity["storage"])) if "storage" in capacity else 0
+    return int(parse_quantity(capacity["storage"])) if "storage" in capacity else 0
 
 
 def stays_small(claim: Object, volume: Volume) -> bool:
@@ -319,8 +314,10 @@ def _is_refused(claim: Object, volume: Volume) -> bool:
     return notes.get(naming.ANNOTATION_REFUSED_SIZE) == format_size(volume.size)
 
 
-def _size(claim: Object) -> float:
-    return _bytes(cast("dict[str, dict[str, dict[str, str]]]", claim["spec"])["resources"]["requests"]["storage"])
+def _size(claim: Object) -> Fraction:
+    return parse_quantity(
+        cast("dict[str, dict[str, dict[str, str]]]", claim["spec"])["resources"]["requests"]["storage"]
+    )
 
 
 def _size_to_request(claim: Object, volume: Volume) -> int:
@@ -347,14 +344,6 @@ def growth(claim: Object, owner: Owner, volume: Volume) -> Object:
         },
         "spec": {"resources": {"requests": {"storage": size}}},
     }
-
-
-def _bytes(quantity: str) -> float:
-    """Reads a quantity as the API server stores it, which includes fractions: `20.1Gi` becomes `21582210662400m`."""
-    found = _QUANTITY.fullmatch(quantity)
-    if found is None:
-        raise ValueError(f"{quantity!r} is no size of a volume")
-    return float(found[1]) * _UNITS[found[2]]
 
 
 def claim_spec(volume: Volume) -> Object:
