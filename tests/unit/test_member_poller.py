@@ -33,6 +33,10 @@ class Nowhere:
         """Raises: CallFailed."""
         raise CallFailed(CallProblem.REFUSED, compute)
 
+    def superuser_at(self, compute: str) -> NoReturn:
+        """Raises: CallFailed."""
+        raise CallFailed(CallProblem.REFUSED, compute)
+
     def credentials(self) -> None:
         """There are no client credentials."""
 

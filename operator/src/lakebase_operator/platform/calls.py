@@ -1,4 +1,4 @@
-"""Carries out the steps that are admin calls to a member, and turns any step's errors into an outcome. Platform-neutral."""
+"""Carries out the steps that are calls to a member, and turns any step's errors into an outcome. Platform-neutral."""
 
 from collections.abc import Awaitable
 
@@ -19,13 +19,14 @@ from lakebase_operator.plan.model import Answer, CreateLog, Fence, Outcome, Push
 from lakebase_operator.plan.operations.backup.steps import FlushLayers
 from lakebase_operator.plan.operations.failover.steps import Demote, Grant
 from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, ForgetShard
-from lakebase_operator.plan.operations.restore.steps import SetMain
+from lakebase_operator.plan.operations.restore.steps import ReadRestores, SaveRestores, SetMain
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import DeclarationFailed
 from lakebase_operator.platform.doors import set_route
 from lakebase_operator.platform.programs import ProgramFailed
+from lakebase_operator.platform.saved_restores import keep_restores
 from lakebase_operator.platform.statements import StatementFailed
 
 Call = (
@@ -40,11 +41,13 @@ Call = (
     | FlushLayers
     | BranchStep
     | DoorStep
+    | SaveRestores
+    | ReadRestores
 )
 
 
 async def call(clients: Clients, step: Call) -> Answer:
-    """Makes the admin call that the step describes. Raises: CallFailed."""
+    """Makes the call that the step describes. Raises: CallFailed, DeclarationFailed."""
     match step:
         case CreateLog(member, disk):
             client = clients.safekeeper(member)
@@ -88,6 +91,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.door(member).pause(key)
         case ResumePooler(member):
             await clients.door(member).resume()
+        case SaveRestores(member) | ReadRestores(member):
+            return await keep_restores(clients.address_book.superuser_at(member), step)
     return None
 
 

@@ -36,6 +36,10 @@ class AddressBook(Protocol):
         """Returns the host and port at which a door reaches a compute's PostgreSQL. Raises: CallFailed if it has none."""
         ...
 
+    def superuser_at(self, compute: str) -> str:
+        """Returns libpq's connection string of the operator's superuser at a compute, without a database. Raises: CallFailed."""
+        ...
+
     def credentials(self) -> Credentials | None:
         """The operator's certificate, None where there is none yet."""
         ...
@@ -47,7 +51,7 @@ class Clients:
     def __init__(self, address_book: AddressBook, shared: "Clients | None" = None) -> None:
         """shared: has the clients of the safekeepers, if those are another owner's."""
         self._shared = shared
-        self._address_book = address_book
+        self.address_book = address_book
         self._certificate_mtime_ns: int | None = None
         self._clients: dict[str, tuple[AdminAddress, AdminClient]] = {}
         self._closing: set[asyncio.Task[None]] = set()
@@ -68,10 +72,6 @@ class Clients:
         """Returns the client of a door or a pooler. Raises: CallFailed while there is no certificate."""
         # Both have the same admin port.
         return self._client(name, Role.POOLER, Door)
-
-    def postgres(self, compute: str) -> tuple[str, int]:
-        """Returns the host and port of a compute's PostgreSQL. Raises: CallFailed if it has none."""
-        return self._address_book.postgres(compute)
 
     def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door:
         """Returns the client of any member. Raises: CallFailed while there is no certificate."""
@@ -94,7 +94,7 @@ class Clients:
 
     def _client(self, name: str, role: Role, kind: type[AnyClient]) -> AnyClient:
         credentials = self._current()
-        address = self._address_book.admin(name, role)
+        address = self.address_book.admin(name, role)
         known = self._clients.get(name)
         if known is not None:
             if known[0] == address and isinstance(known[1], kind):
@@ -109,7 +109,7 @@ class Clients:
 
     def _current(self) -> Credentials:
         """Returns the current credentials, and drops all clients if the certificate file has changed."""
-        credentials = self._address_book.credentials()
+        credentials = self.address_book.credentials()
         if credentials is None:
             raise CallFailed(CallProblem.TLS, "there is no certificate of the operator yet")
         try:

@@ -20,13 +20,7 @@ _KNOCK_SECONDS_MIN = 0.5
 async def door_report(clients: Clients, name: str, wait_ms: int = 0) -> DoorReport:
     """Asks a door or a pooler for its status. wait_ms: how long it may wait for a client first. Raises: CallFailed."""
     status = await clients.door(name).status(wait_ms)
-    pooler = status.pooler
-    return DoorReport(
-        route=status.route and _named(clients, status.route),
-        waiting=status.waiting,
-        connections=status.connections,
-        pooler=pooler,
-    )
+    return DoorReport(status.route and _named(clients, status.route), status.waiting, status.connections, status.pooler)
 
 
 async def set_route(clients: Clients, name: str, route: Route) -> None:
@@ -78,7 +72,7 @@ def _addressed(clients: Clients, route: Route) -> wire.Route:
 
     def target(name: str) -> wire.Target | None:
         try:
-            host, port = clients.postgres(name)
+            host, port = clients.address_book.postgres(name)
         except CallFailed:
             return None
         return wire.Target(member=name, host=host, port=port)

@@ -25,6 +25,7 @@ from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.doors import KNOCK_WAIT_MS, Knocks, door_report
 from lakebase_operator.platform.poll import Poll
+from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.resources.site import DOOR_ROLES, Role, Site
 from lakebase_operator.tasks import Background
 
@@ -160,6 +161,7 @@ class MemberPoller:
         self._store = _StorePoll(describe, store_seconds)
         self._successor_store = _StorePoll(describe, store_seconds)
         self._branch_list = BranchListPoll(clients)
+        self._sort_order = SortOrder(clients.address_book.superuser_at)
         # In a branch, the UUID of the only log that safekeepers are asked about.
         self._only_log = ""
         self._requests: dict[asyncio.Task[None], bool] = {}
@@ -223,6 +225,7 @@ class MemberPoller:
         # A forwarder wakes the operator itself. A door where a client waits already would answer at once, round after round.
         is_watched = status.sleep is not None and not status.is_waking and not site.forwarder
         self._knocks.watch(name for name, last in doors.items() if is_watched and not (last.now and last.now.waiting))
+        computes = self._computes.last_report(began_at)
         return Observed(
             doors=doors,
             activities=self._activities.last_report(began_at),
@@ -237,7 +240,8 @@ class MemberPoller:
             safekeepers=self._safekeepers.last_report(began_at),
             page_servers=page_servers,
             loads=self._loads,
-            computes=self._computes.last_report(began_at),
+            computes=computes,
+            sorted_otherwise=self._sort_order.seen(status, computes),
             identity_hint=hint,
             store=store,
             description=description,
@@ -260,22 +264,30 @@ class MemberPoller:
 
     async def close(self) -> None:
         """Cancels all requests in flight."""
-        for poll in (self._safekeepers, self._page_servers, self._computes, self._doors, self._endpoint):
+        for poll in (
+            self._safekeepers,
+            self._page_servers,
+            self._computes,
+            self._doors,
+            self._endpoint,
+            self._sort_order,
+        ):
             await poll.close()
         for poll in (self._store, self._successor_store, self._branch_list, self._activities, self._knocks):
             await poll.close()
 
     def _begin(self, roles: Mapping[str, Role], began_at: float) -> None:
-        def of(role: Role) -> list[str]:
-            return [name for name, found in roles.items() if found is role]
-
-        self._began_at = began_at
-        self._requests = {
-            **self._safekeepers.begin(of(Role.SAFEKEEPER)),
-            **self._page_servers.begin(of(Role.PAGE_SERVER)),
-            **self._computes.begin(of(Role.COMPUTE)),
-            **self._begin_probe(began_at),
-        }
+        """Polls the members of the engine, and probes the endpoint if that is due."""
+        self._began_at, self._requests = began_at, {}
+        for role, polls in (
+            (Role.SAFEKEEPER, self._safekeepers),
+            (Role.PAGE_SERVER, self._page_servers),
+            (Role.COMPUTE, self._computes),
+        ):
+            self._requests |= polls.begin(name for name, found in roles.items() if found is role)
+        if self._endpoint.is_silent or began_at - self._probed_at >= _PROBE_SECONDS:
+            self._probed_at = began_at
+            self._requests |= {self._endpoint.begin(): self._endpoint.is_silent}
 
     def _begin_for_clients(self, cluster: Declared, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
         """Polls doors, poolers and the computes' activity."""
@@ -295,12 +307,6 @@ class MemberPoller:
         if len(answering) < len(self._requests):
             left = max(0.0, _SILENT_SECONDS - (time.monotonic() - self._began_at))
             await asyncio.wait([request for request, silent in self._requests.items() if silent], timeout=left)
-
-    def _begin_probe(self, now: float) -> dict[asyncio.Task[None], bool]:
-        if not self._endpoint.is_silent and now - self._probed_at < _PROBE_SECONDS:
-            return {}
-        self._probed_at = now
-        return {self._endpoint.begin(): self._endpoint.is_silent}
 
 
 def _subject_of(status: ClusterStatus, host: Host | None, hint: str) -> _Subject:

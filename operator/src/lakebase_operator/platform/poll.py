@@ -7,6 +7,7 @@ Times are CLOCK_MONOTONIC. A pause of the operator itself does not count as a me
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Generic, TypeVar
 
 from lakebase_operator.plan.reports import CallProblem, LastReport
@@ -25,13 +26,11 @@ class Poll(Background, Generic[Report]):
     def __init__(self, ask: Callable[[], Awaitable[Report]]) -> None:
         self._ask = ask
         self._is_late = False
-        self._report: Report | None = None
+        # The last report, and the failures since.
+        self._last = LastReport[Report]()
         # When the request for the last report was sent.
         self._sent_at = 0.0
         self._silent_seconds = 0.0
-        self._failures = 0
-        self._problem = CallProblem.NONE
-        self._message = ""
         self._observed_at: float | None = None
 
     @property
@@ -40,7 +39,7 @@ class Poll(Background, Generic[Report]):
 
         A request to a machine without power stays open for seconds, and must not delay each observation of its failover.
         """
-        return self._failures > 0 or self._is_late
+        return self._last.failures > 0 or self._is_late
 
     def begin(self) -> asyncio.Task[None]:
         """Sends a request unless one is in flight; returns the task that completes with the answer."""
@@ -55,27 +54,27 @@ class Poll(Background, Generic[Report]):
         self._is_late = self.is_busy
         since = now - (self._observed_at if self._observed_at is not None else began_at)
         self._observed_at = now
-        fresh = self._report is not None and self._sent_at >= began_at and self._failures == 0
+        fresh = self._last.report is not None and self._sent_at >= began_at and self._last.failures == 0
         if fresh:
             self._silent_seconds = 0.0
-            return LastReport(self._report)
+            return LastReport(self._last.report)
         # The cap grows with the silence, because a long-silent member is polled less often (`plan/pace.py`).
         self._silent_seconds += min(since, max(_PAUSE_SECONDS_MAX, self._silent_seconds / 4))
         return LastReport(
-            report=self._report,
-            age_ms=0 if self._report is None else max(1, round((now - self._sent_at) * 1000)),
+            report=self._last.report,
+            age_ms=0 if self._last.report is None else max(1, round((now - self._sent_at) * 1000)),
             silent_ms=max(1, round(self._silent_seconds * 1000)),
-            failures=max(1, self._failures),
-            problem=self._problem if self._problem is not CallProblem.NONE else CallProblem.TIMEOUT,
-            message=self._message or "has not answered yet",
+            failures=max(1, self._last.failures),
+            problem=self._last.problem if self._last.problem is not CallProblem.NONE else CallProblem.TIMEOUT,
+            message=self._last.message or "has not answered yet",
         )
 
     async def _send(self, at: float) -> None:
         try:
             report = await self._ask()
         except CallFailed as error:
-            self._failures += 1
-            self._problem, self._message = error.problem, str(error)
+            self._last = replace(
+                self._last, failures=self._last.failures + 1, problem=error.problem, message=str(error)
+            )
         else:
-            self._report, self._sent_at = report, at
-            self._failures, self._problem, self._message = 0, CallProblem.NONE, ""
+            self._last, self._sent_at = LastReport(report), at

@@ -7,10 +7,10 @@ database and collation, but only warns the sessions that use them.
 import asyncio
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
-from lakebase_operator.plan.model import Observed
-from lakebase_operator.plan.reports import ComputeReport
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.database import DATABASES, Ask, DeclarationFailed, ask
 from lakebase_operator.tasks import Background
@@ -41,12 +41,11 @@ class SortOrder(Background):
         self._affected: tuple[str, ...] | None = None
         self._check_at = 0.0
 
-    def seen(self, observed: Observed) -> tuple[str, ...] | None:
+    def seen(self, status: ClusterStatus, computes: Mapping[str, LastReport[ComputeReport]]) -> tuple[str, ...] | None:
         """Starts a check if due. Returns the affected databases of the current primary; None until a check has finished."""
-        status = observed.stored.status if observed.stored is not None else None
-        if status is None or not status.bootstrap.declared or status.primary not in observed.computes:
+        if not status.bootstrap.declared or status.primary not in computes:
             return None
-        report = observed.computes[status.primary].now
+        report = computes[status.primary].now
         if report is not None and report.state == "running" and report.term == status.term:
             self._start_check(status.primary, report)
         return self._affected

@@ -27,7 +27,6 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SaveRestores
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
 from lakebase_operator.platform.calls import call, outcome_of
@@ -48,7 +47,6 @@ from lakebase_operator.platform.kubernetes.ownership import (
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
-from lakebase_operator.platform.saved_restores import keep_restores
 from lakebase_operator.resources.access import FIRST_DATABASE
 from lakebase_operator.resources.kubernetes.doors import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
@@ -115,8 +113,6 @@ class Applier:
             case DeclareRoles(member, entries=entries):
                 where = self._parts.superuser_at(member)
                 return await declare_entries(where, entries, self._parts.role_secrets.read)
-            case SaveRestores(member) | ReadRestores(member):
-                return await keep_restores(self._parts.superuser_at(member), step)
             case PointEndpoints(wanted):
                 await point_endpoints(self._writer, cluster, wanted)
             case RenewAuthority(due_ms, members):

@@ -116,6 +116,5 @@ class KubernetesPlatform:
 
     async def close(self) -> None:
         """Cancels pending polls and closes all connections to members."""
-        await self.observer.close()
-        for clients in (self.parts.clients, self.parts.newest, self.parts.for_branches):
-            await clients.close()
+        await self.observer.poller.close()
+        await self.parts.close()

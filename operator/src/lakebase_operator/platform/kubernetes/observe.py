@@ -42,7 +42,6 @@ from lakebase_operator.platform.kubernetes.storage import environment
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
-from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
@@ -77,7 +76,6 @@ class Observer:
         wanted = policies(owner, settings.namespace) if settings.has_network_policies else []
         self._policies = [hashed(policy) for policy in wanted]
         self.poller = MemberPoller(parts.clients, self._probe, self._describe, _STORE_SECONDS)
-        self._sort_order = SortOrder(parts.superuser_at)
         # The PodDisruptionBudget that the current observation's status calls for.
         self._budget = hashed(safekeeper_budget(owner, 0))
         # Whether owner references and the removal note match the deletion policy, in the current observation.
@@ -105,7 +103,6 @@ class Observer:
         return replace(
             polled,
             members=members,
-            sorted_otherwise=self._sort_order.seen(polled),
             certificates=self._parts.authority.seen(members, self._parts.branch),
             jobs=self._parts.jobs.seen(),
             password_versions=self._parts.role_secrets.versions(cluster.spec),
@@ -114,12 +111,6 @@ class Observer:
             request=request,
             copy=self._parts.authority.copy,
         )
-
-    async def close(self) -> None:
-        """Cancels the requests in flight."""
-        await self.poller.close()
-        await self._sort_order.close()
-        await self._parts.role_secrets.close()
 
     # --- Pods and disks ------------------------------------------------------------------------------------------------
 

@@ -42,6 +42,7 @@ class Parts:
             host.authority if host else Authority(writer, settings.lakebase, directory, settings.cluster_domain)
         )
         addresses = _PodAddresses(objects, owner, self.authority.credentials)
+        self.superuser_at = addresses.superuser_at
         # All branches share their connections to the safekeepers, whose admin ports take 64. The lakebase has its own, so its
         # failover never queues behind the branches.
         self.for_branches = Clients(addresses)
@@ -63,24 +64,10 @@ class Parts:
         else:
             await self.authority.ensure_for_branch(manifest.cluster, manifest, services, self.branch)
 
-    def superuser_at(self, member: str) -> str:
-        """Returns libpq's connection string of the operator's own role, without a database. Raises: CallFailed."""
-        files, target = (
-            self.authority.credentials(),
-            target_of(self.writer.objects, self.writer.owner.namespace, member),
-        )
-        if files is None:
-            raise CallFailed(CallProblem.TLS, "there is no certificate of the operator yet")
-        return make_conninfo(
-            host=member,
-            hostaddr=target.address,
-            port=PORTS[Port.POSTGRES],
-            user=OPERATOR_ROLE,
-            sslmode="verify-full",
-            sslrootcert=str(files.authority),
-            sslcert=str(files.certificate),
-            sslkey=str(files.key),
-        )
+    async def close(self) -> None:
+        """Cancels the requests in flight, and closes all connections to members."""
+        for part in (self.role_secrets, self.clients, self.newest, self.for_branches):
+            await part.close()
 
 
 class _PodAddresses:
@@ -89,7 +76,7 @@ class _PodAddresses:
     def __init__(self, objects: Objects, owner: Owner, credentials: Callable[[], Credentials | None]) -> None:
         self._objects = objects
         self._owner = owner
-        self._credentials = credentials
+        self.credentials = credentials
 
     def admin(self, name: str, role: Role) -> AdminAddress:
         """Returns the admin address of a member's pod. Raises: CallFailed if the pod has no IP address."""
@@ -101,6 +88,21 @@ class _PodAddresses:
         """Returns the IP address and port of a compute's PostgreSQL. Raises: CallFailed if its pod has no address."""
         return target_of(self._objects, self._owner.namespace, compute).address, PORTS[Port.POSTGRES]
 
-    def credentials(self) -> Credentials | None:
-        """The operator's certificate."""
-        return self._credentials()
+    def superuser_at(self, compute: str) -> str:
+        """Returns libpq's connection string of the operator's own role, without a database. Raises: CallFailed."""
+        files, target = (
+            self.credentials(),
+            target_of(self._objects, self._owner.namespace, compute),
+        )
+        if files is None:
+            raise CallFailed(CallProblem.TLS, "there is no certificate of the operator yet")
+        return make_conninfo(
+            host=compute,
+            hostaddr=target.address,
+            port=PORTS[Port.POSTGRES],
+            user=OPERATOR_ROLE,
+            sslmode="verify-full",
+            sslrootcert=str(files.authority),
+            sslcert=str(files.certificate),
+            sslkey=str(files.key),
+        )

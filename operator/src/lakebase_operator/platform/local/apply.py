@@ -30,7 +30,6 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SaveRestores
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform.calls import call, outcome_of
 from lakebase_operator.platform.clients import Clients
@@ -47,7 +46,6 @@ from lakebase_operator.platform.local.pooler import as_pooler
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.store import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
-from lakebase_operator.platform.saved_restores import keep_restores
 from lakebase_operator.resources.manifest import STOP_SECONDS, Manifest
 from lakebase_operator.resources.site import Port, Role
 
@@ -86,8 +84,6 @@ class Applier:
                 return await self._declare(cluster, step)
             case DeclareRoles(member, entries=entries):
                 return await declare_entries(self._site.superuser_at(member), entries, self._site.role_passwords.read)
-            case SaveRestores(member) | ReadRestores(member):
-                return await keep_restores(self._site.superuser_at(member), step)
             case PointEndpoints(endpoints):
                 await asyncio.to_thread(self._point, cluster, endpoints)
             case RenewAuthority() | ResizeMember():

@@ -51,5 +51,5 @@ class LocalPlatform:
     async def close(self) -> None:
         """Cancels the running job and pending polls, and closes all connections."""
         await self._jobs.close()
-        await self._observer.close()
+        await self._observer.poller.close()
         await self._clients.close()

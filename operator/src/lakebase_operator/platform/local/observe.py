@@ -27,7 +27,6 @@ from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
-from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.resources.site import Role
 
 _STORE_SECONDS = 1.0
@@ -42,7 +41,6 @@ class Observer:
         self._jobs = jobs
         self._family = family
         self.poller = MemberPoller(clients, self._probe, self._describe, _STORE_SECONDS)
-        self._sort_order = SortOrder(site.superuser_at)
         self._ends: dict[str, tuple[str, str]] = {}
 
     async def observe(self, cluster: Declared) -> Observed:
@@ -73,7 +71,6 @@ class Observer:
         return replace(
             polled,
             members=self._members(roles),
-            sorted_otherwise=self._sort_order.seen(polled),
             certificates=self._site.authority.seen(roles),
             jobs={} if branch else self._jobs.seen(),
             password_versions=None if branch else self._site.role_passwords.versions(cluster.spec),
@@ -82,11 +79,6 @@ class Observer:
             waiting_clients=forwarded.waiting,
             request=request,
         )
-
-    async def close(self) -> None:
-        """Cancels the requests in flight."""
-        await self.poller.close()
-        await self._sort_order.close()
 
     # --- Processes and disks -------------------------------------------------------------------------------------------
 
