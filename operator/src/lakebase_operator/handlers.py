@@ -22,7 +22,6 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import DeletionPolicy
 from lakebase_operator.metrics_server import MetricsServer
 from lakebase_operator.moment import Snapshot
-from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
@@ -145,8 +144,8 @@ class Fleet(Collector):
             self._start(key, self._reconcilers[key][1].found)
 
     def _reconciler(self, found: Object, family: Family, host: ClusterReconciler | None = None) -> ClusterReconciler:
-        shared = self._settings, plan, self._share if host is None else self._share_of_branches
-        return ClusterReconciler(self._api, self.objects, self.nodes, found, *shared, family, host)
+        share = self._share if host is None else self._share_of_branches
+        return ClusterReconciler(self._api, self.objects, self.nodes, found, self._settings, share, family, host)
 
     def _host(self, namespace: str, name: str) -> ClusterReconciler | None:
         """Returns the reconciler of a lakebase. One that has crashed has removed its keys, so it counts as none."""

@@ -20,11 +20,16 @@ from psycopg.conninfo import make_conninfo
 from lakebase_operator.plan.branch_model import DatabaseReply, FirstStart, StartKind
 from lakebase_operator.platform import first_start, prepared_transactions
 from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.statements import ON_CREATE_FIELD, POST_INIT_FIELD, StatementFailed, carry_out, have_run
+from lakebase_operator.platform.statements import (
+    ON_CREATE_FIELD,
+    POST_INIT_FIELD,
+    Connection,
+    StatementFailed,
+    carry_out,
+    have_run,
+)
 
 _log = logging.getLogger("lakebase.operator")
-
-_Connection = psycopg.Connection[tuple[object, ...]]
 
 _CONNECT_SECONDS = 5
 # Overrides every client setting that could make a statement fail, lose its commit or change its meaning.
@@ -207,7 +212,7 @@ def shield() -> str:
     return _options(_OPERATOR_SETTINGS)
 
 
-def session(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS) -> _Connection:
+def session(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS) -> Connection:
     """Opens a session of the operator, without a transaction. Raises: psycopg.Error."""
     # A server that lost power never closes the connection. Keepalives detect that within 15 s, in time to try the next primary.
     with_keepalives = make_conninfo(
@@ -227,7 +232,7 @@ def session(where: str, database: str, settings: Mapping[str, str] = _OPERATOR_S
 
 def _connect_to(
     system_id: str, where: str, database: str, settings: Mapping[str, str] = _OPERATOR_SETTINGS
-) -> _Connection:
+) -> Connection:
     """Connects, and checks that the server is the expected one.
 
     On one machine, a branch's superuser can replace its socket by a link to the parent's. The branch's statements, such as a
@@ -268,7 +273,7 @@ def _present_passwords(previous: str) -> dict[str, str | None] | None:
         return None
 
 
-def _was_prepared(connect: Callable[[str], _Connection], database: str, start: FirstStart) -> bool:
+def _was_prepared(connect: Callable[[str], Connection], database: str, start: FirstStart) -> bool:
     """Whether the first start is only repeated, as after a lost status. Prepared transactions are then the branch's own."""
     with connect("postgres") as connection:
         if connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [database]).fetchone() is None:
@@ -277,7 +282,7 @@ def _was_prepared(connect: Callable[[str], _Connection], database: str, start: F
         return first_start.is_prepared(connection, start)
 
 
-def _prepare(connect: Callable[[str], _Connection], connection: _Connection, start: FirstStart) -> None:
+def _prepare(connect: Callable[[str], Connection], connection: Connection, start: FirstStart) -> None:
     first_start.stop_subscriptions(connection, start)
     first_start.withdraw_logins(connection, start)
     jobs = first_start.database_of_jobs(connection) if start.kind is StartKind.BRANCH else None
@@ -287,7 +292,7 @@ def _prepare(connect: Callable[[str], _Connection], connection: _Connection, sta
     first_start.mark_prepared(connection, start)
 
 
-def _declare_user(connection: _Connection, login: Login, *, is_known: bool) -> None:
+def _declare_user(connection: Connection, login: Login, *, is_known: bool) -> None:
     # One transaction: a role left without a password by a crash would later be assumed to have one.
     with connection.transaction():
         if connection.execute("SELECT 1 FROM pg_roles WHERE rolname = %s", [login.user]).fetchone() is None:
@@ -297,19 +302,19 @@ def _declare_user(connection: _Connection, login: Login, *, is_known: bool) -> N
         _set_password(connection, login.user, login.password)
 
 
-def _set_password(connection: _Connection, role: str, password: str) -> None:
+def _set_password(connection: Connection, role: str, password: str) -> None:
     verifier = connection.pgconn.encrypt_password(password.encode(), role.encode(), b"scram-sha-256").decode()
     statement = sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(role), sql.Literal(verifier))
     connection.execute(statement)
 
 
-def _declare_database(connection: _Connection, login: Login) -> None:
+def _declare_database(connection: Connection, login: Login) -> None:
     if connection.execute("SELECT 1 FROM pg_database WHERE datname = %s", [login.dbname]).fetchone() is None:
         names = sql.Identifier(login.dbname), sql.Identifier(login.user)
         connection.execute(sql.SQL("CREATE DATABASE {} OWNER {}").format(*names))
 
 
-def _declare_schema(connection: _Connection) -> None:
+def _declare_schema(connection: Connection) -> None:
     with connection.transaction():
         connection.execute("CREATE SCHEMA IF NOT EXISTS lakebase")
         connection.execute(_WAIT_LSN)

@@ -6,13 +6,11 @@ scheduled jobs would run twice. Connections come from `database.py`.
 
 import uuid
 
-import psycopg
 from psycopg import sql
 
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
-
-Connection = psycopg.Connection[tuple[object, ...]]
+from lakebase_operator.platform.statements import Connection
 
 
 def is_prepared(connection: Connection, start: FirstStart) -> bool:

@@ -76,8 +76,7 @@ class Catalog:
 
     async def before(self, rows: Sequence[Row]) -> list[Row]:
         """Returns the versions that were visible just before the commit."""
-        done = await self._committed(rows, self._lsn - RECORD_ALIGNMENT)
-        return [row for row in rows if row.xmin in done and not (row.xmax and row.xmax in done)]
+        return await Catalog(self._servers, self._database, self._lsn - RECORD_ALIGNMENT).after(rows)
 
     async def after(self, rows: Sequence[Row]) -> list[Row]:
         """Returns the versions that are visible after the commit."""

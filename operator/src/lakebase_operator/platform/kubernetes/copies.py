@@ -4,12 +4,11 @@ The authority's Secret outlives the lakebase, like its volumes and object storag
 restored object gets a new UID. So a mismatch shows that the Secret, and the rest of the namespace, came from a backup.
 """
 
-from typing import cast
-
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.objects import annotations, metadata
-from lakebase_operator.resources.kubernetes.meta import Object, is_owner_reference
+from lakebase_operator.platform.kubernetes.ownership import is_kept
+from lakebase_operator.resources.kubernetes.meta import Object
 
 
 def is_restored(secret: Object) -> bool:
@@ -29,8 +28,7 @@ async def mark(api: Api, secret: Object) -> Object:
 
 def is_stray(pod: Object) -> bool:
     """Whether a pod came from a backup: the operator's pods have an owner, and restored pods do not."""
-    references = cast("list[Object]", metadata(pod).get("ownerReferences") or [])
-    return not any(is_owner_reference(reference) for reference in references)
+    return is_kept(pod)
 
 
 def advice(secret: Object) -> str:

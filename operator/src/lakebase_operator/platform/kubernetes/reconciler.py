@@ -13,6 +13,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.model import Event
+from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.documents import AcceptedBranch, AcceptedManifest, owner_of
@@ -22,7 +23,7 @@ from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWr
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.objects import Objects, metadata
 from lakebase_operator.platform.kubernetes.settings import Settings
-from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
+from lakebase_operator.platform.rounds import Rounds, TimeShare
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _log = logging.getLogger("lakebase.operator")
@@ -45,7 +46,6 @@ class ClusterReconciler:
         nodes: Nodes,
         found: Object,
         settings: Settings,
-        planner: Planner,
         share: TimeShare,
         family: Family,
         host: "ClusterReconciler | None" = None,
@@ -62,7 +62,7 @@ class ClusterReconciler:
         self._platform = KubernetesPlatform(self._api, objects, nodes, found, settings, self._declared, family, of_host)
         # The manifest in force, and the object that it was read from.
         self._manifest: tuple[Object, Declared] | None = None
-        self._rounds = Rounds(self._platform, planner, metrics, self._record, _ROUND_SECONDS, share)
+        self._rounds = Rounds(self._platform, plan, metrics, self._record, _ROUND_SECONDS, share)
         self._platform.observer.poller.on_knock = self._rounds.wake
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()

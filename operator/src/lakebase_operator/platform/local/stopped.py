@@ -16,11 +16,4 @@ def stopped(directory: Directory, status: ClusterStatus) -> ClusterStatus:
         for known in status.conditions
     )
     wanted = {name: f"0/{count.partition('/')[2]}" for name, count in status.members if count}
-    changes = {
-        "phase": PHASE,
-        "conditions": conditions,
-        "waiting": (),
-        "replicas": 0,
-        "members": MemberCounts(**wanted),
-    }
-    return status.model_copy(update=changes)
+    return status.but(phase=PHASE, conditions=conditions, waiting=(), replicas=0, members=MemberCounts(**wanted))

@@ -80,8 +80,7 @@ def grant_shards(directory: Directory) -> None:
 
 def _taken_over(grants: tuple[ShardGrant, ...]) -> tuple[ShardGrant, ...]:
     return tuple(
-        grant.model_copy(update={"generation": (grant.generation // TAKEOVER_STEP + 1) * TAKEOVER_STEP, "disk": ""})
-        for grant in grants
+        grant.but(generation=(grant.generation // TAKEOVER_STEP + 1) * TAKEOVER_STEP, disk="") for grant in grants
     )
 
 
