@@ -10,7 +10,7 @@ from contextlib import ExitStack
 import pytest
 from prometheus_client import CollectorRegistry, Gauge
 
-from lakebase_operator.metrics_server import MetricsServer
+from lakebase_operator.metrics import MetricsServer
 
 PROBE = "/metrics?name[]=none"
 """The path of the chart's probe."""

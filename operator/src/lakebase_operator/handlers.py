@@ -9,7 +9,7 @@ import logging
 import os
 import signal
 import time
-from collections.abc import Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import cast
 
@@ -20,7 +20,7 @@ from prometheus_client.registry import Collector
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import DeletionPolicy
-from lakebase_operator.metrics_server import MetricsServer
+from lakebase_operator.metrics import MetricsServer
 from lakebase_operator.moment import Snapshot
 from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.page import history_for_page
@@ -223,9 +223,8 @@ class Fleet(Collector):
 
     def snapshots(self) -> dict[str, Snapshot]:
         """Returns the snapshot of each lakebase and branch, keyed by `shop/demo` or `shop/demo/pr-1`. Safe in any thread."""
-        reconcilers = {"/".join(key): reconciler for key, reconciler in self._running().items()}
         return {
-            name: snapshot for name, reconciler in reconcilers.items() if (snapshot := reconciler.snapshot) is not None
+            "/".join(key): snapshot for key, each in self._running().items() if (snapshot := each.snapshot) is not None
         }
 
     def page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:
@@ -331,23 +330,17 @@ async def _lead(fleet: Fleet, lease: Lease, settings: Settings, access: Access, 
         if not settings.namespaces:
             tasks.create_task(fleet.nodes.run())
         tasks.create_task(_watch(fleet, settings, access, ending))
-        tasks.create_task(_forget_vanished(fleet))
-        tasks.create_task(_remove_objects(fleet))
+        tasks.create_task(_every(_VANISHED_SECONDS, fleet.forget_vanished))
+        tasks.create_task(_every(_REMOVAL_SECONDS, fleet.remove_objects))
 
 
-async def _forget_vanished(fleet: Fleet) -> None:
+async def _every(seconds: float, work: Callable[[], Awaitable[None]]) -> None:
     while True:
-        await asyncio.sleep(_VANISHED_SECONDS)
+        await asyncio.sleep(seconds)
         try:
-            await fleet.forget_vanished()
+            await work()
         except ApiFailed as error:
             _log.info("lakebases cannot be listed: %s", error)
-
-
-async def _remove_objects(fleet: Fleet) -> None:
-    while True:
-        await asyncio.sleep(_REMOVAL_SECONDS)
-        await fleet.remove_objects()
 
 
 async def log_in(access: Access) -> kopf.AiohttpSession:

@@ -1,13 +1,14 @@
-"""Names and help texts of the operator's metrics, in one place; all begin with `lakebase_operator_`."""
+"""Names and help texts of the operator's metrics, which all begin with `lakebase_operator_`, and their server."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import product
 
-from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
+from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, MetricsHandler
 
 from lakebase_operator.api.backup_status import BackupStatus
 from lakebase_operator.api.branch_status import BranchState, RestoreKind
 from lakebase_operator.api.status import ClusterStatus, FailoverCause
+from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
 from lakebase_operator.plan.model import Observed, Outcome, Plan, Result, Step
 from lakebase_operator.plan.reports import ComputeRole
 
@@ -188,3 +189,15 @@ class Metrics:
     def _count_restore(self, before: ClusterStatus, status: ClusterStatus) -> None:
         if status.restores and status.restores[0].request not in (record.request for record in before.restores):
             self._restores.labels(status.restores[0].kind.value, _RESTORED[not status.restores[0].problem]).inc()
+
+
+class MetricsServer(BoundedServer):
+    """Serves the metrics on all addresses, without authentication, to Prometheus and the kubelet's probes."""
+
+    def __init__(self, port: int, registry: CollectorRegistry) -> None:
+        """port: 0 picks a free port. Raises: OSError if the port is in use."""
+        super().__init__(("", port), _Handler.factory(registry))
+
+
+class _Handler(MetricsHandler):
+    timeout = IDLE_SECONDS

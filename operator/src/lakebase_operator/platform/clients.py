@@ -88,7 +88,7 @@ class Clients:
 
     async def close(self) -> None:
         """Closes all connections."""
-        self._close_all()
+        self.keep_only(())
         if self._closing:
             await asyncio.wait(self._closing)
 
@@ -118,13 +118,8 @@ class Clients:
             raise CallFailed(CallProblem.TLS, f"{credentials.certificate}: {error}") from error
         if self._certificate_mtime_ns != mtime_ns:
             self._certificate_mtime_ns = mtime_ns
-            self._close_all()
+            self.keep_only(())
         return credentials
-
-    def _close_all(self) -> None:
-        for _, client in self._clients.values():
-            self._close(client)
-        self._clients.clear()
 
     def _close(self, client: AdminClient) -> None:
         closing = asyncio.ensure_future(client.close())

@@ -15,7 +15,6 @@ from lakebase_operator.plan.model import ClusterDescription, StoreAnswer
 from lakebase_operator.plan.reports import ShardRange, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import admin_replies
 from lakebase_operator.platform.programs import DENIED, NO_LAKEBASE, ProgramFailed, run
-from lakebase_operator.platform.shard_map_json import stored_shard_map
 
 # The only supported format version, as in the engine.
 _VERSION = 1
@@ -59,6 +58,15 @@ async def read_description(
         problem = error.errors()[0]
         trouble = StorageTrouble(f"{what}: {problem['loc']}: {problem['msg']}")
     return StoreAnswer.UNKNOWN, None, trouble
+
+
+def stored_shard_map(found: admin_replies.StoredShardMap) -> StoredShardMap:
+    """Converts a shard map, as object storage, `lakebase inspect shard-map` and a page server's status have it."""
+    serving, joining, leaving = (
+        tuple(ShardRange(each.shard, each.begin, each.end) for each in ranges)
+        for ranges in (found.serving, found.joining, found.leaving)
+    )
+    return StoredShardMap(found.version, found.next_shard, serving, joining, leaving)
 
 
 class _Store:

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 from copy import copy
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from http import HTTPStatus
 from typing import Self, cast
 
 import aiohttp
@@ -29,9 +30,6 @@ _CONNECTIONS_MAX = 64
 """Concurrent requests, not counting watches; further requests wait."""
 _SUCCESS = range(200, 300)
 _FORCED_SECONDS = 0
-_NOT_FOUND = 404
-_CONFLICT = 409
-_TOO_MANY = 429
 REFUSALS = (400, 403, 413, 422)
 """HTTP statuses of requests that would fail again if they were repeated unchanged."""
 _WEBHOOK_DOWN = "failed calling webhook"
@@ -93,7 +91,7 @@ class ApiFailed(Exception):
     @property
     def is_conflict(self) -> bool:
         """The object has changed since it was read, already exists, or has a different UID than expected."""
-        return self.status == _CONFLICT
+        return self.status == HTTPStatus.CONFLICT
 
     @property
     def is_refusal(self) -> bool:
@@ -136,7 +134,7 @@ class Api:
         try:
             return await self._request("GET", KINDS[kind].path(namespace, name))
         except ApiFailed as error:
-            if error.status == _NOT_FOUND:
+            if error.status == HTTPStatus.NOT_FOUND:
                 return None
             raise
 
@@ -169,7 +167,7 @@ class Api:
 
     async def create(self, document: Object, *, dry_run: bool = False) -> Object:
         """Creates an object that must not exist yet. dry_run: only validates it. Raises: ApiFailed."""
-        kind, namespace, _ = _key(document)
+        kind, namespace, _ = key_of(document)
         parameters = {"fieldManager": naming.MANAGER, **(_DRY_RUN if dry_run else {})}
         return await self._request("POST", KINDS[kind].path(namespace), parameters, document)
 
@@ -190,7 +188,7 @@ class Api:
         try:
             await self._request("DELETE", KINDS[kind].path(namespace, name), None, options)
         except ApiFailed as error:
-            if error.status != _NOT_FOUND:
+            if error.status != HTTPStatus.NOT_FOUND:
                 raise
 
     @asynccontextmanager
@@ -263,11 +261,12 @@ class Api:
 
 
 def _path(document: Object, subresource: str = "") -> str:
-    kind, namespace, name = _key(document)
+    kind, namespace, name = key_of(document)
     return KINDS[kind].path(namespace, name, subresource)
 
 
-def _key(document: Object) -> tuple[str, str, str]:
+def key_of(document: Object) -> tuple[str, str, str]:
+    """Returns kind, namespace and name of an object."""
     meta = cast("dict[str, str]", document["metadata"])
     return str(document["kind"]), meta["namespace"], meta.get("name", "")
 
@@ -278,7 +277,11 @@ def _pause_seconds(response: aiohttp.ClientResponse) -> float:
     A throttled request has not been processed, so a write can safely be resent too.
     """
     retry_after = response.headers.get("Retry-After", "")
-    return max(1, int(retry_after)) if response.status == _TOO_MANY and retry_after.isdecimal() else math.inf
+    return (
+        max(1, int(retry_after))
+        if response.status == HTTPStatus.TOO_MANY_REQUESTS and retry_after.isdecimal()
+        else math.inf
+    )
 
 
 def _failure(status: int, content: bytes) -> ApiFailed:

@@ -6,6 +6,7 @@ counts their branches.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from http import HTTPStatus
 
 from psycopg.conninfo import make_conninfo
 
@@ -55,8 +56,6 @@ from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import template
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
 from lakebase_operator.resources.site import Role
-
-_NOT_FOUND = 404
 
 
 class Applier:
@@ -168,7 +167,7 @@ class Applier:
                     self._objects.put(await change_owner(self._api, found, self._owner, kept=not is_kept(found)))
                 except ApiFailed as error:
                     # The object was deleted, and the watch has not reported that yet.
-                    if error.status != _NOT_FOUND:
+                    if error.status != HTTPStatus.NOT_FOUND:
                         raise
 
     async def _put_budget(self, found: Object, cluster: Declared) -> None:

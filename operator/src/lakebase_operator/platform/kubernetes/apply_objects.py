@@ -7,7 +7,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Volume
 from lakebase_operator.api.quantities import format_size
-from lakebase_operator.platform.kubernetes.api import REFUSALS, Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import REFUSALS, Api, ApiFailed, key_of
 from lakebase_operator.platform.kubernetes.objects import Objects, metadata
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, is_ours
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
@@ -39,7 +39,7 @@ class ObjectWriter:
 
         Raises: ApiFailed; CallRefused if a foreign object has the name.
         """
-        where = str(document["kind"]), str(metadata(document)["namespace"]), str(metadata(document)["name"])
+        where = key_of(document)
         # The cache lacks foreign objects, and the lakebase's own if they have lost their labels.
         present = self.objects.get(*where) or await self.api.get(*where)
         if present is not None:
@@ -67,8 +67,7 @@ class ObjectWriter:
         except ApiFailed as error:
             if error.reason != "AlreadyExists":
                 raise
-            meta = metadata(document)
-            present = await self.api.get(str(document["kind"]), str(meta["namespace"]), str(meta["name"]))
+            present = await self.api.get(*key_of(document))
             if present is not None:
                 check_ours(present, self.owner)
             return False

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from lakebase_operator import naming
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, key_of
 from lakebase_operator.platform.kubernetes.copies import is_stray
 from lakebase_operator.platform.kubernetes.documents import Obstacle, owner_of, with_obstacle
 from lakebase_operator.platform.kubernetes.objects import KINDS, METADATA_KINDS, Objects, labels, metadata, version
@@ -122,11 +122,9 @@ class BranchReconciler:
                 # The lakebase's reconciler is about to start, as it is after each start of the operator.
                 return
             for found in members:
-                meta = metadata(found)
                 # A page server from a backup would write to the original's object storage while it shuts down.
                 force = found["kind"] == "Pod" and is_stray(found)
-                where = str(found["kind"]), self.owner.namespace, str(meta["name"])
-                await self._api.delete(*where, str(meta["uid"]), force=force)
+                await self._api.delete(*key_of(found), str(metadata(found)["uid"]), force=force)
             changed = with_obstacle(self._found, obstacle)
             if changed is not None:
                 self._objects.put(await self._api.replace(changed, "status"))

@@ -1,7 +1,6 @@
 """Converts between a LakebaseCluster or a Branch and the planner's types: manifest, stored status and request."""
 
 import json
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -53,7 +52,7 @@ def owner_of(found: Object) -> Owner:
     return Owner(str(meta["name"]), str(meta["namespace"]), str(meta["uid"]), host)
 
 
-def read_manifest(found: Object, *, is_accepted: bool = False) -> LakebaseCluster:
+def read_manifest(found: Object, is_accepted: bool = False) -> LakebaseCluster:
     """Parses the user's manifest. is_accepted: the manifest was accepted before (see `parse_cluster`).
 
     Raises: ManifestError if the API server admitted a manifest that the operator rejects, as with outdated CRDs.
@@ -94,7 +93,7 @@ def _depends_on_address(line: str) -> bool:
             return False
 
 
-def read_branch(found: Object, *, is_accepted: bool = False) -> Branch:
+def read_branch(found: Object, is_accepted: bool = False) -> Branch:
     """Parses the user's manifest of a Branch, without its status. Arguments and errors are those of `read_manifest`."""
     return parse_branch(_as_written(found), is_checked=True, is_accepted=is_accepted)
 
@@ -117,12 +116,13 @@ def _as_written(found: Object) -> Object:
     return {"apiVersion": found["apiVersion"], "kind": found["kind"], "metadata": kept, "spec": found["spec"]}
 
 
-class _Accepted(ABC, Generic[_Manifest]):
+class _Accepted(Generic[_Manifest]):
     """The last valid manifest. The API server misses some mistakes, and an invalid edit must not block failovers."""
 
-    def __init__(self, record: Callable[[Event], None]) -> None:
-        """record: records an event; called once for each new mistake."""
+    def __init__(self, record: Callable[[Event], None], parse: Callable[[Object, bool], _Manifest]) -> None:
+        """record: records an event; called once for each new mistake. parse: `read_manifest` or `read_branch`."""
         self._record = record
+        self._parse = parse
         self._manifest: _Manifest | None = None
         self.accepted_spec: Object | None = None
         """The accepted spec, stored in the status for the next operator. None if there is none or it is too large."""
@@ -135,10 +135,6 @@ class _Accepted(ABC, Generic[_Manifest]):
     def has_accepted(self) -> bool:
         """Whether any manifest has been accepted; without one, nothing is planned."""
         return self._manifest is not None
-
-    @abstractmethod
-    def _parse(self, found: Object, *, is_accepted: bool) -> _Manifest:
-        """Raises: ManifestError."""
 
     def _in_force(self, found: Object) -> _Manifest:
         """Returns the current manifest if valid, else the last accepted one. Raises: ManifestError if there is neither."""
@@ -158,7 +154,7 @@ class _Accepted(ABC, Generic[_Manifest]):
 
     def _accept(self, found: Object, *, is_accepted: bool = False) -> _Manifest:
         """Parses a manifest and makes it the accepted one. Raises: ManifestError."""
-        manifest, spec = self._parse(found, is_accepted=is_accepted), cast("Object", found["spec"])
+        manifest, spec = self._parse(found, is_accepted), cast("Object", found["spec"])
         self._manifest, self.accepted_spec = manifest, spec if len(json.dumps(spec)) <= _SPEC_BYTES_MAX else None
         return manifest
 
@@ -177,6 +173,9 @@ class _Accepted(ABC, Generic[_Manifest]):
 class AcceptedManifest(_Accepted[LakebaseCluster]):
     """The last valid manifest of a lakebase."""
 
+    def __init__(self, record: Callable[[Event], None]) -> None:
+        super().__init__(record, read_manifest)
+
     def read(self, found: Object) -> LakebaseCluster:
         """Returns the current manifest if valid, else the last accepted one. Raises: ManifestError if there is neither."""
         known = self._in_force(found)
@@ -189,16 +188,13 @@ class AcceptedManifest(_Accepted[LakebaseCluster]):
             protection["deletion_policy"] = DeletionPolicy.RETAIN
         return known.model_copy(update={"spec": known.spec.model_copy(update=protection)})
 
-    def _parse(self, found: Object, *, is_accepted: bool) -> LakebaseCluster:
-        return read_manifest(found, is_accepted=is_accepted)
-
 
 class AcceptedBranch(_Accepted[Branch]):
     """The last valid manifest of a Branch."""
 
     def __init__(self, record: Callable[[Event], None], host: Callable[[], Declared]) -> None:
         """host: returns the manifest in force of the branch's lakebase; raises ManifestError."""
-        super().__init__(record)
+        super().__init__(record, read_branch)
         self._host = host
 
     def read(self, found: Object) -> HostedBranch:
@@ -210,9 +206,6 @@ class AcceptedBranch(_Accepted[Branch]):
         declared = declared_branch(self._in_force(found), found, status)
         # The refused change may have been meant to put off the expiry.
         return replace(declared, expires_ms=0) if self.mistake else declared
-
-    def _parse(self, found: Object, *, is_accepted: bool) -> Branch:
-        return read_branch(found, is_accepted=is_accepted)
 
 
 def read_status(found: Object) -> Stored | None:

@@ -18,7 +18,7 @@ from typing import cast
 import aiohttp
 
 from lakebase_operator import naming
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, key_of
 from lakebase_operator.resources.kubernetes.applied import is_as_applied
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, owner_key
 
@@ -92,12 +92,12 @@ class Objects:
 
     def has(self, document: Object) -> bool:
         """Returns whether this document (from `hashed`) is the one last applied, and is still in place."""
-        found = self.get(*_key(document))
+        found = self.get(*key_of(document))
         wanted = annotations(document)[naming.ANNOTATION_HASH]
         return (
             found is not None
             and annotations(found).get(naming.ANNOTATION_HASH) == wanted
-            and self.is_in_place(*_key(document))
+            and self.is_in_place(*key_of(document))
         )
 
     def is_in_place(self, kind: str, namespace: str, name: str) -> bool:
@@ -120,7 +120,7 @@ class Objects:
 
     def put(self, found: Object) -> None:
         """Caches the response to a request, unless the watch has already delivered a newer version or the deletion."""
-        kind, namespace, _ = key = _key(found)
+        kind, namespace, _ = key = key_of(found)
         synced = max(self._synced_version.get((kind, where), 0) for where in ("", namespace))
         is_watched = kind == BRANCH or labels(found).get(naming.LABEL_MANAGER) == naming.MANAGER
         if is_watched and version(found) <= synced and key not in self._cache:
@@ -133,7 +133,7 @@ class Objects:
             self._written_at[key] = time.monotonic()
 
     def _store(self, found: Object) -> None:
-        key = _key(found)
+        key = key_of(found)
         known = self._cache.get(key)
         if known is not None and version(known) >= version(found):
             return
@@ -147,7 +147,7 @@ class Objects:
         self._listener(stored, False)
 
     def _drop(self, found: Object) -> None:
-        key = _key(found)
+        key = key_of(found)
         known = self._cache.get(key)
         # The cache may already hold a newer object of the same name, from the response to its creation.
         if known is not None and metadata(known)["uid"] == metadata(found)["uid"]:
@@ -238,10 +238,6 @@ def _selector(kind: str) -> str:
 
 def _is_not_installed(error: Exception) -> bool:
     return isinstance(error, ApiFailed) and error.status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND)
-
-
-def _key(found: Object) -> Key:
-    return str(found["kind"]), str(metadata(found)["namespace"]), str(metadata(found)["name"])
 
 
 def _owner(found: Object) -> Key:

@@ -13,7 +13,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy
 from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
-from lakebase_operator.platform.kubernetes.api import Api
+from lakebase_operator.platform.kubernetes.api import Api, key_of
 from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, is_owner_reference, owned_by, owner_key
 from lakebase_operator.resources.kubernetes.removal import REMOVAL
@@ -94,10 +94,9 @@ def misplaced(objects: Objects, owner: Owner, *, kept: bool) -> list[Object]:
 
 async def change_owner(api: Api, found: Object, owner: Owner, *, kept: bool) -> Object:
     """Removes (if `kept`) or adds the lakebase's owner reference, and returns the object. Raises: ApiFailed."""
-    meta, ours = metadata(found), _owners(found)
-    others = [reference for reference in _references(found) if reference not in ours]
+    others = [reference for reference in _references(found) if not is_owner_reference(reference)]
     changes: Object = {"metadata": {"ownerReferences": [*others, *([] if kept else owned_by(owner))]}}
-    return await api.merge(str(found["kind"]), str(meta["namespace"]), str(meta["name"]), changes)
+    return await api.merge(*key_of(found), changes)
 
 
 def _is_login_of_others(found: Object, owner: Owner) -> bool:

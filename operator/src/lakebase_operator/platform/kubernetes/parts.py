@@ -90,10 +90,7 @@ class _PodAddresses:
 
     def superuser_at(self, compute: str) -> str:
         """Returns libpq's connection string of the operator's own role, without a database. Raises: CallFailed."""
-        files, target = (
-            self.credentials(),
-            target_of(self._objects, self._owner.namespace, compute),
-        )
+        files, target = self.credentials(), target_of(self._objects, self._owner.namespace, compute)
         if files is None:
             raise CallFailed(CallProblem.TLS, "there is no certificate of the operator yet")
         return make_conninfo(
