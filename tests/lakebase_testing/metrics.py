@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from lakebase_operator.platform.kubernetes.api import KINDS
+from lakebase_operator.resources.kubernetes.meta import KINDS
 
 _READS = {"GET", "LIST", "WATCH"}
 # Every leader renews its lease all the time, at negligible cost for the API server. The operator only reads nodes.

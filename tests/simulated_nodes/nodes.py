@@ -23,10 +23,10 @@ from control_plane.agent import Agent
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.reports import ComputeRole
-from lakebase_operator.platform.kubernetes.api import KINDS, Api, ApiFailed
+from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import SELECTOR, labels, metadata
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import KINDS, Object
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.removal import REMOVAL
 from lakebase_operator.resources.site import Role

@@ -17,9 +17,9 @@ from lakebase_operator.cli.kubernetes.redaction import Redaction
 from lakebase_operator.cli.kubernetes.status import as_text
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.platform.kubernetes.api import KINDS, ApiFailed
+from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.objects import labels, metadata
-from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
+from lakebase_operator.resources.kubernetes.meta import BRANCH, KINDS, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
 from lakebase_operator.resources.site import ENGINE_ROLES, Port, Role
 

@@ -11,7 +11,6 @@ import time
 from collections.abc import AsyncGenerator, Callable, Mapping
 from contextlib import asynccontextmanager
 from copy import copy
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Self, cast
@@ -22,7 +21,7 @@ from kubernetes.aio.client import ApiClient
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.clock import Clock
 from lakebase_operator.platform.kubernetes.credentials import Access
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import KINDS, Object
 
 REQUEST_SECONDS = 10.0
 """Connect and read timeout of every request except watches. Even a busy API server answers within a second."""
@@ -42,42 +41,6 @@ _DRY_RUN = {"dryRun": "All"}
 # Asks the API server for the metadata of objects only, without their contents.
 _METADATA_OF_EACH = {"Accept": "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"}
 _METADATA_OF_LIST = {"Accept": "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"}
-
-
-@dataclass(frozen=True)
-class Kind:
-    """The parts of the URL path that identify a resource kind."""
-
-    api_version: str
-    plural: str
-
-    def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
-        """Returns the URL path of a collection, an object or a subresource."""
-        root = f"/apis/{self.api_version}" if "/" in self.api_version else f"/api/{self.api_version}"
-        where = f"/namespaces/{namespace}" if namespace else ""
-        return "/".join(part for part in (f"{root}{where}/{self.plural}", name, subresource) if part)
-
-
-_OWN = f"{naming.API_GROUP}/{naming.API_VERSION}"
-KINDS: Mapping[str, Kind] = {
-    "LakebaseCluster": Kind(_OWN, "lakebaseclusters"),
-    "Branch": Kind(_OWN, "branches"),
-    "Safekeeper": Kind(_OWN, "safekeepers"),
-    "PageServerShard": Kind(_OWN, "pageservershards"),
-    "Compute": Kind(_OWN, "computes"),
-    "Pod": Kind("v1", "pods"),
-    "PersistentVolumeClaim": Kind("v1", "persistentvolumeclaims"),
-    "ConfigMap": Kind("v1", "configmaps"),
-    "Secret": Kind("v1", "secrets"),
-    "Service": Kind("v1", "services"),
-    "Event": Kind("v1", "events"),
-    "EndpointSlice": Kind("discovery.k8s.io/v1", "endpointslices"),
-    "PodDisruptionBudget": Kind("policy/v1", "poddisruptionbudgets"),
-    "NetworkPolicy": Kind("networking.k8s.io/v1", "networkpolicies"),
-    "Job": Kind("batch/v1", "jobs"),
-    "Lease": Kind("coordination.k8s.io/v1", "leases"),
-    "Node": Kind("v1", "nodes"),
-}
 
 
 class ApiFailed(Exception):

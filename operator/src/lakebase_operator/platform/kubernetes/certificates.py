@@ -29,7 +29,7 @@ from lakebase_operator.platform.kubernetes.ownership import is_left_over, name_t
 from lakebase_operator.platform.kubernetes.signer import Signer, certificates_in, lifetime, sign
 from lakebase_operator.platform.programs import run
 from lakebase_operator.resources.kubernetes.member import secret
-from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import hosts
@@ -272,7 +272,7 @@ class Authority:
         """Creates the authority's Secret and returns it; if one was created concurrently, returns that one."""
         noted = _annotations(content["ca.crt"])
         meta = new_metadata(self._owner, self._name, annotations=noted, owned=not kept)
-        document: Object = {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "stringData": dict(content)}
+        document = new_object("Secret", meta, stringData=dict(content))
         try:
             return await copies.mark(self._api, await self._api.create(document))
         except ApiFailed as error:

@@ -8,11 +8,10 @@ import asyncio
 import logging
 from collections.abc import Callable, Mapping
 
-from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.documents import branch_id
 from lakebase_operator.platform.kubernetes.objects import cluster_of, metadata
-from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
+from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Owner, new_object
 from lakebase_operator.tasks import Background
 
 _log = logging.getLogger("lakebase.operator")
@@ -76,8 +75,7 @@ class DeletedBranches(Background):
         An operator with rights in some namespaces may read neither. But the API server checks both before it validates a new
         object, and asks quotas and validating policies only after that. So the refusal of a Branch without a spec is the proof.
         """
-        meta = {"name": name, "namespace": self._lakebase.namespace}
-        empty: Object = {"apiVersion": f"{naming.API_GROUP}/{naming.API_VERSION}", "kind": BRANCH, "metadata": meta}
+        empty = new_object(BRANCH, {"name": name, "namespace": self._lakebase.namespace})
         try:
             await self._api.create(empty, dry_run=True)
         except ApiFailed as error:

@@ -20,7 +20,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import metadata
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import Object, new_object
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -109,7 +109,7 @@ class Lease:
         spec: Object = {"holderIdentity": self._identity, "leaseDurationSeconds": DURATION_SECONDS, "renewTime": now}
         if found is None:
             meta: Object = {"name": NAME, "namespace": self._namespace, "annotations": {_ADDRESS: self._address}}
-            document: Object = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": meta}
+            document = new_object("Lease", meta)
             return await self._write(self._api.create({**document, "spec": {**spec, "acquireTime": now}}))
         known, meta = cast("Object", found["spec"]), metadata(found)
         annotations = cast("dict[str, str]", meta.get("annotations") or {})

@@ -21,7 +21,7 @@ from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.objects import Objects, metadata, texts_of
 from lakebase_operator.platform.kubernetes.ownership import is_controlled, is_ours, name_taken
 from lakebase_operator.platform.login import Login, draw_password
-from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
@@ -85,7 +85,7 @@ class Logins:
         meta = new_metadata(self._owner, stored.name, annotations={naming.ANNOTATION_GENERATED: "true"})
         data = {name: base64.b64encode(text.encode()).decode() for name, text in _content(stored.login).items()}
         if stored.secret is None:
-            made: Object = {"apiVersion": "v1", "kind": "Secret", "metadata": meta, "data": data}
+            made = new_object("Secret", meta, data=data)
             self._objects.put(await self._api.create(made))
             return
         # The operator watches objects with these labels. The owner does not change: a Secret that a user created is not deleted

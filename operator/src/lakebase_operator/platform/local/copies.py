@@ -28,7 +28,7 @@ from lakebase_operator.platform.local.directory import (
 )
 from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.files import clear
+from lakebase_operator.platform.local.files import clear, remove
 from lakebase_operator.platform.local.members import MARK, MemberFiles
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.running import left_behind
@@ -96,7 +96,7 @@ def _settle(directory: Directory, settings: Settings, *, port: int | None, origi
         # The shards' new owners start on empty disks.
         first = each.volume(page_server(each.branch or settings.name, 0))
         for volume in first.parent.glob(f"{first.name[:-1]}*"):
-            _remove(volume)
+            remove(volume)
     has_other_ports = original is not None or not all(is_free(number) for number in directory.ports.all().values())
     if has_other_ports:
         _renew_ports(directory, port)
@@ -169,20 +169,12 @@ def _copy_objects(directory: Directory, source: Path) -> None:
             f"`{invocation.command()} down --dir {quote(str(home.root))}`"
         )
     fresh, objects = directory.root / "objects.new", directory.root / "objects"
-    _remove(fresh)
+    remove(fresh)
     shutil.copytree(source, fresh / source.name, copy_function=_link)
     # Syncs the directory entries too: the new objects are about to become the only valid ones.
     os.sync()
-    _remove(objects)
+    remove(objects)
     fresh.rename(objects)
-
-
-def _remove(path: Path) -> None:
-    """Removes a directory, or a symbolic link to one, if it is there."""
-    if path.is_symlink():
-        path.unlink()
-    elif path.exists():
-        shutil.rmtree(path)
 
 
 def _link(source: str, target: str) -> None:

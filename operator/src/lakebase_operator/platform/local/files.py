@@ -152,10 +152,15 @@ def make_way(directory: Path, *, for_others: bool) -> None:
 def clear(directory: Path) -> None:
     """Removes all that is in a directory."""
     for entry in directory.iterdir():
-        if entry.is_dir() and not entry.is_symlink():
-            shutil.rmtree(entry)
-        else:
-            entry.unlink()
+        remove(entry)
+
+
+def remove(path: Path) -> None:
+    """Removes a file, a directory or a symbolic link, if it is there."""
+    if path.is_dir() and not path.is_symlink():
+        shutil.rmtree(path)
+    else:
+        path.unlink(missing_ok=True)
 
 
 def remove_tree(directory: Path) -> None:

@@ -27,7 +27,7 @@ from lakebase_operator.resources.kubernetes.job import (
     place_of_computes,
     shell,
 )
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.pod import Defaults
@@ -157,4 +157,4 @@ def _pod(
         where["affinity"] = {"nodeAffinity": affinity["nodeAffinity"]}
     job = job_spec(container, spec.page_servers.resources, where, defaults)
     job |= {"terminationGracePeriodSeconds": _STOP_SECONDS, "volumes": [*SCRATCH_VOLUMES, *volumes]}
-    return {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": job}
+    return new_object("Pod", meta, spec=job)

@@ -3,7 +3,7 @@
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.resources.kubernetes.endpoints import endpoint
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.network_policy import door_policy
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.site import DOOR_ROLES, Role
@@ -15,17 +15,13 @@ def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_polici
     if role is not Role.POOLER or spec.pooler is None:
         return found
     name, poolers = naming.pooler_service(owner.name), {**owner.labels, naming.LABEL_ROLE: role.value}
-    budget: Object = {
-        "apiVersion": "policy/v1",
-        "kind": "PodDisruptionBudget",
-        "metadata": metadata(owner, name, role=role.value),
-        "spec": {
-            # For `maxUnavailable`, Kubernetes would take the owner's scale, the read replicas, for the number of poolers.
-            "minAvailable": spec.pooler.instances - 1,
-            "unhealthyPodEvictionPolicy": "AlwaysAllow",
-            "selector": {"matchLabels": poolers},
-        },
+    limits: Object = {
+        # For `maxUnavailable`, Kubernetes would take the owner's scale, the read replicas, for the number of poolers.
+        "minAvailable": spec.pooler.instances - 1,
+        "unhealthyPodEvictionPolicy": "AlwaysAllow",
+        "selector": {"matchLabels": poolers},
     }
+    budget = new_object("PodDisruptionBudget", metadata(owner, name, role=role.value), spec=limits)
     # With a selector, Kubernetes takes a failed pooler out of the Service, also while the operator is down.
     service = merged(endpoint(name, owner, spec.services.pooler), {"spec": {"selector": poolers}})
     return [*found, service, budget]

@@ -6,7 +6,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ReadService, Service, Services, ServiceType, SessionAffinity
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port, Role
 
@@ -46,16 +46,12 @@ def leading_to(role: Role, owner: Owner) -> list[str]:
 
 def endpoint(name: str, owner: Owner, declared: Service) -> Object:
     """Returns the Service of an endpoint."""
-    return {
-        "apiVersion": "v1",
-        "kind": "Service",
-        "metadata": metadata(owner, name, annotations=declared.annotations),
-        "spec": {
-            "type": declared.type.value,
-            "ports": [{**_PORT, "port": PORTS[Port.POSTGRES]}],
-            **_affinity(declared),
-        },
+    spec: Object = {
+        "type": declared.type.value,
+        "ports": [{**_PORT, "port": PORTS[Port.POSTGRES]}],
+        **_affinity(declared),
     }
+    return new_object("Service", metadata(owner, name, annotations=declared.annotations), spec=spec)
 
 
 def _affinity(declared: Service) -> Object:
@@ -71,13 +67,12 @@ def targets(name: str, owner: Owner, leads_to: Sequence[Target], port: Port = Po
     meta = metadata(owner, name)
     labels = cast("Object", meta["labels"])
     own = {"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": naming.MANAGER}
-    return {
-        "apiVersion": "discovery.k8s.io/v1",
-        "kind": "EndpointSlice",
-        "metadata": {**meta, "labels": {**labels, **own}},
-        "addressType": "IPv4",
-        "ports": [{**_PORT, "port": PORTS[port]}],
-        "endpoints": [
+    return new_object(
+        "EndpointSlice",
+        {**meta, "labels": {**labels, **own}},
+        addressType="IPv4",
+        ports=[{**_PORT, "port": PORTS[port]}],
+        endpoints=[
             {
                 "addresses": [target.address],
                 "conditions": {"ready": True},
@@ -86,4 +81,4 @@ def targets(name: str, owner: Owner, leads_to: Sequence[Target], port: Port = Po
             }
             for target in leads_to
         ],
-    }
+    )

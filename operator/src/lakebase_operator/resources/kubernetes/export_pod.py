@@ -6,7 +6,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared, Volume
 from lakebase_operator.api.status import Identity
 from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, shell
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
 from lakebase_operator.resources.kubernetes.pod import Defaults, certificate, claim_spec
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
@@ -61,14 +61,11 @@ def export_pod(
         {"name": "certificates", "secret": secret},
     ]
     meta = metadata(owner, naming.export_job(owner.name), role=EXPORT)
-    return with_object_storage({"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": spec}, storage)
+    return with_object_storage(new_object("Pod", meta, spec=spec), storage)
 
 
 def new_claim(name: str, namespace: str, size_bytes: int) -> Object:
     """Returns a volume claim for an export. It has no owner, so it outlives the lakebase."""
-    return {
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": {"name": name, "namespace": namespace},
-        "spec": claim_spec(Volume(size=size_bytes)),
-    }
+    return new_object(
+        "PersistentVolumeClaim", {"name": name, "namespace": namespace}, spec=claim_spec(Volume(size=size_bytes))
+    )

@@ -21,7 +21,7 @@ from lakebase_operator.resources.kubernetes.job import (
     place_of_computes,
     shell,
 )
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.pod import Defaults
@@ -116,7 +116,7 @@ def import_pod(
         kept = {name: value for name, value in security.items() if not name.startswith("fsGroup")}
         spec["securityContext"] = kept if user is None else {**kept, "runAsUser": user, "runAsGroup": user}
     meta = metadata(owner, name, role=IMPORT, annotations={naming.ANNOTATION_REVISION: key})
-    document: Object = {"apiVersion": "v1", "kind": "Pod", "metadata": meta, "spec": {**spec, "volumes": volumes}}
+    document = new_object("Pod", meta, spec={**spec, "volumes": volumes})
     document = with_object_storage(document, storage)
     return document if restore is None else with_backup_storage(document, restore.storage)
 

@@ -6,7 +6,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.manifest import Manifest
@@ -31,17 +31,13 @@ def companions(manifest: Manifest, owner: Owner) -> tuple[Object, ...]:
 
 def service(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's Service: an address that outlives the pod, and leads to the pod even while it is not ready."""
-    return {
-        **_of_member("Service", manifest, owner),
-        "spec": {
-            "selector": {**owner.labels, naming.LABEL_MEMBER: manifest.name},
-            "publishNotReadyAddresses": True,
-            "ports": [
-                {"name": port.value, "port": PORTS[port], "targetPort": PORTS[port], "protocol": "TCP"}
-                for port in PORTS_OF[manifest.role]
-            ],
-        },
-    }
+    ports = [
+        {"name": port.value, "port": PORTS[port], "targetPort": PORTS[port], "protocol": "TCP"}
+        for port in PORTS_OF[manifest.role]
+    ]
+    selector = {**owner.labels, naming.LABEL_MEMBER: manifest.name}
+    spec = {"selector": selector, "publishNotReadyAddresses": True, "ports": ports}
+    return new_object("Service", _metadata(manifest, owner), spec=spec)
 
 
 def configuration(manifest: Manifest, owner: Owner) -> Object:
@@ -50,7 +46,7 @@ def configuration(manifest: Manifest, owner: Owner) -> Object:
         naming.ANNOTATION_DIGEST: manifest.digest,
         naming.ANNOTATION_MADE_FOR: json.dumps(dict(manifest.labels), sort_keys=True),
     }
-    return {**_of_member("ConfigMap", manifest, owner, notes=annotations), "data": dict(manifest.files)}
+    return new_object("ConfigMap", _metadata(manifest, owner, notes=annotations), data=dict(manifest.files))
 
 
 def secret(manifest: Manifest, owner: Owner, files: Mapping[str, str], renew_after: int, issuer: str) -> Object:
@@ -60,11 +56,8 @@ def secret(manifest: Manifest, owner: Owner, files: Mapping[str, str], renew_aft
     """
     name = certificate(manifest.name)
     notes = {naming.ANNOTATION_RENEW: str(renew_after), naming.ANNOTATION_ISSUER: issuer}
-    return {
-        **_of_member("Secret", manifest, owner, name, notes),
-        "type": "kubernetes.io/tls",
-        "stringData": dict(files),
-    }
+    meta = _metadata(manifest, owner, name, notes)
+    return new_object("Secret", meta, type="kubernetes.io/tls", stringData=dict(files))
 
 
 def safekeeper_budget(owner: Owner, count: int, status: ClusterStatus | None = None) -> Object:
@@ -82,28 +75,18 @@ def safekeeper_budget(owner: Owner, count: int, status: ClusterStatus | None = N
     selector: Object = {"matchLabels": {naming.LABEL_CLUSTER: owner.name, naming.LABEL_ROLE: Role.SAFEKEEPER.value}}
     if others:
         selector["matchExpressions"] = [{"key": naming.LABEL_MEMBER, "operator": "NotIn", "values": others}]
-    return {
-        "apiVersion": "policy/v1",
-        "kind": "PodDisruptionBudget",
-        "metadata": metadata(owner, f"{owner.name}-sk", role=Role.SAFEKEEPER.value),
-        "spec": {"minAvailable": max(map(len, votes), default=count) // 2 + 1, "selector": selector},
-    }
+    meta = metadata(owner, f"{owner.name}-sk", role=Role.SAFEKEEPER.value)
+    spec: Object = {"minAvailable": max(map(len, votes), default=count) // 2 + 1, "selector": selector}
+    return new_object("PodDisruptionBudget", meta, spec=spec)
 
 
 def resource(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's custom resource."""
     assert manifest.resource is not None, "poolers and doors have no custom resource"
     written = cast("Object", manifest.resource.model_dump(mode="json", by_alias=True))
-    return {
-        **_of_member(str(written["kind"]), manifest, owner),
-        "apiVersion": written["apiVersion"],
-        "spec": written["spec"],
-    }
+    return new_object(str(written["kind"]), _metadata(manifest, owner), spec=written["spec"])
 
 
-def _of_member(
-    kind: str, manifest: Manifest, owner: Owner, name: str = "", notes: Mapping[str, str] | None = None
-) -> Object:
-    """Returns the head of a member's object. name: if it is not the member's; notes: its annotations."""
-    meta = metadata(owner, name or manifest.name, role=manifest.role.value, member=manifest.name, annotations=notes)
-    return {"apiVersion": "v1", "kind": kind, "metadata": meta}
+def _metadata(manifest: Manifest, owner: Owner, name: str = "", notes: Mapping[str, str] | None = None) -> Object:
+    """name: the object's, if it is not the member's; notes: its annotations."""
+    return metadata(owner, name or manifest.name, role=manifest.role.value, member=manifest.name, annotations=notes)

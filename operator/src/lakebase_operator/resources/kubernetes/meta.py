@@ -1,4 +1,4 @@
-"""What all objects have in common: names, labels, owners, and the hash that shows whether an object has changed."""
+"""What all objects have in common: kinds, names, labels, owners, and the hash that shows whether an object has changed."""
 
 import json
 from collections.abc import Mapping
@@ -13,6 +13,42 @@ Object = dict[str, object]
 LAKEBASE = "LakebaseCluster"
 BRANCH = "Branch"
 """The two kinds that own objects."""
+
+
+@dataclass(frozen=True)
+class Kind:
+    """The parts of the URL path that identify a resource kind."""
+
+    api_version: str
+    plural: str
+
+    def path(self, namespace: str = "", name: str = "", subresource: str = "") -> str:
+        """Returns the URL path of a collection, an object or a subresource."""
+        root = f"/apis/{self.api_version}" if "/" in self.api_version else f"/api/{self.api_version}"
+        where = f"/namespaces/{namespace}" if namespace else ""
+        return "/".join(part for part in (f"{root}{where}/{self.plural}", name, subresource) if part)
+
+
+_OWN = f"{naming.API_GROUP}/{naming.API_VERSION}"
+KINDS: Mapping[str, Kind] = {
+    "LakebaseCluster": Kind(_OWN, "lakebaseclusters"),
+    "Branch": Kind(_OWN, "branches"),
+    "Safekeeper": Kind(_OWN, "safekeepers"),
+    "PageServerShard": Kind(_OWN, "pageservershards"),
+    "Compute": Kind(_OWN, "computes"),
+    "Pod": Kind("v1", "pods"),
+    "PersistentVolumeClaim": Kind("v1", "persistentvolumeclaims"),
+    "ConfigMap": Kind("v1", "configmaps"),
+    "Secret": Kind("v1", "secrets"),
+    "Service": Kind("v1", "services"),
+    "Event": Kind("v1", "events"),
+    "EndpointSlice": Kind("discovery.k8s.io/v1", "endpointslices"),
+    "PodDisruptionBudget": Kind("policy/v1", "poddisruptionbudgets"),
+    "NetworkPolicy": Kind("networking.k8s.io/v1", "networkpolicies"),
+    "Job": Kind("batch/v1", "jobs"),
+    "Lease": Kind("coordination.k8s.io/v1", "leases"),
+    "Node": Kind("v1", "nodes"),
+}
 
 
 @dataclass(frozen=True)
@@ -54,6 +90,11 @@ def is_owner_reference(reference: Object) -> bool:
     """Whether an entry of `ownerReferences` names a lakebase or a branch. Other API groups have a kind `Branch`, too."""
     is_branch = reference["kind"] == BRANCH and str(reference["apiVersion"]).startswith(f"{naming.API_GROUP}/")
     return is_branch or reference["kind"] == LAKEBASE
+
+
+def new_object(kind: str, meta: Object, **fields: object) -> Object:
+    """Returns an object with the `apiVersion` of its kind."""
+    return {"apiVersion": KINDS[kind].api_version, "kind": kind, "metadata": meta, **fields}
 
 
 def metadata(

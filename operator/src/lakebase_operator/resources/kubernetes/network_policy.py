@@ -4,7 +4,7 @@ They are a second defence: every port except that of the metrics requires a cert
 """
 
 from lakebase_operator import naming
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
 
@@ -54,9 +54,5 @@ def _of_role(owner: Owner, role: Role) -> dict[str, str]:
 
 
 def _policy(owner: Owner, name: str, pods: dict[str, str], ingress: list[Object]) -> Object:
-    return {
-        "apiVersion": "networking.k8s.io/v1",
-        "kind": "NetworkPolicy",
-        "metadata": metadata(owner, f"{owner.name}-{name}"),
-        "spec": {"podSelector": {"matchLabels": pods}, "policyTypes": ["Ingress"], "ingress": ingress},
-    }
+    spec: Object = {"podSelector": {"matchLabels": pods}, "policyTypes": ["Ingress"], "ingress": ingress}
+    return new_object("NetworkPolicy", metadata(owner, f"{owner.name}-{name}"), spec=spec)

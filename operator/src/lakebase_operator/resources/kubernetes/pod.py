@@ -12,7 +12,7 @@ from lakebase_operator.api.container import Resources
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import format_size, parse_quantity, shortest
 from lakebase_operator.resources.compute import NO_HAND_OVER
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import overlaid, with_shortest_quantities
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
@@ -185,25 +185,22 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
     else:
         # Restart a member that has not answered for a minute. Computes have no such probe: only the plan may end them.
         container["livenessProbe"] = _probe(period=10, failures=6)
-    document: Object = {
-        "apiVersion": "v1",
-        "kind": "Pod",
-        "metadata": metadata(owner, manifest.name, role=role.value, member=manifest.name, annotations=annotations),
-        "spec": {
-            **pod_basics(of.defaults),
-            "restartPolicy": "Never" if role is Role.COMPUTE else "Always",
-            "terminationGracePeriodSeconds": STOP_SECONDS[role],
-            **(_avoid_node(avoided) if avoided else _spread(owner, role, must=manifest.is_apart)),
-            "tolerations": _tolerations(role),
-            "containers": [container],
-            "volumes": [
-                {"name": "data", **_volume(manifest.name, role, of.volume)},
-                {"name": "configuration", "configMap": {"name": manifest.name}},
-                {"name": "certificates", "secret": {"secretName": certificate(manifest.name), "defaultMode": 0o440}},
-                {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},
-            ],
-        },
+    meta = metadata(owner, manifest.name, role=role.value, member=manifest.name, annotations=annotations)
+    spec: Object = {
+        **pod_basics(of.defaults),
+        "restartPolicy": "Never" if role is Role.COMPUTE else "Always",
+        "terminationGracePeriodSeconds": STOP_SECONDS[role],
+        **(_avoid_node(avoided) if avoided else _spread(owner, role, must=manifest.is_apart)),
+        "tolerations": _tolerations(role),
+        "containers": [container],
+        "volumes": [
+            {"name": "data", **_volume(manifest.name, role, of.volume)},
+            {"name": "configuration", "configMap": {"name": manifest.name}},
+            {"name": "certificates", "secret": {"secretName": certificate(manifest.name), "defaultMode": 0o440}},
+            {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},
+        ],
     }
+    document = new_object("Pod", meta, spec=spec)
     if of.storage is not None:
         document = with_object_storage(document, of.storage, manifest.variables)
     if of.backup is not None and manifest.reads_backup:
@@ -263,12 +260,8 @@ def volume_claim(
 ) -> Object:
     """Returns the claim of a member whose disk outlives its pods; with `keep` it outlives the cluster, too."""
     annotations = {naming.ANNOTATION_MADE_FOR: json.dumps(dict(made_for), sort_keys=True)}
-    return {
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": metadata(owner, name, role=role.value, member=name, annotations=annotations, owned=not keep),
-        "spec": claim_spec(volume),
-    }
+    meta = metadata(owner, name, role=role.value, member=name, annotations=annotations, owned=not keep)
+    return new_object("PersistentVolumeClaim", meta, spec=claim_spec(volume))
 
 
 def is_smaller(claim: Object, volume: Volume) -> bool:
@@ -334,16 +327,12 @@ def growth(claim: Object, owner: Owner, volume: Volume) -> Object:
     The volume grows while its pod runs, if its storage class supports that.
     """
     size = format_size(_size_to_request(claim, volume))
-    return {
-        "apiVersion": "v1",
-        "kind": "PersistentVolumeClaim",
-        "metadata": {
-            "name": cast("Object", claim["metadata"])["name"],
-            "namespace": owner.namespace,
-            "annotations": {naming.ANNOTATION_ASKED_SIZE: size},
-        },
-        "spec": {"resources": {"requests": {"storage": size}}},
+    meta: Object = {
+        "name": cast("Object", claim["metadata"])["name"],
+        "namespace": owner.namespace,
+        "annotations": {naming.ANNOTATION_ASKED_SIZE: size},
     }
+    return new_object("PersistentVolumeClaim", meta, spec={"resources": {"requests": {"storage": size}}})
 
 
 def claim_spec(volume: Volume) -> Object:

@@ -15,7 +15,7 @@ from pydantic import TypeAdapter
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ObjectStorage, Resources
 from lakebase_operator.resources.kubernetes.job import job_spec, place
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
 from lakebase_operator.resources.kubernetes.pod import Defaults
 
@@ -62,7 +62,7 @@ def removal_note(owner: Owner, identity: str) -> Object:
     Secrets can do that anyway, while more users may write ConfigMaps.
     """
     meta = metadata(owner, naming.removal(owner.name, identity), role=REMOVAL, owned=False)
-    return {"apiVersion": "v1", "kind": "Secret", "metadata": meta}
+    return new_object("Secret", meta)
 
 
 def removal_job(owner: Owner, remains: Remains, defaults: Defaults, known: Mapping[str, str]) -> Object:
@@ -88,15 +88,11 @@ def removal_job(owner: Owner, remains: Remains, defaults: Defaults, known: Mappi
     if storage.service_account_name:
         storage, given = storage.model_copy(update={"credentials": None}), dict(known)
     meta = metadata(owner, naming.removal(owner.name, remains.identity), role=REMOVAL, owned=False)
-    return {
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": meta,
-        "spec": {
-            "backoffLimit": _ATTEMPTS_MAX,
-            "activeDeadlineSeconds": _DAY_SECONDS,
-            "ttlSecondsAfterFinished": _DAY_SECONDS,
-            # The pod gets the labels, too, because network policies may select by them.
-            "template": with_object_storage({"metadata": {"labels": meta["labels"]}, "spec": spec}, storage, given),
-        },
+    job: Object = {
+        "backoffLimit": _ATTEMPTS_MAX,
+        "activeDeadlineSeconds": _DAY_SECONDS,
+        "ttlSecondsAfterFinished": _DAY_SECONDS,
+        # The pod gets the labels, too, because network policies may select by them.
+        "template": with_object_storage({"metadata": {"labels": meta["labels"]}, "spec": spec}, storage, given),
     }
+    return new_object("Job", meta, spec=job)
