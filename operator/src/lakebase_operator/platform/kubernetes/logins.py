@@ -17,11 +17,12 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
-from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import Objects, metadata, texts_of
+from lakebase_operator.platform.kubernetes.api import ApiFailed
+from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.objects import metadata, texts_of
 from lakebase_operator.platform.kubernetes.ownership import is_controlled, is_ours, name_taken
 from lakebase_operator.platform.login import Login, draw_password
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, new_object
+from lakebase_operator.resources.kubernetes.meta import Object, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
@@ -59,10 +60,8 @@ class StoredLogin:
 class Logins:
     """The Secrets with logins of one lakebase."""
 
-    def __init__(self, api: Api, objects: Objects, owner: Owner) -> None:
-        self._api = api
-        self._objects = objects
-        self._owner = owner
+    def __init__(self, writer: ObjectWriter) -> None:
+        self._api, self._objects, self._owner = writer.api, writer.objects, writer.owner
         # For each Secret: the version last read, and whether it was complete and its password known to PostgreSQL.
         self._checked: dict[str, tuple[object, bool]] = {}
 

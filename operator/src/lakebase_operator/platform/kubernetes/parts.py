@@ -50,7 +50,7 @@ class Parts:
         self.newest = Clients(_PodAddresses(objects, owner, self.authority.newest))
         """Clients that accept only certificates of the newest authority."""
         self.jobs = Jobs(writer, settings.pods)
-        self.logins = Logins(api, objects, owner)
+        self.logins = Logins(writer)
         self.role_secrets = RoleSecrets(api, owner)
         self.unborn = set[str]()
         """New computes that have had no pod yet, and so are not lost. The observer removes each once it sees the pod."""

@@ -12,11 +12,11 @@ from lakebase_operator.plan.model import (
     Observed,
     ObservedMember,
 )
-from lakebase_operator.plan.reports import CallProblem
+from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import clusters_in, read_description
-from lakebase_operator.platform.local.directory import LOOPBACK, MemberNote
+from lakebase_operator.platform.local.directory import LOOPBACK, Directory, MemberNote
 from lakebase_operator.platform.local.documents import read_request, read_status
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
@@ -33,14 +33,19 @@ _STORE_SECONDS = 1.0
 
 
 class Observer:
-    """Observes one lakebase."""
+    """Observes one lakebase or branch. `status` also observes through it."""
 
-    def __init__(self, site: LocalSite, clients: Clients, jobs: Jobs, family: Family) -> None:
-        self._directory = site.directory
-        self._site = site
-        self._jobs = jobs
-        self._family = family
-        self.poller = MemberPoller(clients, self._probe, self._describe, _STORE_SECONDS)
+    def __init__(self, directory: Directory, family: Family | None = None) -> None:
+        """family: the caller keeps it up to date; without it, the branches are as they were at this call.
+
+        Raises: NotReady if the directory holds no lakebase.
+        """
+        self._directory = directory
+        self._family = family or Family(directory)
+        self._site = LocalSite(directory, directory.settings(), self._family.issuing)
+        self._clients = Clients(self._site)
+        self._jobs = Jobs(directory, self._site.settings)
+        self._poller = MemberPoller(self._clients, self._probe, self._describe, _STORE_SECONDS)
         self._ends: dict[str, tuple[str, str]] = {}
 
     async def observe(self, cluster: Declared) -> Observed:
@@ -56,7 +61,7 @@ class Observer:
             self._site.forget_removed(stored.status)
         began_at = time.monotonic()
         roles = self._roles()
-        polled = await self.poller.observe(
+        polled = await self._poller.observe(
             cluster,
             self._site,
             stored,
@@ -79,6 +84,15 @@ class Observer:
             waiting_clients=forwarded.waiting,
             request=request,
         )
+
+    async def glance(self, compute: str) -> LastReport[ComputeReport]:
+        """Polls a single compute between rounds."""
+        return await self._poller.glance(compute)
+
+    async def close(self) -> None:
+        """Cancels the running job and pending polls, and closes all connections."""
+        for part in (self._jobs, self._poller, self._clients):
+            await part.close()
 
     # --- Processes and disks -------------------------------------------------------------------------------------------
 
