@@ -343,7 +343,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
 
 def from_observed(observed: Observed, events: tuple[TimedEvent, ...] = ()) -> Moment:
     """Builds a moment from an observation: the stored status plus the members. events: newest first."""
-    status = observed.stored.status if observed.stored is not None else ClusterStatus()
+    status = observed.status
     commit = _commit_lsn(observed, status)
     members = sorted(observed.members.items(), key=lambda item: (_ORDER[item[1].role], len(item[0]), item[0]))
     return replace(

@@ -7,6 +7,7 @@ status's version (`plan/model.py`, WriteStatus).
 
 from collections.abc import Iterable
 from enum import StrEnum
+from typing import Self
 
 from pydantic import Field
 
@@ -404,6 +405,38 @@ class Grants(OperatorModel):
     entries: tuple[EntryRecord, ...] | None = None
     """Only with `spec.roles`, `spec.databases` or `spec.pooler`."""
 
+    def grants(self) -> dict[str, object]:
+        """The fields of this class by name, without those that a status adds."""
+        return {name: getattr(self, name) for name in Grants.model_fields}
+
+    @property
+    def owned_shards(self) -> tuple[ShardGrant, ...]:
+        """The shards whose page servers are kept running: those that computes read from, and the heirs that are stored."""
+        change = self.resharding
+        return self.shards if change is None or change.phase is ReshardPhase.BEGIN else (*self.shards, *change.joining)
+
+    @property
+    def serving_shards(self) -> tuple[ShardGrant, ...]:
+        """The shards that serve according to the stored map. In the phase `switch`, `shards` still has their parents."""
+        change = self.resharding
+        if change is None or change.phase is not ReshardPhase.SWITCH:
+            return self.shards
+        staying = [grant for grant in self.owned_shards if grant.shard not in change.leaving]
+        return tuple(sorted(staying, key=lambda grant: grant.begin))
+
+    def with_owners(self, grants: Iterable[ShardGrant]) -> Self:
+        """Returns a copy with other grants for some of its shards, heirs included."""
+        by_shard = {grant.shard: grant for grant in grants}
+        change = self.resharding
+        if change is not None:
+            change = change.but(joining=tuple(by_shard.get(it.shard, it) for it in change.joining))
+        return self.but(shards=tuple(by_shard.get(it.shard, it) for it in self.shards), resharding=change)
+
+    @property
+    def is_fenced(self) -> bool:
+        """Whether the highest term was granted to no writer. Once a majority of safekeepers knows it, no writer can commit."""
+        return self.term > 0 and self.term == self.fenced_term
+
 
 class RestorePhase(StrEnum):
     """The current phase of a restore or an undo. Clients go on with the old state until `fence`."""
@@ -534,28 +567,9 @@ class ClusterStatus(Grants):
         """The line of `not_in_force` about a member, whose name is stored as its first word; empty if there is none."""
         return next((line for line in self.not_in_force or () if line.partition(" ")[0] == member), "")
 
-    @property
-    def owned_shards(self) -> tuple[ShardGrant, ...]:
-        """The shards whose page servers are kept running: those that computes read from, and the heirs that are stored."""
-        change = self.resharding
-        return self.shards if change is None or change.phase is ReshardPhase.BEGIN else (*self.shards, *change.joining)
-
-    @property
-    def serving_shards(self) -> tuple[ShardGrant, ...]:
-        """The shards that serve according to the stored map. In the phase `switch`, `shards` still has their parents."""
-        change = self.resharding
-        if change is None or change.phase is not ReshardPhase.SWITCH:
-            return self.shards
-        staying = [grant for grant in self.owned_shards if grant.shard not in change.leaving]
-        return tuple(sorted(staying, key=lambda grant: grant.begin))
-
-    def with_owners(self, grants: Iterable[ShardGrant]) -> "ClusterStatus":
-        """Returns this status with other grants for some of its shards, heirs included."""
-        by_shard = {grant.shard: grant for grant in grants}
-        change = self.resharding
-        if change is not None:
-            change = change.but(joining=tuple(by_shard.get(it.shard, it) for it in change.joining))
-        return self.but(shards=tuple(by_shard.get(it.shard, it) for it in self.shards), resharding=change)
+    def with_grants(self, state: Grants) -> Self:
+        """Returns this status with the log, the shards and the members of another state."""
+        return self.but(**state.grants())
 
     @property
     def is_asleep(self) -> bool:
@@ -566,8 +580,3 @@ class ClusterStatus(Grants):
     def is_waking(self) -> bool:
         """Whether the first compute after a sleep is yet to serve."""
         return self.sleep is not None and self.sleep.phase is SleepPhase.WAKING
-
-    @property
-    def is_fenced(self) -> bool:
-        """Whether the highest term was granted to no writer. Once a majority of safekeepers knows it, no writer can commit."""
-        return self.term > 0 and self.term == self.fenced_term

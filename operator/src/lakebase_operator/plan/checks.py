@@ -3,9 +3,9 @@
 A plan that fails here shows a bug in the planner. It is not carried out, and the error names the broken rule.
 """
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
-from lakebase_operator.api.status import ClusterStatus, FailoverPhase, ReshardPhase, RestorePhase
+from lakebase_operator.api.status import ClusterStatus, FailoverPhase, Grants, ReshardPhase, RestorePhase
 from lakebase_operator.plan.branch.shard_maps import is_retired
 from lakebase_operator.plan.branch_model import DeleteLog, RemoveBranch
 from lakebase_operator.plan.cluster.branches import granted_in
@@ -44,11 +44,21 @@ def check(observed: Observed, plan: Plan) -> Plan:
 
     Raises: PlanRefused.
     """
-    for rule in (_grants_stand_alone, _numbers_rise, _acts_on_what_is_stored, _one_acceptor_restarts):
-        problem = rule(observed, plan)
-        if problem:
-            raise PlanRefused(problem)
+    written = [step.status for step in plan.steps if isinstance(step, WriteStatus)]
+    if len(written) > 1:
+        raise PlanRefused("the status is written twice")
+    acts = [step for step in plan.steps if not isinstance(step, WriteStatus)]
+    check_branch(observed, observed.status, written[0] if written else observed.status, acts)
     return plan
+
+
+def check_branch(observed: Observed, stored: ClusterStatus, written: ClusterStatus, acts: Sequence[Step]) -> None:
+    """Checks what one branch writes and does against what it has stored. Raises: PlanRefused."""
+    if acts and grants_of(written) != grants_of(stored):
+        raise PlanRefused("something is done in the plan that grants it")
+    problem = _numbers_rise(stored, written) or _acts_on_what_is_stored(stored, acts)
+    if problem := problem or _one_acceptor_restarts(observed, acts):
+        raise PlanRefused(problem)
 
 
 def grants_of(status: ClusterStatus) -> tuple[object, ...]:
@@ -77,50 +87,26 @@ def grants_of(status: ClusterStatus) -> tuple[object, ...]:
     )
 
 
-def _stored(observed: Observed) -> ClusterStatus:
-    return observed.stored.status if observed.stored else ClusterStatus()
-
-
-def _writes(steps: Iterable[Step]) -> list[WriteStatus]:
-    return [step for step in steps if isinstance(step, WriteStatus)]
-
-
-def _grants_stand_alone(observed: Observed, plan: Plan) -> str:
-    writes = _writes(plan.steps)
-    if len(writes) > 1:
-        return "the status is written twice"
-    grants = bool(writes) and grants_of(writes[0].status) != grants_of(_stored(observed))
-    if grants and len(plan.steps) > 1:
-        return "something is done in the plan that grants it"
+def _numbers_rise(before: Grants, after: ClusterStatus) -> str:
+    if before.identity != after.identity and before.bootstrap.log_created:
+        return ""  # Another state has another log, with numbers of its own.
+    if after.term < before.term:
+        return f"the term falls from {before.term} to {after.term}"
+    if before.membership and (after.membership is None or after.membership.generation < before.membership.generation):
+        return "the membership's generation falls"
+    if after.stored_map_version < before.stored_map_version:
+        return "the stored shard map's version falls"
+    generations = {shard.shard: shard.generation for shard in after.owned_shards}
+    leaving = after.resharding.leaving if after.resharding else ()
+    staying = [it for it in before.owned_shards if it.shard not in leaving and not is_retired(after, it.shard)]
+    if any(generations.get(shard.shard, 0) < shard.generation for shard in staying):
+        return "a shard's generation falls"
     return ""
 
 
-def _numbers_rise(observed: Observed, plan: Plan) -> str:
-    before = _stored(observed)
-    for write in _writes(plan.steps):
-        after = write.status
-        if before.identity != after.identity and before.bootstrap.log_created:
-            continue  # Another state has another log, with numbers of its own.
-        if after.term < before.term:
-            return f"the term falls from {before.term} to {after.term}"
-        if before.membership and (
-            after.membership is None or after.membership.generation < before.membership.generation
-        ):
-            return "the membership's generation falls"
-        if after.stored_map_version < before.stored_map_version:
-            return "the stored shard map's version falls"
-        generations = {shard.shard: shard.generation for shard in after.owned_shards}
-        leaving = after.resharding.leaving if after.resharding else ()
-        staying = [it for it in before.owned_shards if it.shard not in leaving and not is_retired(after, it.shard)]
-        if any(generations.get(shard.shard, 0) < shard.generation for shard in staying):
-            return "a shard's generation falls"
-    return ""
-
-
-def _acts_on_what_is_stored(observed: Observed, plan: Plan) -> str:
-    stored = _stored(observed)
+def _acts_on_what_is_stored(stored: ClusterStatus, acts: Sequence[Step]) -> str:
     failover = stored.failover
-    for step in plan.steps:
+    for step in acts:
         match step:
             case Fence() if step.identity != stored.identity:
                 kept = {(state.branch, state.term, NOBODY) for state in stored.kept}
@@ -163,10 +149,10 @@ def _acts_on_what_is_stored(observed: Observed, plan: Plan) -> str:
     return ""
 
 
-def _one_acceptor_restarts(observed: Observed, plan: Plan) -> str:
+def _one_acceptor_restarts(observed: Observed, acts: Sequence[Step]) -> str:
     restarted = [
         step.manifest.name
-        for step in plan.steps
+        for step in acts
         if isinstance(step, EnsureMember)
         and step.manifest.role is Role.SAFEKEEPER
         and (member := observed.members.get(step.manifest.name)) is not None

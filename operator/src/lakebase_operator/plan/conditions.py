@@ -18,7 +18,6 @@ from lakebase_operator.plan.cluster.certificates import is_ending, late
 from lakebase_operator.plan.cluster.disks import has_failed
 from lakebase_operator.plan.core.computes import (
     cannot_start,
-    current_report,
     grant_of,
     has_primary,
     highest_commit_lsn_seen,
@@ -118,7 +117,7 @@ def _summary(conditions: dict[str, Condition]) -> str:
 def _available(draft: Draft, log: Log) -> Condition:
     """True if the read-write endpoint accepts connections and the primary has a quorum in the current term."""
     stored = draft.stored
-    report = current_report(draft, stored.primary)
+    report = draft.compute(stored.primary)
     if stored.is_fenced:
         return Condition.of("Available", False, "Fenced", "there has been no writer since the lakebase was fenced")
     if not stored.primary:
@@ -458,7 +457,7 @@ def _pages_ahead(draft: Draft, log: Log) -> _PagesAhead | None:
     Reports from different moments are comparable only while nothing is written. A recovery that goes well writes a checkpoint,
     so this checks only while an error holds up the primary's recovery.
     """
-    primary = current_report(draft, draft.stored.primary)
+    primary = draft.compute(draft.stored.primary)
     if primary is None or primary.state != "recovering" or not primary.last_error or not log.majority_answers():
         return None
     end = max(acceptor.log.flush_lsn for acceptor in log.acceptors.values())
@@ -523,7 +522,7 @@ def _behind(draft: Draft) -> list[str]:
     lag_ms_max = REPLICA_LAG_MS_GOOD if is_known else REPLICA_LAG_MS_MAX
     found: list[str] = []
     for grant in stored.computes:
-        report = current_report(draft, grant.name)
+        report = draft.compute(grant.name)
         if report is None or grant.name == stored.primary or stored.failover is not None:
             continue
         if is_replica(report) and report.replay_lag_ms >= lag_ms_max:

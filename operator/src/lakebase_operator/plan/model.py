@@ -377,6 +377,11 @@ class Observed:
     took_ms: int = 0
     """No report with `age_ms` 0 was requested longer before `now_ms`."""
 
+    @property
+    def status(self) -> ClusterStatus:
+        """The stored status; an empty one if there is none."""
+        return self.stored.status if self.stored else ClusterStatus()
+
 
 # ---- steps ----
 

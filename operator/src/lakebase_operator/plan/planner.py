@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from lakebase_operator.api.cluster import Declared, HostedBranch
-from lakebase_operator.api.status import Grants, RestorePhase, Topic
+from lakebase_operator.api.status import RestorePhase, Topic
 from lakebase_operator.plan.branch.adopt import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.bootstrap import BOOTSTRAP, bootstrap
 from lakebase_operator.plan.branch.doors import POOLERS, keep_doors
@@ -21,7 +21,7 @@ from lakebase_operator.plan.branch.roles import ROLES, keep_roles
 from lakebase_operator.plan.branch.rollout import roll_out, scale_computes
 from lakebase_operator.plan.branch.shard_maps import adopt_stored_map
 from lakebase_operator.plan.branch.shards import push_shard_map, reconcile_shards
-from lakebase_operator.plan.checks import check
+from lakebase_operator.plan.checks import check, check_branch
 from lakebase_operator.plan.cluster.addresses import keep_addresses
 from lakebase_operator.plan.cluster.branches import ENDED, keep_branches
 from lakebase_operator.plan.cluster.certificates import renew_authority
@@ -33,8 +33,7 @@ from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log, observe_log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.sizes import note_history
-from lakebase_operator.plan.core.states import grants_in
-from lakebase_operator.plan.model import Observed, Plan, RemoveMember, RequestKind, WriteStatus
+from lakebase_operator.plan.model import Observed, Plan, RemoveMember, RequestKind
 from lakebase_operator.plan.operations.backup.runs import keep_backups
 from lakebase_operator.plan.operations.backup.status import BACKUP
 from lakebase_operator.plan.operations.failover.decision import decide_writer
@@ -136,13 +135,13 @@ def _plan_successor(draft: Draft, _log: Log) -> None:
     cluster = HostedBranch(draft.cluster.metadata, draft.spec.model_copy(update={"fenced": False}))
     inner = Draft(cluster, draft.whole, restore.successor)
     _follow_recipes(inner)
-    steps = check(inner.observed, inner.finish()).steps
-    changed = restore.but(successor=Grants.model_construct(None, **grants_in(inner.status)))
+    check_branch(inner.observed, inner.stored, inner.status, inner.acts)
+    changed = restore.but(successor=restore.successor.but(**inner.status.grants()))
     (draft.grant if inner.granted else draft.note)(restore=changed)
     if restore.phase is RestorePhase.START:
         for line in inner.waiting:
             draft.wait(line, Topic.RESTORE)
-    draft.steps_of_successor = tuple(step for step in steps if not isinstance(step, WriteStatus))
+    draft.steps_of_successor = inner.acts
 
 
 def _remove_strays(draft: Draft) -> None:

@@ -71,19 +71,19 @@ def adopt_main(draft: Draft, _log: Log) -> None:
     The other recipes then rebuild the status of the main state, as they do for one that was lost.
     """
     stored, description = draft.stored, draft.whole.description
-    if stored.identity is None or not stored.bootstrap.log_created:
+    if not stored.bootstrap.log_created:
         return
     version, main = newest_main(draft)
-    if not version and description is not None and description.identity.cluster == stored.identity.cluster:
+    if not version and description is not None and description.identity.cluster == draft.identity.cluster:
         version, main = stored.branch_list_version, description.identity.branch
     elif version <= stored.branch_list_version:
         return
     restore = stored.restore
     is_expected = restore is not None and restore.phase is RestorePhase.COMMIT and restore.branch == main
-    if main == stored.identity.branch or is_expected:
+    if main == draft.identity.branch or is_expected:
         return
     adopted = Grants(
-        identity=Identity(cluster=stored.identity.cluster, branch=main),
+        identity=Identity(cluster=draft.identity.cluster, branch=main),
         bootstrap=Bootstrap(log_created=True),
         safekeepers=stored.safekeepers,
         computes=computes_of(draft, main),
@@ -96,7 +96,7 @@ def adopt_main(draft: Draft, _log: Log) -> None:
         kept=tuple(state for state in stored.kept if state.branch != main),
         last_request=request_to_skip(draft),
     )
-    text = f"object storage has {main} as the main branch; the status said {stored.identity.branch}"
+    text = f"object storage has {main} as the main branch; the status said {draft.identity.branch}"
     draft.event("MainFromObjectStorage", text, warning=True)
 
 
@@ -193,10 +193,7 @@ def _adopt_term(draft: Draft, log: Log) -> bool:
         return False
     writers = {acceptor.log.writer for acceptor in log.acceptors.values() if acceptor.log.term == log.term}
     writer = sorted(writers)[0]
-    known = {
-        grant.writer: grant
-        for grant in (*_observed_computes(draft, stored.identity.branch if stored.identity else ""), *stored.computes)
-    }
+    known = {grant.writer: grant for grant in (*_observed_computes(draft, draft.identity.branch), *stored.computes)}
     grant = known.get(writer)
     computes = stored.computes
     if grant is not None and grant.name not in {other.name for other in computes}:
@@ -269,13 +266,7 @@ def owner_of(draft: Draft, shard: int, generation: int) -> tuple[int, str]:
     report = draft.page_server(name).report
     # The labels are checked, too, because the last report may be older than the member's disk.
     has_generation = member is not None and bool(member.disk) and member.labels.get("generation") == str(generation)
-    if (
-        generation > 0
-        and member is not None
-        and has_generation
-        and report is not None
-        and report.generation == generation
-    ):
+    if generation > 0 and member and has_generation and report and report.generation == generation:
         return generation, member.disk
     return generation + 1, ""
 

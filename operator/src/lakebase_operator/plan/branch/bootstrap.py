@@ -46,11 +46,10 @@ def bootstrap(draft: Draft, log: Log) -> None:
     stored, job = draft.stored, draft.observed.jobs.get(IMPORT_JOB)
     if not stored.bootstrap.log_created:
         if draft.borrows:
-            _borrowed_membership(draft)
+            _first_membership(draft, lent_safekeepers(draft))
         else:
             _import(draft, job)
-        if not draft.granted and not draft.borrows:
-            _first_membership(draft)
+            _first_membership(draft, () if draft.granted else _empty_safekeepers(draft))
         if not draft.granted:
             _create_log(draft, log)
     if not draft.granted and stored.bootstrap.log_created and not stored.shards:
@@ -98,9 +97,7 @@ def _key(draft: Draft) -> str:
 
 def _import(draft: Draft, job: ObservedJob | None) -> None:
     """Runs the import until `cluster.json`, which the import writes last, is in object storage."""
-    observed, identity, state = draft.observed, draft.stored.identity, draft.stored.bootstrap
-    if identity is None:
-        return
+    observed, identity, state = draft.observed, draft.identity, draft.stored.bootstrap
     if observed.store is StoreAnswer.FOUND:
         found = observed.description
         if found is not None and found.identity != identity:
@@ -140,30 +137,27 @@ def _is_due_again(draft: Draft) -> bool:
     return denied is not None and denied.ended_ms >= _DENIED_MS
 
 
-def _first_membership(draft: Draft) -> None:
-    """Grants membership generation 1 from the disks of the first safekeepers, before any of them has a log.
+def _empty_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:
+    """The first safekeepers with their disks, once all have answered and none has a log; otherwise empty.
 
     This waits for the import, which can take hours: a disk that is lost meanwhile then needs no replacement.
     """
-    stored = draft.stored
-    if stored.membership is not None or draft.observed.store is not StoreAnswer.FOUND:
-        return
+    if draft.stored.membership is not None or draft.observed.store is not StoreAnswer.FOUND:
+        return ()
     grants: list[SafekeeperGrant] = []
-    for grant in stored.safekeepers:
+    for grant in draft.stored.safekeepers:
         report = draft.safekeeper(grant.name)
         if report is None or report.member != grant.member:
             draft.wait(f"bootstrap: waits for {grant.name} to answer")
-            return
+            return ()
         if report.logs or report.damaged:
-            return  # The safekeeper has a log already, and `adopt.py` takes the configuration from it.
+            return ()
         grants.append(grant.but(disk=report.disk))
-    members = tuple(as_member(draft, grant) for grant in grants)
-    draft.grant(safekeepers=tuple(grants), membership=Configuration(generation=1, members=members))
+    return tuple(grants)
 
 
-def _borrowed_membership(draft: Draft) -> None:
-    """Grants membership generation 1 with the safekeepers of the lakebase. If the log exists, `adopt.py` has been first."""
-    grants = lent_safekeepers(draft)
+def _first_membership(draft: Draft, grants: tuple[SafekeeperGrant, ...]) -> None:
+    """Grants membership generation 1 with these safekeepers. If the log exists, `adopt.py` takes the configuration from it."""
     if draft.stored.membership is None and grants:
         members = tuple(as_member(draft, grant) for grant in grants)
         draft.grant(safekeepers=grants, membership=Configuration(generation=1, members=members))
@@ -172,7 +166,7 @@ def _borrowed_membership(draft: Draft) -> None:
 def _create_log(draft: Draft, log: Log) -> None:
     """Creates the log on each safekeeper, at the start position in `cluster.json`."""
     stored, description = draft.stored, draft.observed.description
-    if stored.identity is None or stored.membership is None or description is None:
+    if stored.membership is None or description is None:
         return
     missing = [grant for grant in stored.safekeepers if grant.disk not in log.acceptors]
     # A branch or a restore does not wait for a safekeeper that is away: that one gets the log later, or is replaced.
@@ -190,7 +184,7 @@ def _create_log(draft: Draft, log: Log) -> None:
             CreateLog(
                 member=grant.name,
                 disk=grant.disk,
-                identity=stored.identity,
+                identity=draft.identity,
                 configuration=stored.membership,
                 system_id=description.system_id,
                 segment_bytes=description.segment_bytes,
@@ -256,13 +250,13 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
     if failed:
         draft.wait(f"bootstrap: the declared database: {failed[-1]}")
     elif _statements(draft):
-        field = "postInitSQL" if draft.observed.host is None else "onCreateSQL"
+        field = "onCreateSQL" if draft.kind is Kind.NAMED else "postInitSQL"
         draft.wait(f"bootstrap: waits for the statements of {field} to end on {stored.primary}")
     database, owner = draft.spec.bootstrap.login or ("", "")
     step = DeclareDatabase(
         stored.primary, database, owner, _statements(draft), lacks_operator(draft), first_start(draft)
     )
-    if draft.observed.host is None:
+    if draft.kind is not Kind.NAMED:
         draft.do(step)
     elif draft.observed.description is not None:
         draft.do(replace(step, system_id=draft.observed.description.system_id))

@@ -9,7 +9,7 @@ from lakebase_operator.api.quantities import format_size
 from lakebase_operator.api.status import ReshardCause, Volumes
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.shard_maps import wanted_count
-from lakebase_operator.plan.core.computes import current_report, is_primary, is_replica
+from lakebase_operator.plan.core.computes import is_primary, is_replica
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.resources.compute import reloadable_settings
 from lakebase_operator.resources.manifest import Manifest
@@ -38,7 +38,7 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
     for grant in draft.stored.computes:
         if grant.name in found:
             continue
-        report = current_report(draft, grant.name)
+        report = draft.compute(grant.name)
         if not (is_replica(report) or is_primary(report, draft.stored.term)):
             # A compute's settings are known only while it runs, so its line stays as it was until it is back.
             if known := draft.stored.difference_of(grant.name):

@@ -28,9 +28,7 @@ _MESSAGE_CHARACTERS = 300
 
 def keep_doors(draft: Draft, _log: Log) -> None:
     """Plans poolers and doors. Call it after the recipes that point the endpoints or ask for a pause."""
-    identity = draft.stored.identity
-    if identity is None:
-        return
+    identity = draft.identity
     manifests = [pooler(draft.cluster, identity, name, draft.site) for name in pooler_names(draft)]
     if draft.spec.compute.sleep_after is not None and not draft.site.forwarder:
         kind = "lakebase" if draft.observed.host is None else "branch"

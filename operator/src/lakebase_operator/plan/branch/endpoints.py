@@ -2,7 +2,7 @@
 
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import NO_LSN, parse_lsn
-from lakebase_operator.plan.core.computes import current_report, has_ended, is_replica
+from lakebase_operator.plan.core.computes import has_ended, is_replica
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import Endpoints, PointEndpoints
@@ -94,7 +94,7 @@ def serves_reads(draft: Draft, name: str) -> bool:
     in the status and nearly all of the log; after that it stays, even if it lags.
     """
     is_listed = name in draft.observed.endpoints.read_only
-    report = current_report(draft, name)
+    report = draft.compute(name)
     if report is not None:
         return is_replica(report) and (is_listed or _has_caught_up(draft, report))
     member = draft.observed.members.get(name)

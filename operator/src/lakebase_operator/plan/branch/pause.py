@@ -8,7 +8,7 @@ from lakebase_operator.api.door import PoolerState
 from lakebase_operator.api.pooler import PoolMode
 from lakebase_operator.api.status import FailoverPhase, RestorePhase
 from lakebase_operator.plan.client_model import DoorReport, PausePooler, ResumePooler
-from lakebase_operator.plan.core.computes import current_report, is_leaving, is_primary
+from lakebase_operator.plan.core.computes import is_leaving, is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import EnsureMember
 from lakebase_operator.plan.reports import LastReport
@@ -109,7 +109,7 @@ def _serving(draft: Draft) -> str:
         return ""
     if status.failover is not None:
         return status.failover.target if status.failover.phase is FailoverPhase.SWITCH else ""
-    serves = is_primary(current_report(draft, status.primary), status.term) and not is_leaving(draft, status.primary)
+    serves = is_primary(draft.compute(status.primary), status.term) and not is_leaving(draft, status.primary)
     return status.primary if serves else ""
 
 

@@ -8,7 +8,7 @@ from lakebase_operator.api.branch_status import RestoreKind
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
-from lakebase_operator.plan.core.computes import current_report, is_primary
+from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.resources.compute import has_scheduled_jobs
@@ -16,8 +16,8 @@ from lakebase_operator.resources.compute import has_scheduled_jobs
 
 def first_start(draft: Draft) -> FirstStart | None:
     """What DeclareDatabase has to prepare; None in a lakebase that was not made of another state, or is declared already."""
-    identity, lender = draft.stored.identity, draft.lender
-    if not draft.needs_preparation or identity is None or draft.stored.bootstrap.declared:
+    identity, lender = draft.identity, draft.lender
+    if not draft.needs_preparation or draft.stored.bootstrap.declared:
         return None
     if draft.kind is not Kind.SUCCESSOR or lender.restore is None:
         roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
@@ -56,7 +56,7 @@ def note_prepared(draft: Draft, _log: Log) -> None:
         return
     member = draft.observed.members.get(stored.primary)
     is_current = member is not None and member.running and not member.leaving and stored.primary not in draft.outdated
-    report, host = current_report(draft, stored.primary), draft.observed.host
+    report, host = draft.compute(stored.primary), draft.observed.host
     if not is_current or report is None or not is_primary(report, stored.term):
         return
     state = draft.status.bootstrap.but(is_prepared=True)

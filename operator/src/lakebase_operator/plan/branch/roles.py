@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from lakebase_operator.api.roles import DeclaredRole, Ensure, EntryRecord
 from lakebase_operator.api.status import Condition, Identity
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import current_report, is_primary
+from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
@@ -36,26 +36,26 @@ _POOLER = label(PoolerRole())
 def keep_roles(draft: Draft, _log: Log) -> None:
     """Records what was applied, and has the primary apply the entries that are pending or due for another attempt."""
     stored = draft.stored
-    if stored.identity is None or not stored.bootstrap.declared:
+    if not stored.bootstrap.declared:
         return
     _note_outcomes(draft)
     records, pending = _records(draft), pending_entries(draft)
     # A pending entry may be what a failed one lacks.
     again = [it.entry for it in records.values() if it.problem and (pending or _is_due(draft, it))]
     entries = tuple(
-        _narrowed(stored.identity, entry, records.get(label(entry)))
+        _narrowed(draft.identity, entry, records.get(label(entry)))
         for entry in _entries(draft)
         if label(entry) in (*pending, *again)
     )
-    report = current_report(draft, stored.primary)
+    report = draft.compute(stored.primary)
     serves = report is not None and is_primary(report, stored.term) and report.quorum
     if entries and serves and not held_by(draft, Work.USE_PRIMARY):
         versions = {label(entry): _password_version(draft, entry, records.get(label(entry))) for entry in entries}
-        draft.do(DeclareRoles(stored.primary, stored.identity, entries, versions))
+        draft.do(DeclareRoles(stored.primary, draft.identity, entries, versions))
         # If the outcome is lost and the manifest is changed back, the old record must not pass for what PostgreSQL has.
         for entry in entries:
             if (name := label(entry)) in pending:
-                kept = _attributes_digest(stored.identity, entry) if isinstance(entry, RotatedRole) else ""
+                kept = _attributes_digest(draft.identity, entry) if isinstance(entry, RotatedRole) else ""
                 records[name] = EntryRecord(entry=name, attributes_digest=kept, password_version=versions[name])
     _note(draft, records)
 

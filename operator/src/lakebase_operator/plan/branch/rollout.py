@@ -23,7 +23,6 @@ from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
     candidates,
     cannot_start,
-    current_report,
     has_primary,
     is_lost,
     is_primary,
@@ -70,7 +69,7 @@ def roll_out(draft: Draft, log: Log) -> None:
         return
     if why := held_by(draft, Work.RESTART_MEMBER):
         for manifest in outdated:
-            if cannot_start(current_report(draft, manifest.name)) or _is_other_writer(draft, manifest):
+            if cannot_start(draft.compute(manifest.name)) or _is_other_writer(draft, manifest):
                 # The new manifest may fix the start, and the change of the writer cannot finish while no compute starts.
                 draft.ensure(manifest)
             else:
@@ -82,30 +81,24 @@ def roll_out(draft: Draft, log: Log) -> None:
 
 def _is_other_writer(draft: Draft, manifest: Manifest) -> bool:
     """Whether another compute runs under this name, because of a late step or a status from before a sleep."""
-    report = current_report(draft, manifest.name)
+    report = draft.compute(manifest.name)
     return report is not None and report.writer != manifest.labels["writer"]
 
 
 def _safekeepers(draft: Draft) -> list[Manifest]:
-    identity = draft.stored.identity
-    outdated: list[Manifest] = []
-    for grant in () if draft.borrows else draft.stored.safekeepers:
-        if identity is None or is_disk_lost(draft, grant):
-            continue
-        outdated += keep_member(draft, safekeeper(draft.name, identity, grant, draft.site))
-    return outdated
+    grants = [] if draft.borrows else [grant for grant in draft.stored.safekeepers if not is_disk_lost(draft, grant)]
+    manifests = [safekeeper(draft.name, draft.identity, grant, draft.site) for grant in grants]
+    return [outdated for manifest in manifests for outdated in keep_member(draft, manifest)]
 
 
 def _page_servers(draft: Draft) -> list[Manifest]:
     stored = draft.stored
     outdated: list[Manifest] = []
     for shard in stored.owned_shards:
-        if stored.identity is None:
-            break
         name = page_server(draft.name, shard.shard)
         members = [grant for grant in stored.safekeepers if grant.disk]
         manifest = page_server_manifest(
-            draft.cluster, stored.identity, shard, members, draft.site, reads_backup=reads_backup(draft)
+            draft.cluster, draft.identity, shard, members, draft.site, reads_backup=reads_backup(draft)
         )
         manifest = confined(draft, manifest)
         member = draft.observed.members.get(name)
@@ -132,7 +125,7 @@ def _abandoned_generation(draft: Draft, member: ObservedMember, granted: int) ->
 
 def _computes(draft: Draft, log: Log) -> list[Manifest]:
     stored = draft.stored
-    if not stored.shards or stored.identity is None:
+    if not stored.shards:
         return []
     places = shard_map(draft.name, stored.shard_map_version, stored.stripe_blocks, stored.shards, draft.site)
     safekeepers = [grant for grant in stored.safekeepers if grant.disk]
@@ -152,7 +145,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             continue
         manifest = compute(
             draft.cluster,
-            stored.identity,
+            draft.identity,
             grant,
             safekeepers,
             places,
@@ -259,7 +252,7 @@ def _note_restarted(draft: Draft) -> None:
     name = draft.stored.primary
     member = draft.observed.members.get(name)
     is_current = member is not None and member.running and not member.leaving and name not in draft.outdated
-    if draft.stored.restarted_term and is_current and is_primary(current_report(draft, name), draft.stored.term):
+    if draft.stored.restarted_term and is_current and is_primary(draft.compute(name), draft.stored.term):
         draft.note(restarted_term=0)
 
 
@@ -303,14 +296,14 @@ def _first_unhealthy(draft: Draft, log: Log) -> str:
             return name
     # The primary is checked last: otherwise one lost answer from it would hide a replica that is not back yet.
     for grant in sorted(stored.computes, key=lambda grant: grant.name == stored.primary):
-        report = current_report(draft, grant.name)
+        report = draft.compute(grant.name)
         if not (is_replica(report) or is_primary(report, stored.term)):
             return grant.name
     return ""
 
 
 def _is_behind(draft: Draft, log: Log, name: str) -> bool:
-    report = current_report(draft, name)
+    report = draft.compute(name)
     return report is not None and log.commit_lsn - report.replay_lsn > SWITCHOVER_LAG_MAX_BYTES
 
 
@@ -354,8 +347,8 @@ def scale_computes(draft: Draft, _log: Log) -> None:
         draft.event("ComputeAdded", f"{grant.name} becomes a replica")
     elif present > wanted and has_primary(draft):
         others = [grant for grant in stored.computes if grant.name != stored.primary]
-        silent = [grant for grant in others if current_report(draft, grant.name) is None]
-        starting = [grant for grant in others if not is_replica(current_report(draft, grant.name))]
+        silent = [grant for grant in others if draft.compute(grant.name) is None]
+        starting = [grant for grant in others if not is_replica(draft.compute(grant.name))]
         leaving = (silent or starting or others)[-1]
         draft.grant(computes=tuple(grant for grant in stored.computes if grant != leaving))
         draft.event("ComputeRemoved", f"{leaving.name} is one more than declared")
@@ -368,6 +361,6 @@ def _lost(draft: Draft, name: str) -> str:
     if is_lost(draft, name):
         return "its machine does not answer"
     # A waking lakebase has no primary to compare with, and no other compute.
-    is_in_touch = draft.stored.is_waking or current_report(draft, draft.stored.primary) is not None
+    is_in_touch = draft.stored.is_waking or draft.compute(draft.stored.primary) is not None
     is_silent = silent_ms(draft, name) >= REPLICA_SILENT_MS_MAX and is_in_touch
     return "its agent does not answer" if is_silent else ""

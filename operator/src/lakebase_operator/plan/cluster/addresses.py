@@ -30,15 +30,14 @@ def has_wrong_addresses(draft: Draft, log: Log) -> bool:
 
 def keep_addresses(draft: Draft, log: Log) -> None:
     """Plans the next step of the correction, if one is needed and a majority answers."""
-    stored = draft.stored
-    known, identity = stored.membership, stored.identity
-    if known is None or identity is None or not log.majority_answers() or knows_addresses(draft, log):
+    known = draft.stored.membership
+    if known is None or not log.majority_answers() or knows_addresses(draft, log):
         return
     wanted, new = _with_real_addresses(draft, known), known.new_members or ()
     if wanted == known or not log.majority(lambda report: report.configuration.generation >= known.generation):
         for acceptor in log.acceptors.values():
             if acceptor.log.configuration.generation < known.generation:
-                draft.do(SetMembership(acceptor.name, identity, known))
+                draft.do(SetMembership(acceptor.name, draft.identity, known))
     elif 2 * sum(member.disk in log.acceptors for member in new) >= len(new):
         # Grant the old set with the right addresses, which also reverts a membership change under way. Not while the silent
         # members are a majority of the new set: they may already have left the old one.

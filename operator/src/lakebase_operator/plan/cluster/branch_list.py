@@ -19,10 +19,10 @@ def current_list(draft: Draft) -> BranchList | None:
     The page server has to confirm it: a status from a backup may be as old as the list that an idle operator has kept.
     """
     found, stored = _newest_list(draft), draft.stored
-    if found is None or stored.identity is None or draft.page_server(metadata_server(draft)).now is None:
+    if found is None or draft.page_server(metadata_server(draft)).now is None:
         return None
     is_newest = found.version >= max(stored.branch_list_version, newest_main(draft)[0])
-    return found if is_newest and found.main == stored.identity.branch else None
+    return found if is_newest and found.main == draft.identity.branch else None
 
 
 def is_removed(draft: Draft, branch: str) -> bool:
@@ -62,17 +62,17 @@ def remove_data(draft: Draft) -> None:
 def remove_remains(draft: Draft) -> None:
     """Deletes the logs of removed branches, and the members of all states that neither serve nor are being started."""
     stored, found = draft.stored, current_list(draft)
-    if stored.identity is None or found is None:
+    if found is None:
         return
     for name, last in sorted(draft.observed.safekeepers.items()):
         if last.now is None:
             continue
         logs = [*(log.identity for log in last.now.logs), *(identity for identity, _ in last.now.damaged)]
-        removed = [log for log in logs if log.cluster == stored.identity.cluster and log.branch in found.removed]
+        removed = [log for log in logs if log.cluster == draft.identity.cluster and log.branch in found.removed]
         if removed:
             draft.do(DeleteLog(name, removed[0]))
     restore = stored.restore
-    needed = ("", stored.identity.branch, *((restore.branch, restore.from_branch) if restore else ()))
+    needed = ("", draft.identity.branch, *((restore.branch, restore.from_branch) if restore else ()))
     for name in sorted(draft.whole.members):
         if state_of(draft.whole, name) not in needed:
             draft.do(RemoveMember(name, volume=True))
@@ -81,14 +81,14 @@ def remove_remains(draft: Draft) -> None:
 def keep_default_log(draft: Draft) -> None:
     """Leads followers that name no log to the lakebase's, from before a safekeeper has a second one."""
     stored = draft.stored
-    if stored.identity is None or not (stored.branch_list_version or stored.branches or stored.restore):
+    if not (stored.branch_list_version or stored.branches or stored.restore):
         return
     for name, last in sorted(draft.observed.safekeepers.items()):
         report = last.now
-        if report is None or not report.checks_branches or report.default_branch == stored.identity.branch:
+        if report is None or not report.checks_branches or report.default_branch == draft.identity.branch:
             continue
-        if any(log.identity == stored.identity for log in report.logs):
-            draft.do(SetDefaultLog(name, stored.identity))
+        if any(log.identity == draft.identity for log in report.logs):
+            draft.do(SetDefaultLog(name, draft.identity))
 
 
 def _newest_list(draft: Draft) -> BranchList | None:

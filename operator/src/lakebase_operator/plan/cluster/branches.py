@@ -181,7 +181,7 @@ def _state_of_clients(draft: Draft) -> str:
     stored = draft.stored
     if stored.restore is not None:
         return stored.restore.from_branch
-    return stored.identity.branch if stored.identity is not None and stored.bootstrap.declared else ""
+    return draft.identity.branch if stored.bootstrap.declared else ""
 
 
 def _as_listed(entry: BranchEntry, listed: ListedBranch) -> BranchEntry:
@@ -249,7 +249,7 @@ def _choose_position(
         case NotYet(why):
             return entry.but(problem=why)
         case (lsn, at_ms):
-            parent = draft.stored.identity.branch if draft.stored.identity else ""
+            parent = draft.identity.branch
             return entry.but(state=BranchState.MAKING, parent_branch=parent, lsn=lsn, at_ms=at_ms, problem="")
 
 
@@ -309,19 +309,18 @@ def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEnt
 
 
 def _is_of_left_state(draft: Draft, entry: BranchEntry) -> bool:
-    identity = draft.stored.identity
-    return identity is None or entry.parent_branch not in ("", identity.branch)
+    return entry.parent_branch not in ("", draft.identity.branch)
 
 
 def _was_declared_in_left_state(draft: Draft, branch: DeclaredBranch) -> bool:
     """Like `_is_of_left_state`, but by the manifest's age and the records of restores, which both outlive a status."""
-    identity, now_ms = draft.stored.identity, draft.observed.now_ms
+    now_ms = draft.observed.now_ms
     # Kubernetes cuts `created_ms` to whole seconds, but there a restore returns two seconds after `left_ms` at the earliest.
     # A record from the future says only that the clock was set back.
     since = [
         it for it in done(draft.stored.restores) if 0 < branch.created_ms < it.left_ms and it.finished_ms <= now_ms
     ]
-    return bool(since) and identity is not None and since[-1].from_branch != identity.branch
+    return bool(since) and since[-1].from_branch != draft.identity.branch
 
 
 def _unknown_restores(draft: Draft, branch: DeclaredBranch) -> Impossible | NotYet | None:

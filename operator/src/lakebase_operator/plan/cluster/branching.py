@@ -17,7 +17,7 @@ from lakebase_operator.plan.branch_model import (
 from lakebase_operator.plan.cluster.branch_list import metadata_server, newest_main
 from lakebase_operator.plan.cluster.left_moments import why_position_is_left, why_time_is_left
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import current_report, is_primary
+from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.model import HASHES, Applied, Result
@@ -70,7 +70,7 @@ def obstacle(draft: Draft, log: Log) -> Impossible | NotYet | None:
 
 def committed_now(draft: Draft, log: Log) -> Lsn | Impossible | NotYet:
     """A committed position behind every commit that was acknowledged before this observation."""
-    stored, report = draft.stored, current_report(draft, draft.stored.primary)
+    stored, report = draft.stored, draft.compute(draft.stored.primary)
     if stored.sleep is not None and stored.is_fenced:
         # No client has written since the position that the sleep began at. If the safekeepers lack it, the lakebase wakes.
         is_known = stored.is_asleep and log.commit_lsn >= parse_lsn(stored.sleep.commit_lsn)

@@ -55,8 +55,7 @@ def _advice(status: ClusterStatus, named: str, record: RestoreRecord, last: str 
 
 def _restore_that_skipped(draft: Draft, log: Log, lsn: Lsn) -> RestoreRecord | None:
     """The restore that went back to before this position, and whose new log begins behind it."""
-    identity, description = draft.stored.identity, draft.observed.description
-    branch = identity.branch if identity else ""
+    branch, description = draft.identity.branch, draft.observed.description
     segment_bytes = max(acceptor.log.segment_bytes for acceptor in log.acceptors.values())
     for record in draft.stored.restores:
         if record.problem or record.kind is not RestoreKind.RESTORE or record.branch != branch:

@@ -137,15 +137,12 @@ def _old_set(configuration: Configuration) -> Configuration:
 
 def _set_configuration(draft: Draft, log: Log, wanted: Configuration) -> None:
     """Sets the granted configuration on every member that has an older one, and creates the log on joining members."""
-    identity = draft.stored.identity
-    if identity is None:
-        return
     for member in all_members(wanted):
         acceptor = log.acceptors.get(member.disk)
         grant = next((grant for grant in draft.stored.safekeepers if grant.disk == member.disk), None)
         if acceptor is not None:
             if acceptor.log.configuration.generation < wanted.generation:
-                draft.do(SetMembership(acceptor.name, identity, wanted))
+                draft.do(SetMembership(acceptor.name, draft.identity, wanted))
         elif grant is not None and not _was_member(wanted, member):
             _create_joining(draft, log, grant, wanted)
 
@@ -158,17 +155,17 @@ def _create_joining(draft: Draft, log: Log, grant: SafekeeperGrant, joint: Confi
         (acceptor.log for acceptor in log.acceptors.values()), key=lambda report: report.flush_lsn, default=None
     )
     report = draft.safekeeper(grant.name)
-    if donor is None or report is None or report.disk != grant.disk or draft.stored.identity is None:
+    if donor is None or report is None or report.disk != grant.disk:
         draft.wait(f"safekeepers: waits for {grant.name} to answer")
         return
-    if any(log.identity == draft.stored.identity for log in report.logs):
+    if not _has_lost_log(draft, report):
         return
     timeline, start_lsn = donor.timelines[0]
     draft.do(
         CreateLog(
             member=grant.name,
             disk=grant.disk,
-            identity=draft.stored.identity,
+            identity=draft.identity,
             configuration=joint,
             system_id=donor.system_id,
             segment_bytes=donor.segment_bytes,

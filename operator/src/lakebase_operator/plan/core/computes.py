@@ -25,11 +25,6 @@ as a full disk or a broken installation.
 """
 
 
-def current_report(draft: Draft, name: str) -> ComputeReport | None:
-    """The agent's report from this observation; None if it did not answer."""
-    return draft.observed.computes.get(name, LastReport[ComputeReport]()).now
-
-
 def grant_of(draft: Draft, name: str) -> ComputeGrant | None:
     """The compute's entry in the stored status."""
     return next((grant for grant in draft.stored.computes if grant.name == name), None)
@@ -43,7 +38,7 @@ def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGran
     """
     usable: list[tuple[bool, bool, int, int, ComputeGrant]] = []
     for place, grant in enumerate(draft.stored.computes):
-        report = current_report(draft, grant.name)
+        report = draft.compute(grant.name)
         if grant.name in excluded or report is None or report.writer != grant.writer or report.state in _UNUSABLE:
             continue
         usable.append((is_leaving(draft, grant.name), not is_replica(report), -int(report.replay_lsn), place, grant))
@@ -58,7 +53,7 @@ def is_leaving(draft: Draft, name: str) -> bool:
 
 def replicas(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]:
     """The candidates that already serve queries. The other candidates may fail to start just like the compute being replaced."""
-    return [grant for grant in candidates(draft, excluded) if is_replica(current_report(draft, grant.name))]
+    return [grant for grant in candidates(draft, excluded) if is_replica(draft.compute(grant.name))]
 
 
 def successors(draft: Draft) -> list[ComputeGrant]:
@@ -116,7 +111,7 @@ def is_primary(report: ComputeReport | None, term: int) -> bool:
 
 def has_primary(draft: Draft) -> bool:
     """Whether the status' primary has just reported that it accepts writes in the status' term."""
-    return is_primary(current_report(draft, draft.stored.primary), draft.stored.term)
+    return is_primary(draft.compute(draft.stored.primary), draft.stored.term)
 
 
 def has_ended(draft: Draft, name: str) -> bool:
@@ -128,7 +123,7 @@ def has_ended(draft: Draft, name: str) -> bool:
     member = draft.observed.members.get(name)
     if member is not None and member.sighted and not member.running:
         return True
-    report = current_report(draft, name)
+    report = draft.compute(name)
     return report is not None and report.role is not ComputeRole.PRIMARY
 
 
@@ -193,10 +188,9 @@ def next_compute(draft: Draft) -> ComputeGrant:
 
     The name of a writer whose end is unproven is not reused: the new compute's report would be mistaken for that proof.
     """
-    stored = draft.stored
     taken = set(draft.whole.members)
     # During a restore, two states choose from the same names.
-    outer = draft.whole.stored.status if draft.whole.stored else stored
+    outer = draft.whole.status
     for state in (outer, outer.restore.successor if outer.restore else None):
         if state is not None:
             taken |= {*(grant.name for grant in state.computes), *state.unproven}

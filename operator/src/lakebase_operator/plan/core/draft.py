@@ -8,10 +8,10 @@ from enum import Flag, auto
 from typing import Concatenate, ParamSpec, TypeVar
 
 from lakebase_operator.api.cluster import ClusterSpec, Declared
-from lakebase_operator.api.status import ClusterStatus, Grants, RestorePhase, Topic
-from lakebase_operator.plan.core.states import grants_in, own_view, successor_view
+from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, Topic
+from lakebase_operator.plan.core.states import own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
-from lakebase_operator.plan.reports import LastReport, PageServerReport, SafekeeperReport
+from lakebase_operator.plan.reports import ComputeReport, LastReport, PageServerReport, SafekeeperReport
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Site
 
@@ -47,9 +47,12 @@ class Draft:
         self.cluster = cluster
         self.kind = Kind.SUCCESSOR if successor is not None else Kind.MAIN if whole.host is None else Kind.NAMED
         self.whole = whole
-        self.observed = observed = own_view(whole) if successor is None else successor_view(whole, successor)
+        self.observed = own_view(whole) if successor is None else successor_view(whole, successor)
         """The part of `whole` that is about this branch (`states.py`)."""
-        self.stored = observed.stored.status if observed.stored else ClusterStatus()
+        self.lender = whole.status if whole.host is None else whole.host.status
+        """The stored status that grants the safekeepers: that of the lakebase."""
+        self.stored = whole.status if successor is None else ClusterStatus().with_grants(successor)
+        """A successor has only its grants: to the recipes it has no request, sleep, pause or restore of its own."""
         self.status = self.stored
         self.steps: list[Step] = []
         self.steps_of_successor: tuple[Step, ...] = ()
@@ -83,16 +86,15 @@ class Draft:
         return self.observed.name
 
     @property
+    def identity(self) -> Identity:
+        """The UUIDs of this branch's log."""
+        assert self.stored.identity is not None, "recipes run only once the identity is stored"
+        return self.stored.identity
+
+    @property
     def borrows(self) -> bool:
         """Whether this log is on safekeepers that another plan manages: it is that of a branch, or of a successor."""
         return self.kind is not Kind.MAIN
-
-    @property
-    def lender(self) -> ClusterStatus:
-        """The stored status that grants the safekeepers: that of the lakebase."""
-        if self.observed.host is not None:
-            return self.observed.host.status
-        return self.whole.stored.status if self.whole.stored else self.stored
 
     @property
     def needs_preparation(self) -> bool:
@@ -125,6 +127,11 @@ class Draft:
         last = self.observed.safekeepers.get(name)
         return last.now if last else None
 
+    def compute(self, name: str) -> ComputeReport | None:
+        """A compute agent's report from this observation; None if it did not answer."""
+        last = self.observed.computes.get(name)
+        return last.now if last else None
+
     def page_server(self, name: str) -> LastReport[PageServerReport]:
         """A page server's last report, which is empty if it was never asked."""
         return self.observed.page_servers.get(name) or LastReport()
@@ -137,7 +144,7 @@ class Draft:
 
     def grant_state(self, state: Grants) -> None:
         """Grants the log, the shards and the members of another state in place of the present ones."""
-        self.status = self.status.but(**grants_in(state))
+        self.status = self.status.with_grants(state)
         self.granted = True
 
     @_takes_fields_of(ClusterStatus)
@@ -180,10 +187,14 @@ class Draft:
         """Whether this step has succeeded since the last observation."""
         return any(outcome.result is Result.DONE for outcome in self.outcomes_of(step))
 
+    @property
+    def acts(self) -> tuple[Step, ...]:
+        """The steps to take besides the write of the status: none if something was granted."""
+        return () if self.granted else tuple(self.steps)
+
     def finish(self) -> Plan:
-        """Returns the plan: only the status write if something was granted, otherwise all steps and the write."""
-        version = self.observed.stored.version if self.observed.stored else None
-        changed = self.status != self.stored or self.observed.stored is None
-        write = [WriteStatus(version, self.status)] if changed else []
-        steps = write if self.granted else [*self.steps, *write]
-        return Plan(status=self.status, steps=tuple(steps), waiting=tuple(self.waiting), events=tuple(self.events))
+        """Returns the plan of a branch that has a resource: its acts, and the write of its status."""
+        stored = self.whole.stored
+        is_changed = stored is None or self.status != self.stored
+        write = [WriteStatus(stored and stored.version, self.status)] if is_changed else []
+        return Plan(self.status, (*self.acts, *write), tuple(self.waiting), tuple(self.events))

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import TypeVar
 
-from lakebase_operator.api.status import ClusterStatus, Grants
+from lakebase_operator.api.status import Grants
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.model import (
     Applied,
@@ -18,20 +18,11 @@ from lakebase_operator.plan.model import (
     Observed,
     RemoveMember,
     StoreAnswer,
-    Stored,
 )
 from lakebase_operator.resources.site import Role
 
 Value = TypeVar("Value")
 _OF_ONE_STATE = (Role.COMPUTE, Role.PAGE_SERVER)
-
-
-def has_states(observed: Observed) -> bool:
-    """Whether the lakebase may have more than one state: it has a branch list, or is about to get one."""
-    status = observed.stored.status if observed.stored else ClusterStatus()
-    reports = (last.report for last in observed.page_servers.values() if last.report is not None)
-    is_known = status.branch_list_version > 0 or status.restore is not None
-    return observed.host is None and (is_known or any(report.branch_list_version for report in reports))
 
 
 def state_of(observed: Observed, name: str) -> str:
@@ -42,14 +33,16 @@ def state_of(observed: Observed, name: str) -> str:
 
 def own_view(observed: Observed) -> Observed:
     """The view of the state that the status has."""
-    status = observed.stored.status if observed.stored else ClusterStatus()
+    status = observed.status
     identity, description = status.identity, observed.description
     if identity is None:
         return observed
     if status.bootstrap.log_created and description is not None and description.identity != identity:
         # Object storage describes the main branch, and a restore has just made another one main.
         observed = replace(observed, store=StoreAnswer.UNKNOWN, description=None)
-    if not has_states(observed):
+    has_list = any(last.report and last.report.branch_list_version for last in observed.page_servers.values())
+    if observed.host is not None or not (has_list or status.branch_list_version or status.restore):
+        # Only a lakebase that has a branch list, or is about to get one, can have a second state.
         return observed
     named = {grant.name for grant in status.computes}
     named |= {page_server(observed.name, shard.shard) for shard in status.owned_shards}
@@ -76,7 +69,6 @@ def successor_view(observed: Observed, successor: Grants) -> Observed:
         description = None
     return replace(
         _only(observed, lambda name: state_of(observed, name) == branch),
-        stored=Stored(ClusterStatus.model_construct(None, **grants_in(successor)), ""),
         store=StoreAnswer.UNKNOWN if description is None else StoreAnswer.FOUND,
         description=description,
         outcomes=tuple(applied for applied in observed.outcomes if _state_of_step(observed, applied) == branch),
@@ -86,11 +78,6 @@ def successor_view(observed: Observed, successor: Grants) -> Observed:
         lacks_login=False,
         request=None,
     )
-
-
-def grants_in(status: Grants) -> dict[str, object]:
-    """The fields of a status that belong to one state, by name."""
-    return {name: getattr(status, name) for name in Grants.model_fields}
 
 
 def _only(observed: Observed, is_wanted: Callable[[str], bool]) -> Observed:

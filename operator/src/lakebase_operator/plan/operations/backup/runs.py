@@ -16,7 +16,7 @@ from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import current_report, is_primary
+from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
@@ -73,13 +73,13 @@ def keep_backups(draft: Draft, log: Log) -> None:
     stored, declared, now_ms = draft.stored, draft.spec.backup, draft.observed.now_ms
     _remove_jobs(draft)
     requested, keep_hours = _take_up_request(draft)
-    if declared is None or stored.identity is None:
+    if declared is None:
         draft.note(backup=None)
         return
     state = stored.backup
     if state is None or (state.url, state.endpoint) != (declared.to.url, declared.to.endpoint):
         state = BackupStatus(url=declared.to.url, endpoint=declared.to.endpoint, since_ms=now_ms)
-    state = _of_branch(state, stored.identity.branch, now_ms)
+    state = _of_branch(state, draft.identity.branch, now_ms)
     if requested is RequestKind.BACKUP:
         keep_hours = max(keep_hours, state.keep_hours)
         state = state.but(backups=state.backups.but(is_requested=True), keep_hours=keep_hours)
@@ -87,14 +87,14 @@ def keep_backups(draft: Draft, log: Log) -> None:
         state = state.but(proofs=state.proofs.but(is_requested=True))
     if (run := state.backups.running) is not None:
         committed = (run.lsn, run.lsn_ms) if run.lsn_ms else None
-        job = BackupJob(declared, stored.identity.cluster, run.key, run.keep_hours, committed)
+        job = BackupJob(declared, draft.identity.cluster, run.key, run.keep_hours, committed)
         state = _follow_backup(draft, state, run, job)
     if (run := state.proofs.running) is not None:
-        step = ProofJob(declared, stored.identity.cluster, run.key, (run.part, run.parts))
+        step = ProofJob(declared, draft.identity.cluster, run.key, (run.part, run.parts))
         state = _follow_proof(draft, state, run, step)
     state = _begin_due(draft, log, declared, with_times(declared, state))
     if state.last is not None and (key := _lookup_key(state, now_ms)):
-        state = _follow_lookup(draft, state, LookupJob(declared, stored.identity.cluster, key, state.last.number))
+        state = _follow_lookup(draft, state, LookupJob(declared, draft.identity.cluster, key, state.last.number))
     draft.note(backup=state)
 
 
@@ -204,7 +204,7 @@ def _committed(draft: Draft, log: Log) -> tuple[Lsn, bool]:
 
     Also whether no later one can have been acknowledged: safekeepers learn of a commit after its client.
     """
-    report = current_report(draft, draft.stored.primary)
+    report = draft.compute(draft.stored.primary)
     if report is not None and is_primary(report, draft.stored.term):
         return max(report.commit_lsn, log.commit_lsn), True
     sleep = draft.stored.sleep

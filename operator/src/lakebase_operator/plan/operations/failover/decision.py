@@ -16,7 +16,6 @@ from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
     candidates,
     cannot_start,
-    current_report,
     fails_to_start,
     grant_of,
     is_cordoned,
@@ -66,7 +65,7 @@ def decide_writer(draft: Draft, log: Log) -> None:
 def _note_proof(draft: Draft) -> None:
     """Forgets the unproven earlier writers once the primary has a read lease, which it gets only after theirs have expired."""
     stored = draft.stored
-    report = current_report(draft, stored.primary)
+    report = draft.compute(stored.primary)
     if stored.unproven and report is not None and is_primary(report, stored.term) and report.lease_remaining_ms > 0:
         draft.note(unproven=())
 
@@ -123,7 +122,7 @@ def _has_failed(draft: Draft, name: str) -> bool:
 
 def _missing_bytes(draft: Draft, log: Log, name: str, *, is_urgent: bool) -> int:
     """The bytes that a replica has left to replay, if they are too many for a switchover; otherwise 0."""
-    report = current_report(draft, name)
+    report = draft.compute(name)
     behind = log.commit_lsn - report.replay_lsn if report else 0
     keeps_up = report is not None and report.replay_lag_ms <= _REPLAYED_SOON_MS
     return behind if behind > (SWITCHOVER_LAG_MAX_BYTES if keeps_up or is_urgent else _REPLAYED_SOON_BYTES) else 0
@@ -184,7 +183,7 @@ def _detect(draft: Draft, log: Log) -> None:
     if grant is None:
         return
     signals = signals_of(draft, log, grant.name, grant.writer, stored.term)
-    report = current_report(draft, grant.name)
+    report = draft.compute(grant.name)
     has_lost_grant = (
         report is not None
         and report.role is not ComputeRole.PRIMARY

@@ -17,7 +17,6 @@ from lakebase_operator.api.status import (
 from lakebase_operator.plan.branch.endpoints import endpoints_for, read_only_members
 from lakebase_operator.plan.core.computes import (
     cannot_start,
-    current_report,
     has_ended,
     highest_commit_lsn_seen,
     is_lost,
@@ -67,15 +66,15 @@ def _is_gone(draft: Draft, log: Log, failover: FailoverState) -> bool:
 
 def _fence(draft: Draft, log: Log, failover: FailoverState) -> None:
     """Sends the term to all safekeepers. The answers of a majority give the end of the log, before any agent gets the term."""
-    identity, configuration = draft.stored.identity, log.configuration
-    if identity is None or configuration is None:
+    configuration = log.configuration
+    if configuration is None:
         return
     if failover.phase is FailoverPhase.STOPPED:
         _stopped(draft, log, failover)
         known = {answer.member for answer in failover.fenced}
         if draft.granted or {acceptor.member for acceptor in log.acceptors.values()} <= known:
             return
-    report = current_report(draft, failover.target)
+    report = draft.compute(failover.target)
     if is_primary(report, failover.term):
         # The target is primary already, so this status is from a backup. The end of the log was checked when it got the term.
         end_of_log = format_lsn(report.end_of_log or NO_LSN) if report else ""
@@ -90,7 +89,7 @@ def _fence(draft: Draft, log: Log, failover: FailoverState) -> None:
     for member in all_members(configuration):
         acceptor = log.acceptors.get(member.disk)
         if acceptor is not None:
-            draft.do(Fence(acceptor.name, identity, failover.term, failover.writer))
+            draft.do(Fence(acceptor.name, draft.identity, failover.term, failover.writer))
     _demote_predecessors(draft, failover)
 
 
@@ -99,7 +98,7 @@ def _demote_predecessors(draft: Draft, failover: FailoverState) -> None:
     new writer need not wait for their read lease to expire.
     """
     for name in failover.predecessors:
-        if name != failover.target and not has_ended(draft, name) and current_report(draft, name) is not None:
+        if name != failover.target and not has_ended(draft, name) and draft.compute(name) is not None:
             draft.do(Demote(name, failover.term - 1))
 
 
@@ -133,7 +132,7 @@ def fenced_majority(draft: Draft, log: Log, failover: FailoverState) -> tuple[Fe
 def _end_of_log(draft: Draft, log: Log, failover: FailoverState, answers: tuple[FenceAnswer, ...]) -> None:
     """Records the end of the log: the highest (last ballot, flush position) answered. Stops if a reported commit is beyond it."""
     last = max(answers, key=lambda answer: (answer.last_term, answer.last_attempt, parse_lsn(answer.flush_lsn)))
-    report = current_report(draft, failover.target)
+    report = draft.compute(failover.target)
     if last.last_term >= failover.term and (report is None or report.term >= failover.term):
         # The target is already elected and writing, so the answers do not show where the log ended at its election.
         draft.wait(f"waits for {failover.target}, which has its term already", failover.topic)
@@ -184,7 +183,7 @@ def _stopped(draft: Draft, log: Log, failover: FailoverState) -> None:
 def _promote(draft: Draft, failover: FailoverState) -> None:
     """Grants the term to the target. A majority was fenced to this term before this observation began."""
     failover = _with_last_commit(draft, failover)
-    report = current_report(draft, failover.target)
+    report = draft.compute(failover.target)
     if is_primary(report, failover.term):
         _next_phase(draft, failover, FailoverPhase.SWITCH, is_grant=False)
         if draft.has_clients:

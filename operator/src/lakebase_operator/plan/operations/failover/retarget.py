@@ -8,7 +8,6 @@ from lakebase_operator.plan.branch.terms import record
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
     candidates,
-    current_report,
     fails_to_start,
     grant_of,
     is_lost,
@@ -56,7 +55,7 @@ def retarget(draft: Draft, log: Log, failover: FailoverState) -> bool:
 
 def _cases(draft: Draft, log: Log, failover: FailoverState) -> tuple[_Case, ...]:
     target, term = failover.target, failover.term
-    report, refusals = current_report(draft, target), _refusals(draft, failover)
+    report, refusals = draft.compute(target), _refusals(draft, failover)
     signals = signals_of(draft, log, target, failover.writer, term, is_promoting=True)
     logs = [acceptor.log for acceptor in log.acceptors.values()]
     is_term_taken = any(each.term == term and each.writer != failover.writer for each in logs)

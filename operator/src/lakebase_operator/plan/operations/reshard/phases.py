@@ -31,7 +31,6 @@ from lakebase_operator.plan.branch.shards import (
 from lakebase_operator.plan.cluster.branch_list import metadata_server
 from lakebase_operator.plan.cluster.branching import even_shards
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import current_report
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, registered_generations
 from lakebase_operator.plan.model import RemoveMember
@@ -299,7 +298,7 @@ def _needs_parents(draft: Draft, change: ReshardState) -> str:
     """
     stored = draft.stored
     for grant in stored.computes:
-        member, report = draft.observed.members.get(grant.name), current_report(draft, grant.name)
+        member, report = draft.observed.members.get(grant.name), draft.compute(grant.name)
         # A compute that does not run gets the new map with its next start.
         may_read = member is not None and member.running and not member.start_problem
         if may_read and (report is None or report.shard_map_version != stored.shard_map_version):
@@ -344,7 +343,7 @@ def _clear_retired(draft: Draft, log: Log) -> None:
     an old page server may have registered again.
     """
     stored = draft.stored
-    if stored.identity is None or not stored.next_shard:
+    if not stored.next_shard:
         return
     for name, member in sorted(draft.observed.members.items()):
         if member.role is Role.PAGE_SERVER and is_retired(stored, shard_of(name)):
@@ -352,7 +351,7 @@ def _clear_retired(draft: Draft, log: Log) -> None:
     for acceptor in log.acceptors.values():
         for owner in acceptor.log.shards:
             if is_retired(stored, owner.shard):
-                draft.do(ForgetShard(acceptor.name, stored.identity, owner.shard))
+                draft.do(ForgetShard(acceptor.name, draft.identity, owner.shard))
 
 
 def _announce(draft: Draft) -> None:

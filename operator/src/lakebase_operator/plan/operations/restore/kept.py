@@ -2,7 +2,6 @@
 
 from lakebase_operator.api.branch_status import KeptState
 from lakebase_operator.api.quantities import format_lsn
-from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.branch_model import BranchList
 from lakebase_operator.plan.cluster.branch_list import current_list
 from lakebase_operator.plan.core.draft import Draft
@@ -29,8 +28,7 @@ def keep_states(draft: Draft, _log: Log) -> None:
 
 def log_of(draft: Draft, branch: str) -> Log:
     """The log of another state of this lakebase."""
-    cluster = draft.stored.identity.cluster if draft.stored.identity else ""
-    return observe_log(draft.observed, Identity(cluster=cluster, branch=branch), None)
+    return observe_log(draft.observed, draft.identity.but(branch=branch), None)
 
 
 def _follow_list(draft: Draft, found: BranchList) -> None:

@@ -6,7 +6,7 @@ phase `commit` the present state is not touched, so a failure leaves the databas
 
 from lakebase_operator.api.branch_status import KeptState, Reopening, RestoreKind, RestoreRecord
 from lakebase_operator.api.quantities import parse_lsn
-from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, RestoreState, Topic
+from lakebase_operator.api.status import Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.pause import pause_poolers
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
@@ -14,15 +14,14 @@ from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_server, newest_main
 from lakebase_operator.plan.cluster.branching import Impossible, NotYet, even_shards, make
 from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
-from lakebase_operator.plan.cluster.membership import has_lenders_members, lent_safekeepers
+from lakebase_operator.plan.cluster.membership import has_lenders_members
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import fails_to_start, is_primary, next_compute
+from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.core.states import grants_in
 from lakebase_operator.plan.operations.restore.records import are_saved, as_record, keep_records
 from lakebase_operator.plan.operations.restore.reopening import await_clients
-from lakebase_operator.plan.operations.restore.requests import take_up_request
+from lakebase_operator.plan.operations.restore.requests import new_successor, take_up_request
 from lakebase_operator.plan.operations.restore.steps import SetMain
 from lakebase_operator.plan.reports import ComputeReport, ShardRange
 
@@ -58,10 +57,9 @@ def drive_restore(draft: Draft, log: Log) -> None:
             _finish(draft, restore)
 
 
-def has_name_conflict(status: ClusterStatus, successor: Grants) -> bool:
+def has_name_conflict(present: Grants, successor: Grants) -> bool:
     """Whether a page server of the successor would have the name of a present one. Only a lost status lets that happen."""
-    theirs = ClusterStatus.model_construct(None, **grants_in(successor)).owned_shards
-    return bool({shard.shard for shard in theirs} & {shard.shard for shard in status.owned_shards})
+    return bool({it.shard for it in successor.owned_shards} & {it.shard for it in present.owned_shards})
 
 
 def drop_outdated_restore(draft: Draft, log: Log) -> None:
@@ -111,12 +109,8 @@ def _branch(draft: Draft, restore: RestoreState) -> None:
     result = make(draft, step)
     if isinstance(result, Impossible):
         _fail(draft, restore, result.why)
-    elif isinstance(result, ListedBranch) and stored.identity is not None:
-        successor = Grants(
-            identity=Identity(cluster=stored.identity.cluster, branch=restore.branch),
-            safekeepers=lent_safekeepers(draft),
-            computes=(next_compute(draft),),
-        )
+    elif isinstance(result, ListedBranch):
+        successor = new_successor(draft, restore.branch)
         _next_phase(draft, restore, RestorePhase.START, successor=successor, has_subscriptions=result.has_subscriptions)
     else:
         why = result.why if isinstance(result, NotYet) else ""

@@ -3,7 +3,7 @@
 from lakebase_operator.api.branch_status import RestoreAnswer, RestoreKind
 from lakebase_operator.api.moments import format_time, parse_moment
 from lakebase_operator.api.quantities import format_lsn
-from lakebase_operator.api.status import Bootstrap, Grants, Identity, RestorePhase, RestoreState, Topic
+from lakebase_operator.api.status import Bootstrap, Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import shard_of
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import FoundMoment
@@ -25,23 +25,25 @@ KEPT_MAX = 50
 
 def take_up_request(draft: Draft, log: Log) -> None:
     """Answers, begins, refuses or postpones the pending request, if it is about a restore."""
-    request, identity = draft.observed.request, draft.stored.identity
-    if request is None or request.kind not in RESTORE_REQUESTS or identity is None:
+    request = draft.observed.request
+    if request is None or request.kind not in RESTORE_REQUESTS:
         return
     if request.id == draft.stored.last_request:
         _answer_skipped(draft, request)
         return
-    result = _refusal(draft, request, identity) or obstacle(draft, log)
+    result = _refusal(draft, request) or obstacle(draft, log)
     if result is None:
-        result = (
-            _undo(draft, request, identity)
-            if request.kind is RequestKind.UNDO
-            else _restore(draft, log, request, identity)
-        )
+        result = _undo(draft, request) if request.kind is RequestKind.UNDO else _restore(draft, log, request)
     if isinstance(result, Impossible):
         refuse(draft, request, result.why)
     elif isinstance(result, NotYet):
         draft.wait(f"waits for {result.why or 'the page server to find the moment'}", Topic.RESTORE)
+
+
+def new_successor(draft: Draft, branch: str) -> Grants:
+    """The first grants of a state that is to serve: the lakebase's safekeepers, and one compute."""
+    identity = draft.identity.but(branch=branch)
+    return Grants(identity=identity, safekeepers=lent_safekeepers(draft), computes=(next_compute(draft),))
 
 
 def _answer_skipped(draft: Draft, request: Request) -> None:
@@ -57,7 +59,7 @@ def _answer_skipped(draft: Draft, request: Request) -> None:
         refuse(draft, request, why)
 
 
-def _refusal(draft: Draft, request: Request, identity: Identity) -> Impossible | None:
+def _refusal(draft: Draft, request: Request) -> Impossible | None:
     stored = draft.stored
     if request.mistake:
         return Impossible(request.mistake)
@@ -65,7 +67,7 @@ def _refusal(draft: Draft, request: Request, identity: Identity) -> Impossible |
         return Impossible("a branch is not restored in place: make a branch of it at that moment")
     if why := held_by(draft, Work.BEGIN_RESTORE):
         return Impossible(why)
-    if request.from_branch not in ("", identity.branch):
+    if request.from_branch not in ("", draft.identity.branch):
         return Impossible("another restore has taken effect meanwhile: look at the data before you ask again")
     if 0 < request.asked_ms < draft.observed.now_ms - REQUEST_MS_MAX:
         asked, now = format_time(request.asked_ms), format_time(draft.observed.now_ms)
@@ -77,7 +79,7 @@ def _refusal(draft: Draft, request: Request, identity: Identity) -> Impossible |
     return None
 
 
-def _restore(draft: Draft, log: Log, request: Request, identity: Identity) -> Impossible | NotYet | None:
+def _restore(draft: Draft, log: Log, request: Request) -> Impossible | NotYet | None:
     try:
         moment = parse_moment(request.to)
     except ValueError as error:
@@ -86,7 +88,7 @@ def _restore(draft: Draft, log: Log, request: Request, identity: Identity) -> Im
     if not isinstance(found, FoundMoment):
         return found
     if request.kind is RequestKind.PREVIEW:
-        draft.note(last_request=request.id, restore_answer=_preview(request, identity, found))
+        draft.note(last_request=request.id, restore_answer=_preview(draft, request, found))
         return None
     # Page servers are named by their shards' numbers, and those of both states run side by side.
     servers = [name for name, member in draft.whole.members.items() if member.role is Role.PAGE_SERVER]
@@ -95,7 +97,7 @@ def _restore(draft: Draft, log: Log, request: Request, identity: Identity) -> Im
         kind=RestoreKind.RESTORE,
         phase=RestorePhase.BRANCH,
         request=request.id,
-        from_branch=identity.branch,
+        from_branch=draft.identity.branch,
         branch=draft.observed.fresh_ids[0],
         lsn=format_lsn(found.lsn),
         at_ms=time_of(moment, found),
@@ -108,10 +110,10 @@ def _restore(draft: Draft, log: Log, request: Request, identity: Identity) -> Im
     return None
 
 
-def _preview(request: Request, identity: Identity, found: FoundMoment) -> RestoreAnswer:
+def _preview(draft: Draft, request: Request, found: FoundMoment) -> RestoreAnswer:
     return RestoreAnswer(
         request=request.id,
-        branch=identity.branch,
+        branch=draft.identity.branch,
         lsn=format_lsn(found.lsn),
         commit_ms=found.commit_ms,
         newest_lsn=format_lsn(found.newest_lsn),
@@ -120,7 +122,7 @@ def _preview(request: Request, identity: Identity, found: FoundMoment) -> Restor
     )
 
 
-def _undo(draft: Draft, request: Request, identity: Identity) -> Impossible | NotYet | None:
+def _undo(draft: Draft, request: Request) -> Impossible | NotYet | None:
     stored = draft.stored
     state = next((state for state in stored.kept if request.to in ("", state.branch)), None)
     if state is None:
@@ -131,23 +133,16 @@ def _undo(draft: Draft, request: Request, identity: Identity) -> Impossible | No
     leaving = [name for name in draft.whole.members if name not in draft.observed.members]
     if leaving or not state.end_of_log:
         return NotYet("the members of the state that was left to be removed")
-    successor = Grants(
-        identity=Identity(cluster=identity.cluster, branch=state.branch),
-        bootstrap=Bootstrap(log_created=True),
-        term=state.term,
-        fenced_term=state.term,
-        safekeepers=lent_safekeepers(draft),
-        computes=(next_compute(draft),),
-    )
+    successor = new_successor(draft, state.branch).but(bootstrap=Bootstrap(log_created=True))
     restore = RestoreState(
         kind=RestoreKind.UNDO,
         phase=RestorePhase.START,
         request=request.id,
-        from_branch=identity.branch,
+        from_branch=draft.identity.branch,
         branch=state.branch,
         lsn=state.end_of_log,
         at_ms=max(state.left_ms, last_left_ms(stored.restores, state.branch)),
-        successor=successor,
+        successor=successor.but(term=state.term, fenced_term=state.term),
         started_ms=draft.observed.now_ms,
         phase_started_ms=draft.observed.now_ms,
     )

@@ -20,7 +20,6 @@ from lakebase_operator.plan.cluster.membership import is_change_due
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import (
     UNKNOWN_PREDECESSOR,
-    current_report,
     has_primary,
     highest_commit_lsn_seen,
     next_compute,
@@ -169,7 +168,7 @@ def _activities(draft: Draft) -> dict[str, LastReport[ActivityReport]]:
     """The activity of each compute that may have clients: not of a replica that the platform cannot start."""
     unstarted = {name for name, member in draft.observed.members.items() if member.start_problem}
     names = [grant.name for grant in draft.stored.computes]
-    return {name: _activity(draft, name) for name in names if name not in unstarted or current_report(draft, name)}
+    return {name: _activity(draft, name) for name in names if name not in unstarted or draft.compute(name)}
 
 
 def _activity(draft: Draft, name: str) -> LastReport[ActivityReport]:
