@@ -1878,6 +1878,22 @@ spec:
                 items:
                   type: string
                 type: array
+              firstErrors:
+                description: The repeating errors that conditions, `waiting` and `branches` quote.
+                items:
+                  description: The first message of an error that repeats. Later messages differ in positions or times, and each would
+                    cost a write.
+                  properties:
+                    member:
+                      type: string
+                    code:
+                      description: The error code of a failed call; empty for the end of the member's process.
+                      type: string
+                    message:
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
               notInForce:
                 items:
                   type: string

@@ -26,6 +26,9 @@ READY: Object = {"phase": "Ready", "primary": "pr-1-0", "origin": ORIGIN, "obser
 EXPIRED: Object = {
     "phase": "Expired",
     "summary": f"Expired: it expired at {ORIGIN['expires']}",
+    "conditions": [
+        {"type": "Ready", "status": "False", "reason": "Expired", "message": f"it expired at {ORIGIN['expires']}"}
+    ],
     "origin": ORIGIN,
     "observedGeneration": 1,
 }
@@ -103,7 +106,8 @@ def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster
     cluster.add_branch("old", EXPIRED)
     cluster.add_branch("theirs", EXPIRED, cluster="other")
     cluster.add(f"{SHOP}/lakebaseclusters/other", "LakebaseCluster", {}, {})
-    cluster.fate = {"phase": "Refused", "summary": "Refused: the history begins later"}
+    refused = {"type": "Ready", "status": "False", "reason": "Refused", "message": "the history begins later"}
+    cluster.fate = {"phase": "Refused", "summary": f"Refused: {refused['message']}", "conditions": [refused]}
     before = dict(cluster.objects)
     sentences = {
         "--name pr-1": "there is a branch pr-1 already",

@@ -311,7 +311,7 @@ class Moment:
 
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
     """Builds a moment from the stored status alone. now_ms: Unix time, to time a failover's current phase (0: not timed)."""
-    origin, history = status.origin, status.history
+    origin, history, ended = status.origin, status.history, status.reason(status.phase)
     proof = status.backup and status.backup.last_proven
     return Moment(
         name=name,
@@ -330,7 +330,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         changes=tuple(finished(record) for record in status.failovers),
         branches=_tree(name, status.branches),
         origin=origin and Origin(origin.parent, origin.lsn, origin.at, origin.expires, origin.holds_alone),
-        end=(status.summary or status.phase).removeprefix(f"{status.phase}: ") if status.phase in ENDED_PHASES else "",
+        end=(ended.message if ended else status.phase) if status.phase in ENDED_PHASES else "",
         history=history and History(history.begins_ms, history.size_bytes + history.wal_bytes, history.keeps),
         restore=_restoring(status.restore) if status.restore else next(map(_restored, status.restores), None),
         kept=tuple(map(_kept, status.kept)),

@@ -295,9 +295,9 @@ def test_the_status_has_the_api_servers_reason_for_a_volume_that_cannot_grow() -
 def test_the_status_keeps_the_first_error_of_a_member_that_keeps_ending() -> None:
     """For example, the image may lack the engine: the member's log is lost with each of its pods."""
     ending = with_quick_ends(OBSERVED)
-    first = plan(cluster(), ending).status.conditions
+    first = plan(cluster(), ending).status.first_errors
     again = replace(ending.members["demo-2"], exit="exit status 1: others")
-    known = with_status(replace(ending, members={**ending.members, "demo-2": again}), conditions=first)
+    known = with_status(replace(ending, members={**ending.members, "demo-2": again}), first_errors=first)
 
     assert conditions(plan(cluster(), known))["Degraded"].message == (
         "demo-2 ends again and again: exit status 1: no space left on device"

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from lakebase_operator.api.quantities import Lsn, format_lsn
-from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts
+from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, FirstError, MemberCounts
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
@@ -85,18 +85,19 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
     by_type = {condition.type: condition for condition in conditions}
     by_type["Ready"] = _ready(draft, by_type)
     conditions.insert(0, by_type["Ready"])
-    counts = _counts(draft, log)
+    replicas = sum(serves_reads(draft, grant.name) for grant in stored.computes if grant.name != stored.primary)
     draft.note(
         observed_generation=draft.observed.generation,
         accepted_spec=draft.observed.accepted_spec,
         previous_spec=draft.observed.previous_spec,
         refused_generation=draft.observed.refused_generation,
         conditions=tuple(conditions),
-        members=counts,
-        replicas=int(counts.replicas.partition("/")[0]),
+        members=_counts(draft, log, replicas),
+        replicas=replicas,
         phase=_phase(draft, by_type),
         summary=_summary(by_type),
         waiting=tuple(draft.waiting),
+        first_errors=tuple(dict.fromkeys(draft.first_errors)),
         not_in_force=differences,
         volumes=volumes(draft),
         end_of_log=format_lsn(ahead.end_of_log) if ahead else "",
@@ -309,10 +310,10 @@ def _degraded(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
             return Condition.of("Degraded", True, "CannotStart", f"{name}: {member.start_problem}")
         if member.quick_ends >= QUICK_ENDS_MAX:
             # The message includes the exit, because on Kubernetes the log is deleted with each pod.
-            text = f"{name} ends again and again"
-            known = (condition for condition in stored.conditions if condition.message.startswith(text))
-            why = (member.exit or "its log says why")[:_MESSAGE_CHARACTERS]
-            return next(known, Condition.of("Degraded", True, "CannotStart", f"{text}: {why}"))
+            new = FirstError(member=name, code="", message=(member.exit or "its log says why")[:_MESSAGE_CHARACTERS])
+            error = next((it for it in stored.first_errors if (it.member, it.code) == (name, "")), new)
+            draft.first_errors.append(error)
+            return Condition.of("Degraded", True, "CannotStart", f"{name} ends again and again: {error.message}")
     job = draft.observed.jobs.get(IMPORT_JOB)
     if job is not None and job.state is JobState.RUNNING and job.message:
         return Condition.of("Degraded", True, "CannotStart", f"the import: {job.message}")
@@ -581,11 +582,9 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
     return "Asleep" if "Asleep" in conditions and conditions["Asleep"].status == "True" else "Ready"
 
 
-def _counts(draft: Draft, log: Log) -> MemberCounts:
+def _counts(draft: Draft, log: Log, replicas: int) -> MemberCounts:
     stored = draft.stored
     servers = sum(_serves(draft, page_server(draft.name, shard.shard)) for shard in stored.shards)
-    others = [grant.name for grant in stored.computes if grant.name != stored.primary]
-    replicas = sum(serves_reads(draft, name) for name in others)
     return MemberCounts(
         safekeepers=f"{len(log.acceptors)}/{draft.spec.safekeepers.count}",
         page_servers=f"{servers}/{len(stored.shards) or draft.spec.page_servers.first_shards}",

@@ -1,10 +1,10 @@
 """Makes a branch of the status' state in object storage: the part that named branches and restores have in common."""
 
-import re
 from dataclasses import dataclass
 
 from lakebase_operator.api.moments import Moment, Time, format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
+from lakebase_operator.api.status import FirstError
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch_model import (
     BranchList,
@@ -27,8 +27,6 @@ _FINAL = ("before_history", "in_future", "name_taken", "removed", "too_many", "l
 """Error codes of page servers after which asking again is useless."""
 _CLOCKS_DIFFER_MS_MAX = 5_000
 _MESSAGE_CHARACTERS = 400
-_TROUBLE = re.compile(r"\S+, whose last call failed \(.*", re.DOTALL)
-"""Finds a text of `_trouble` in the status."""
 
 
 @dataclass(frozen=True)
@@ -146,20 +144,18 @@ def _refusal(calls: list[Applied]) -> Impossible | None:
 
 
 def _trouble(draft: Draft, calls: list[Applied]) -> NotYet:
-    """Says why calls that are repeated have failed.
-
-    Messages have positions in them, and each new text is a write. So the status keeps its text while the error code stays.
-    """
-    texts = (*draft.stored.waiting, *(entry.problem for entry in draft.stored.branches))
-    known = [found[0] for text in texts if (found := _TROUBLE.search(text))]
+    """Says why calls that are repeated have failed. The status keeps the first message while the error code stays."""
     failed = {
-        f"{getattr(it.step, 'member', '')}, whose last call failed ({it.outcome.word or 'no answer'})": it.outcome.message
+        (getattr(it.step, "member", ""), it.outcome.word or "no answer"): it.outcome.message[:_MESSAGE_CHARACTERS]
         for it in calls
         if it.outcome.result is not Result.DONE
     }
-    same = [text for text in known if not calls or text.startswith(tuple(failed))]
-    new = sorted(f"{start}: {message[:_MESSAGE_CHARACTERS]}" for start, message in failed.items())
-    return NotYet(next(iter((*same, *new)), ""))
+    known = [it for it in draft.stored.first_errors if it.code and (not calls or (it.member, it.code) in failed)]
+    new = [FirstError(member=member, code=code, message=text) for (member, code), text in sorted(failed.items())]
+    if not known and not new:
+        return NotYet()
+    draft.first_errors.append(error := (known or new)[0])
+    return NotYet(f"{error.member}, whose last call failed ({error.code}): {error.message}")
 
 
 def _mistake_in(draft: Draft, log: Log, moment: Moment) -> str:

@@ -8,7 +8,7 @@ from enum import Flag, auto
 from typing import Concatenate, ParamSpec, TypeVar
 
 from lakebase_operator.api.cluster import ClusterSpec, Declared
-from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, Topic
+from lakebase_operator.api.status import ClusterStatus, FirstError, Grants, Identity, RestorePhase, Topic
 from lakebase_operator.plan.core.states import own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport, PageServerReport, SafekeeperReport
@@ -58,6 +58,7 @@ class Draft:
         self.steps_of_successor: tuple[Step, ...] = ()
         self.waiting: list[str] = []
         self.events: list[Event] = []
+        self.first_errors: list[FirstError] = []
         self.granted = False
         self.differences: tuple[str, ...] | None = None
         """What is declared but not in force yet; None if this plan has not compared manifest and members."""
