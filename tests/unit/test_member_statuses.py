@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from control_plane.scenes import look, ready, with_compute
-from lakebase_operator.api.member_status import MemberStatus
+from lakebase_operator.api.members import MemberStatus
 from lakebase_operator.moment import from_observed
 from lakebase_operator.plan.model import Event, Observed
 from lakebase_operator.platform.kubernetes.api import Api

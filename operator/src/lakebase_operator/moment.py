@@ -1,15 +1,15 @@
 """The view model of a lakebase at one moment, from which the terminal output and the web page are drawn.
 
-Pure: built from the stored status and, if available, an observation. Knows nothing about rendering. Only the fields defined here
-are shown; identities, addresses and object storage are left out.
+Pure: built from the stored status and, if available, an observation. Knows nothing about rendering. Only the fields of these
+types are shown; identities, addresses and object storage are left out.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from lakebase_operator.api.backup_status import BackupStatus
-from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, RestoreKind, RestoreRecord
+from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof
+from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     ClusterStatus,
@@ -92,14 +92,9 @@ class Member:
     """Around a restore: `new` or `old` for a member of a state that does not serve. Such a member has no lag and no `end`."""
 
 
-@dataclass(frozen=True)
-class Condition:
+class Condition(StoredCondition):
     """A status condition, with hints for colouring it."""
 
-    type: str
-    status: str
-    reason: str
-    message: str
     is_good: bool
     """The condition has its healthy value."""
     is_alarm: bool
@@ -179,17 +174,6 @@ class BranchRow:
 
 
 @dataclass(frozen=True)
-class Origin:
-    """Where a branch comes from. Times and sizes are texts, as in its status."""
-
-    parent: str
-    lsn: str
-    at: str
-    expires: str
-    holds_alone: str
-
-
-@dataclass(frozen=True)
 class History:
     """How far back branches and restores reach, and what that costs."""
 
@@ -231,32 +215,11 @@ class Kept:
     alone_bytes: int | None
 
 
-@dataclass(frozen=True)
-class Backup:
-    """The last backup. Times are Unix milliseconds."""
+class Backup(LastBackup):
+    """The last backup, and when the next one is due."""
 
-    number: int
-    at_ms: int
-    took_ms: int
-    lsn: str
-    newest_commit: str
-    """The time as the engine wrote it, which a restore accepts; empty if unknown."""
-    bytes: int
-    copied_bytes: int
-    kept: int
     next_ms: int
-    """0 while the next backup is under way."""
-
-
-@dataclass(frozen=True)
-class Proof:
-    """The last proof that succeeded."""
-
-    number: int
-    at_ms: int
-    took_ms: int
-    layers: int
-    relations: int
+    """Unix time in milliseconds; 0 while the next backup is under way."""
 
 
 @dataclass(frozen=True)
@@ -302,7 +265,7 @@ class Moment:
     kept: tuple[Kept, ...] = ()
     """The most recently left state first."""
     backup: Backup | None = None
-    proof: Proof | None = None
+    proof: LastProof | None = None
     backup_notes: tuple[str, ...] = ()
     """The backup and the proof under way, and the warnings of the last ones."""
     borrowed_bytes: int = 0
@@ -311,8 +274,7 @@ class Moment:
 
 def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
     """Builds a moment from the stored status alone. now_ms: Unix time, to time a failover's current phase (0: not timed)."""
-    origin, history, ended = status.origin, status.history, status.reason(status.phase)
-    proof = status.backup and status.backup.last_proven
+    history, ended = status.history, status.reason(status.phase)
     return Moment(
         name=name,
         phase=status.phase,
@@ -329,13 +291,13 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         change=None if status.failover is None else _under_way(status.failover, now_ms),
         changes=tuple(finished(record) for record in status.failovers),
         branches=_tree(name, status.branches),
-        origin=origin and Origin(origin.parent, origin.lsn, origin.at, origin.expires, origin.holds_alone),
+        origin=status.origin,
         end=(ended.message if ended else status.phase) if status.phase in ENDED_PHASES else "",
         history=history and History(history.begins_ms, history.size_bytes + history.wal_bytes, history.keeps),
         restore=_restoring(status.restore) if status.restore else next(map(_restored, status.restores), None),
         kept=tuple(map(_kept, status.kept)),
         backup=status.backup and _backup(status.backup),
-        proof=proof and Proof(proof.number, proof.at_ms, proof.took_ms, proof.layers, proof.relations),
+        proof=status.backup and status.backup.last_proven,
         backup_notes=_backup_notes(status.backup) if status.backup else (),
         borrowed_bytes=status.borrowing.bytes if status.borrowing else 0,
     )
@@ -426,18 +388,7 @@ def _restored(record: RestoreRecord) -> Restore:
 
 
 def _backup(state: BackupStatus) -> Backup | None:
-    last = state.last
-    return last and Backup(
-        number=last.number,
-        at_ms=last.at_ms,
-        took_ms=last.took_ms,
-        lsn=last.lsn,
-        newest_commit=last.newest_commit,
-        bytes=last.bytes,
-        copied_bytes=last.copied_bytes,
-        kept=last.kept,
-        next_ms=0 if state.backups.running else state.backups.next_ms,
-    )
+    return state.last and Backup(**dict(state.last), next_ms=0 if state.backups.running else state.backups.next_ms)
 
 
 def _backup_notes(state: BackupStatus) -> tuple[str, ...]:
@@ -458,7 +409,7 @@ def _condition(condition: StoredCondition) -> Condition:
     is_alarm = condition.type in ALARMS
     # Everything works without io_uring, at a higher CPU cost, and many Kubernetes clusters forbid it.
     is_good = condition.status == ("False" if is_alarm else "True") or condition.type == "IoUring"
-    return Condition(condition.type, condition.status, condition.reason, condition.message, is_good, is_alarm)
+    return Condition(**dict(condition), is_good=is_good, is_alarm=is_alarm)
 
 
 def _sleep_note(condition: StoredCondition) -> str:

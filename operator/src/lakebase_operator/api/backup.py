@@ -3,11 +3,11 @@
 from enum import StrEnum
 from typing import Annotated
 
-from pydantic import AfterValidator, Field, field_validator
+from pydantic import AfterValidator, Field
 
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.object_storage import ObjectStorage, Url
-from lakebase_operator.api.quantities import SELF_MS, DurationMs, parse_duration
+from lakebase_operator.api.quantities import SELF_MS, DurationMs, parse_duration, within
 from lakebase_operator.api.schedule import SCHEDULE_PATTERN, check_schedule
 
 DAY_MS = 86_400_000
@@ -69,7 +69,7 @@ class Backup(Model):
     keep: Keep = Keep(last=24, daily=7, weekly=4, monthly=12)
     prove: Prove = Prove.WEEKLY
     verify: Verify | None = None
-    renew_after: DurationMs | None = Field(
+    renew_after: Annotated[DurationMs, within(_WHOLE_DAYS, DAY_MS, _RENEW_MS_MAX, DAY_MS)] | None = Field(
         default=None,
         json_schema_extra=rules(
             (f"{SELF_MS} >= {DAY_MS} && {SELF_MS} <= {_RENEW_MS_MAX} && {SELF_MS} % {DAY_MS} == 0", _WHOLE_DAYS)
@@ -82,13 +82,6 @@ class Backup(Model):
     """The most MiB that a backup copies each second, on average. Without it: 40 on one machine, where commits use the same disk,
     and no limit on Kubernetes.
     """
-
-    @field_validator("renew_after")
-    @classmethod
-    def _whole_days(cls, value: int | None) -> int | None:
-        if value is not None and (value % DAY_MS or not DAY_MS <= value <= _RENEW_MS_MAX):
-            raise ValueError(_WHOLE_DAYS)
-        return value
 
 
 def parse_keep_hours(text: str) -> int:

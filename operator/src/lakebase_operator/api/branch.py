@@ -2,9 +2,10 @@
 
 from typing import Annotated, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, field_validator
+from pydantic import AfterValidator, BeforeValidator, Field
 
 from lakebase_operator.api.cluster import (
+    PERIOD_MS_MAX,
     REPLICAS_MAX,
     SHARDS_MAX,
     TEXTS_MAX,
@@ -20,13 +21,13 @@ from lakebase_operator.api.container import Resources
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
-from lakebase_operator.api.quantities import SELF_MS, DurationMs
+from lakebase_operator.api.quantities import SELF_MS, DurationMs, within
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name
 
 BRANCHES_MAX = 200
 """Most branches of one lakebase. A safekeeper's status lists all logs, and the operator reads at most 1 MiB of it."""
-_EXPIRES_MS_MAX = 3650 * 86_400_000
+_EXPIRES_ADVICE = "write 1s to 3650d, or leave it out for never"
 
 FIXED = ("cluster", "parent", "at", "id")
 """The fields of `spec` that say which data the branch has. They cannot change."""
@@ -85,11 +86,8 @@ class BranchSpec(Model):
         default="", json_schema_extra={"pattern": f"^({MOMENT_PATTERN})?$", "maxLength": 40}
     )
     """A time with its zone, as in `2026-12-22T08:00:00Z`, or a position in WAL, as in `0/3A2F118`. Empty: now."""
-    expires_after: DurationMs | None = Field(
-        default=None,
-        json_schema_extra=rules(
-            (f"{SELF_MS} >= 1000 && {SELF_MS} <= {_EXPIRES_MS_MAX}", "write 1s to 3650d, or leave it out for never")
-        ),
+    expires_after: Annotated[DurationMs, within(_EXPIRES_ADVICE, 1000, PERIOD_MS_MAX)] | None = Field(
+        default=None, json_schema_extra=rules((f"{SELF_MS} >= 1000 && {SELF_MS} <= {PERIOD_MS_MAX}", _EXPIRES_ADVICE))
     )
     """The branch's data and members are removed this long after it was declared. It can change until then. Unset: never."""
     on_create_sql: tuple[str, ...] = Field(
@@ -102,13 +100,6 @@ class BranchSpec(Model):
     compute: BranchCompute = BranchCompute()
     page_servers: BranchPageServers = BranchPageServers()
     services: Services = Services()
-
-    @field_validator("expires_after")
-    @classmethod
-    def _within_limits(cls, value: int | None) -> int | None:
-        if value is not None and not 1000 <= value <= _EXPIRES_MS_MAX:
-            raise ValueError("write 1s to 3650d, or leave it out for never")
-        return value
 
 
 class Branch(Model):

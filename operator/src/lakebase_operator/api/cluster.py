@@ -28,7 +28,7 @@ from lakebase_operator.api.object_storage import Endpoint, ObjectStorage, Secret
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.pooler_hba import check_behind_pooler
-from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in
+from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in, within
 from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, check_against_bootstrap
 from lakebase_operator.api.status import ClusterStatus
 
@@ -44,6 +44,10 @@ TEXTS_MAX = 100
 
 SLEEP_AFTER_MS_MIN = 5000
 _SLEEP_AFTER_ADVICE = "write at least 5s, or leave it out for never"
+_REPLACE_AFTER_ADVICE = "each restart of a node would cost a copy of the log: write at least 1min"
+_DETECTION_ADVICE = "below 500ms every hiccup is a failover, above 10min it is none: write a value between them"
+PERIOD_MS_MAX = 3650 * 86_400_000
+"""The longest history, and the longest life of a kept state or a branch."""
 
 UUID_PATTERN = "[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}"
 RESTORE_FIXED = {"from": "''", "of": "''", "at": "''", "number": "0", "database": "''", "owner": "''"}
@@ -345,7 +349,7 @@ class Compute(Model):
     resources: Resources = Resources()
     cache: Volume = Volume(size=10 << 30)
     """Local disk for pages that were read or written recently. It is deleted with its compute."""
-    sleep_after: DurationMs | None = Field(
+    sleep_after: Annotated[DurationMs, within(_SLEEP_AFTER_ADVICE, SLEEP_AFTER_MS_MIN)] | None = Field(
         default=None, json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE))
     )
     """The computes are removed when the database was unused for this long, such as `10min`. The next connection starts one, and
@@ -355,13 +359,6 @@ class Compute(Model):
         default=(), max_length=TEXTS_MAX
     )
     """Roles whose sessions do not keep the lakebase awake. Their connections still wake it."""
-
-    @field_validator("sleep_after")
-    @classmethod
-    def _long_enough(cls, value: int | None) -> int | None:
-        if value is not None and value < SLEEP_AFTER_MS_MIN:
-            raise ValueError(_SLEEP_AFTER_ADVICE)
-        return value
 
     @field_validator("cache")
     @classmethod
@@ -381,11 +378,8 @@ class Safekeepers(Model):
     not fill up. On Kubernetes the size can grow, but not fall below a size that all volumes have reached. The local platform
     ignores the size.
     """
-    replace_after: DurationMs = Field(
-        default=600_000,
-        json_schema_extra=rules(
-            (f"{SELF_MS} >= 60000", "each restart of a node would cost a copy of the log: write at least 1min")
-        ),
+    replace_after: Annotated[DurationMs, within(f"below 1min {_REPLACE_AFTER_ADVICE}", 60_000)] = Field(
+        default=600_000, json_schema_extra=rules((f"{SELF_MS} >= 60000", _REPLACE_AFTER_ADVICE))
     )
     """A safekeeper that has not answered for this long is replaced. On Kubernetes the replacement needs a node without another
     safekeeper.
@@ -403,13 +397,6 @@ class Safekeepers(Model):
                 else "one must be able to fail"
             )
             raise ValueError(f"{value!r} safekeepers are not supported, {why}: write 3 or 5")
-        return value
-
-    @field_validator("replace_after")
-    @classmethod
-    def _at_least_a_minute(cls, value: int) -> int:
-        if value < 60_000:
-            raise ValueError("below 1min each restart of a node would cost a copy of the log: write at least 1min")
         return value
 
 
@@ -453,15 +440,15 @@ class PageServers(Model):
         return self.shards if self.autoscale is None else self.autoscale.limited(self.shards)
 
 
-_RETENTION_MS_MAX = 3650 * 86_400_000
-_RETENTION_RULE = rules((f"{SELF_MS} >= 1000 && {SELF_MS} <= {_RETENTION_MS_MAX}", "write 1s to 3650d"))
+_Period = Annotated[DurationMs, within("write 1s to 3650d", 1000, PERIOD_MS_MAX)]
+_RETENTION_RULE = rules((f"{SELF_MS} >= 1000 && {SELF_MS} <= {PERIOD_MS_MAX}", "write 1s to 3650d"))
 
 
 class Retention(Model):
     """How far back branches, restores and exports reach, and how long a restore can be undone."""
 
     # The default is the engine's. One in this model would change every page server's file, so a new operator would restart them.
-    history: DurationMs | None = Field(default=None, json_schema_extra=_RETENTION_RULE)
+    history: _Period | None = Field(default=None, json_schema_extra=_RETENTION_RULE)
     """Every moment of this period, such as `7d`, stays readable. `status.history` has its cost. Unset: a day. With `1s`,
     only `historySize` counts.
     """
@@ -469,21 +456,14 @@ class Retention(Model):
     """Every position within this many bytes of recent WAL stays readable, however old it is. Object storage keeps that WAL,
     too.
     """
-    undo_for: DurationMs = Field(default=86_400_000, json_schema_extra=_RETENTION_RULE)
+    undo_for: _Period = Field(default=86_400_000, json_schema_extra=_RETENTION_RULE)
     """How long the state before a restore is kept. A change applies to later restores."""
-
-    @field_validator("history", "undo_for")
-    @classmethod
-    def _within_limits(cls, value: int | None) -> int | None:
-        if value is not None and not 1000 <= value <= _RETENTION_MS_MAX:
-            raise ValueError("write 1s to 3650d")
-        return value
 
 
 class Failover(Model):
     """When the operator replaces a primary that seems to have failed."""
 
-    detection: DurationMs = Field(
+    detection: Annotated[DurationMs, within(_DETECTION_ADVICE, 500, 600_000)] = Field(
         default=1500,
         json_schema_extra=rules(
             (f"{SELF_MS} >= 500", "every hiccup would be a failover: write at least 500ms"),
@@ -491,15 +471,6 @@ class Failover(Model):
         ),
     )
     """How long two independent signals must agree that the primary is gone before a failover begins."""
-
-    @field_validator("detection")
-    @classmethod
-    def _within_limits(cls, value: int) -> int:
-        if not 500 <= value <= 600_000:
-            raise ValueError(
-                "below 500ms every hiccup is a failover, above 10min it is none: write a value between them"
-            )
-        return value
 
 
 class ServiceType(StrEnum):

@@ -7,6 +7,7 @@ Kubernetes accepts only a subset of JSON Schema (a *structural* schema): no refe
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import cast
 
 import yaml
@@ -16,10 +17,8 @@ from pydantic_core import core_schema
 
 from lakebase_operator.api.branch import FIXED, Branch
 from lakebase_operator.api.cluster import CHANGES, LakebaseCluster
-from lakebase_operator.api.compute import Compute
 from lakebase_operator.api.docstrings import field_docstrings
-from lakebase_operator.api.page_server_shard import PageServerShard
-from lakebase_operator.api.safekeeper import Safekeeper
+from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
 from lakebase_operator.api.status import UNSEEN
 from lakebase_operator.naming import API_GROUP, API_VERSION, CLUSTER_PATTERN, MEMBER_ENDS
 
@@ -31,6 +30,7 @@ SIZE_BYTES_MAX = 256 << 10
 
 _HEADER = "# Generated from operator/src/lakebase_operator/api: edit the models there, and run `make generate`.\n"
 _EMPTY: tuple[Json, ...] = (None, "", [], {}, "0Ti", False)
+_SCALE: Schema = {"specReplicasPath": ".spec.compute.replicas", "statusReplicasPath": ".status.replicas"}
 _DROPPED = {"title", "$defs", "discriminator"}
 
 _CONDITIONS: Schema = {
@@ -73,10 +73,13 @@ class Kind:
     plural: str
     short: tuple[str, ...]
     columns: tuple[Column, ...]
-    replicas: tuple[str, str] | None = None
-    """Paths of the declared and the actual number of replicas, for the `scale` subresource."""
     rules: tuple[Json, ...] = ()
     """The API server's rules for the whole object. Only the kinds that users write have some."""
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether users write this kind. It then has conditions, and the `scale` subresource."""
+        return self.model in (LakebaseCluster, Branch)
 
 
 _NAME_RULES: tuple[Json, ...] = (
@@ -143,7 +146,6 @@ KINDS = (
             Column("Reason", ".status.summary", priority=1),
             Column("Age", ".metadata.creationTimestamp", "date"),
         ),
-        replicas=(".spec.compute.replicas", ".status.replicas"),
         rules=(*_NAME_RULES, *cast("list[Json]", CHANGES["x-kubernetes-validations"])),
     ),
     Kind(
@@ -163,7 +165,6 @@ KINDS = (
             Column("Reason", ".status.summary", priority=1),
             Column("Age", ".metadata.creationTimestamp", "date"),
         ),
-        replicas=(".spec.compute.replicas", ".status.replicas"),
         rules=(*_NAME_RULES, *_BRANCH_RULES),
     ),
     Kind(
@@ -203,11 +204,8 @@ KINDS = (
 
 def definitions() -> dict[str, str]:
     """Returns every CustomResourceDefinition as YAML, by the name of its file."""
-    return {f"{kind.plural}.yaml": _HEADER + _yaml(_definition(kind)) for kind in KINDS}
-
-
-def _yaml(document: Schema) -> str:
-    return yaml.dump(document, Dumper=_DumperWithoutAnchors, sort_keys=False, width=130)
+    dump = partial(yaml.dump, Dumper=_DumperWithoutAnchors, sort_keys=False, width=130)
+    return {f"{kind.plural}.yaml": _HEADER + dump(_definition(kind)) for kind in KINDS}
 
 
 class _DumperWithoutAnchors(yaml.SafeDumper):
@@ -227,9 +225,8 @@ def _definition(kind: Kind) -> Schema:
         "storage": True,
         "schema": {"openAPIV3Schema": _root(kind)},
         "additionalPrinterColumns": [_column(column) for column in kind.columns],
+        "subresources": {"status": {}, "scale": _SCALE} if kind.is_declared else {"status": {}},
     }
-    if "status" in kind.model.model_fields:
-        version["subresources"] = _subresources(kind)
     names: Schema = {"kind": name, "listKind": f"{name}List", "plural": kind.plural, "singular": name.lower()}
     names["categories"] = ["lakebases"]
     if kind.short:
@@ -245,14 +242,6 @@ def _definition(kind: Kind) -> Schema:
 def _column(column: Column) -> Schema:
     found: Schema = {"name": column.name, "type": column.kind, "jsonPath": column.path}
     return {**found, "priority": column.priority} if column.priority else found
-
-
-def _subresources(kind: Kind) -> Schema:
-    found: Schema = {"status": {}}
-    if kind.replicas is not None:
-        declared, present = kind.replicas
-        found["scale"] = {"specReplicasPath": declared, "statusReplicasPath": present}
-    return found
 
 
 class _WithDocstrings(GenerateJsonSchema):
@@ -272,19 +261,16 @@ def _root(kind: Kind) -> Schema:
     written = cast("Schema", kind.model.model_json_schema(by_alias=True, schema_generator=_WithDocstrings))
     models = cast("Mapping[str, Schema]", written.get("$defs", {}))
     fields = cast("Mapping[str, Schema]", written["properties"])
-    # The API server has its own schemas for `apiVersion`, `kind` and `metadata`.
-    properties: Schema = {"spec": _structural(fields["spec"], models)}
-    if "status" in fields:
-        status = _without_constraints(_structural(fields["status"], models))
-        if kind.model in (LakebaseCluster, Branch):
-            cast("Schema", status["properties"])["conditions"] = _CONDITIONS
-            status["default"] = dict(UNSEEN)
-        properties["status"] = status
+    status = _without_constraints(_structural(fields["status"], models))
+    if kind.is_declared:
+        cast("Schema", status["properties"])["conditions"] = _CONDITIONS
+        status["default"] = dict(UNSEEN)
     root: Schema = {
         "type": "object",
         "description": _one_line(str(kind.model.__doc__)),
         "required": ["spec"],
-        "properties": properties,
+        # The API server has its own schemas for `apiVersion`, `kind` and `metadata`.
+        "properties": {"spec": _structural(fields["spec"], models), "status": status},
     }
     if kind.rules:
         root["x-kubernetes-validations"] = list(kind.rules)

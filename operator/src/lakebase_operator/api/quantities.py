@@ -9,7 +9,7 @@ from fractions import Fraction
 from functools import lru_cache
 from typing import Annotated, NewType
 
-from pydantic import BeforeValidator, PlainSerializer, ValidationInfo, WithJsonSchema
+from pydantic import AfterValidator, BeforeValidator, PlainSerializer, ValidationInfo, WithJsonSchema
 
 from lakebase_operator.api.model import ACCEPTED, rules
 
@@ -193,6 +193,17 @@ Processors = Annotated[
     ),
 ]
 """Processors, written as `2`, `0.5` or `500m`."""
+
+
+def within(advice: str, least: int, most: float = math.inf, step: int = 1) -> AfterValidator:
+    """Returns a check that refuses, with this advice, a number that is outside the closed range or no multiple of `step`."""
+
+    def check(value: int) -> int:
+        if not least <= value <= most or value % step:
+            raise ValueError(advice)
+        return value
+
+    return AfterValidator(check)
 
 
 def size_in(path: str) -> str:

@@ -4,7 +4,7 @@ Messages avoid times and moving positions, because each change costs a write of 
 `docs/reference/conditions.md` explains each reason.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from lakebase_operator.api.quantities import Lsn, format_lsn
@@ -25,7 +25,7 @@ from lakebase_operator.plan.core.computes import (
     is_replica,
     silent_ms,
 )
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, observe_log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import (
@@ -41,10 +41,12 @@ from lakebase_operator.plan.model import (
 )
 from lakebase_operator.plan.operations.reshard.status import failed_resharding
 from lakebase_operator.plan.operations.sleep.status import available_in_sleep
-from lakebase_operator.plan.reports import CallProblem, StorageTrouble
+from lakebase_operator.plan.reports import CallProblem, MemberReport, StorageTrouble
 
 QUICK_ENDS_MAX = 3
 """A member that crashed at startup this many times in a row is reported as unable to start."""
+_Problems = Iterator[tuple[str, str]]
+"""Reasons and messages for the condition `Degraded`."""
 
 
 @dataclass(frozen=True)
@@ -86,6 +88,9 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
     by_type["Ready"] = _ready(draft, by_type)
     conditions.insert(0, by_type["Ready"])
     replicas = sum(serves_reads(draft, grant.name) for grant in stored.computes if grant.name != stored.primary)
+    if draft.granted and any(entry.problem for entry in draft.status.branches):
+        # A grant ends the plan early, and the branches still quote what the last plan found.
+        draft.first_errors += [error for error in stored.first_errors if error.code]
     draft.note(
         observed_generation=draft.observed.generation,
         accepted_spec=draft.observed.accepted_spec,
@@ -131,7 +136,7 @@ def _available(draft: Draft, log: Log) -> Condition:
         if not _is_writer_heard(log, stored.term):
             return Condition.of("Available", False, "PrimaryUnreachable", f"{stored.primary} does not answer")
     elif not is_primary(report, stored.term):
-        why = f": {report.start_error[:_REASON_CHARACTERS]}" if cannot_start(report) else ""
+        why = f": {report.start_error[:REASON_CHARACTERS]}" if cannot_start(report) else ""
         return Condition.of("Available", False, "PrimaryStarting", f"{stored.primary} is {report.state}{why}")
     elif not report.quorum:
         return Condition.of("Available", False, "NoQuorum", f"{stored.primary} has no majority of safekeepers")
@@ -197,9 +202,6 @@ def _serves(draft: Draft, name: str) -> bool:
     return last.now is not None or last.silent_ms < draft.spec.failover.detection
 
 
-_MESSAGE_CHARACTERS = 300
-_REASON_CHARACTERS = 600
-"""The longer limit for PostgreSQL's errors, which end with advice on what to do."""
 _FAILED_STARTS_MIN = 2
 """Consecutive failed starts before they are reported. One may fail only because the previous process had not ended yet."""
 
@@ -231,7 +233,7 @@ def _object_storage(draft: Draft) -> Condition:
         # Errors of object storage contain times and request numbers. Keep the first message, or every round would write the
         # status.
         return known
-    return Condition.of("ObjectStorage", False, reason, trouble.message[:_MESSAGE_CHARACTERS])
+    return Condition.of("ObjectStorage", False, reason, trouble.message[:MESSAGE_CHARACTERS])
 
 
 def _certificates(draft: Draft) -> Condition:
@@ -240,7 +242,7 @@ def _certificates(draft: Draft) -> Condition:
     if overdue:
         return Condition.of("Certificates", False, "NotRenewed", f"{', '.join(overdue)}: renewal is long overdue")
     if signer is not None and signer.problem:
-        return Condition.of("Certificates", False, "SignerUnusable", signer.problem[:_MESSAGE_CHARACTERS])
+        return Condition.of("Certificates", False, "SignerUnusable", signer.problem[:MESSAGE_CHARACTERS])
     if signer is not None and is_ending(signer, draft.observed.now_ms):
         text = "the authority that spec.certificateAuthority names ends soon, and was not renewed"
         return Condition.of("Certificates", False, "SignerEnds", text)
@@ -263,12 +265,7 @@ def _fencing_armed(draft: Draft, log: Log) -> Condition:
 
 
 def _io_uring(draft: Draft) -> Condition:
-    answers = [
-        *draft.observed.safekeepers.items(),
-        *draft.observed.page_servers.items(),
-        *draft.observed.computes.items(),
-    ]
-    polling = sorted(name for name, last in answers if last.report is not None and last.report.driver == "polling")
+    polling = sorted(name for name, last in _engine_members(draft) if last.report and last.report.driver == "polling")
     if polling:
         why = "io_uring is forbidden, or Linux is older than 5.15: ordinary I/O, which costs more CPU per commit"
         return Condition.of("IoUring", False, "Forbidden", f"{', '.join(polling)}: {why}")
@@ -277,116 +274,94 @@ def _io_uring(draft: Draft) -> Condition:
 
 def _rollout(draft: Draft, differences: tuple[str, ...]) -> Condition:
     if differences and not draft.spec.paused and not draft.observed.copy:
-        text = f"not in force yet: {'; '.join(differences)}"[:_MESSAGE_CHARACTERS]
+        text = f"not in force yet: {'; '.join(differences)}"[:MESSAGE_CHARACTERS]
         return Condition.of("Progressing", True, "Rollout", text)
     return Condition.of("Progressing", False, "Settled")
 
 
 def _degraded(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | None) -> Condition:
-    """Reports the worst problem that a person should know about; the checks are in that order."""
-    stored = draft.stored
-    if draft.observed.copy:
-        return Condition.of("Degraded", True, "RestoredCopy", draft.observed.copy)
-    if stored.failover is not None and stored.failover.phase is FailoverPhase.STOPPED:
-        text = (
-            f"the log ends at {stored.failover.end_of_log}, below the commit {stored.failover.highest_commit_lsn_seen}"
-        )
-        return Condition.of("Degraded", True, "EndOfLogBelowCommit", text)
-    failed_import = given_up(draft)
-    if failed_import is not None:
-        text = (
-            f"{failed_import.message}; there is no database yet: fix the cause, delete this lakebase and apply it again"
-        )
-        return Condition.of("Degraded", True, "ImportFailed", text)
+    worst = next(_problems(draft, log, storage, ahead), None)
+    return Condition.of("Degraded", True, *worst) if worst else Condition.of("Degraded", False, "Well")
+
+
+def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | None) -> _Problems:
+    """Yields the problems that a person should know about, the worst first."""
+    stored, observed, failover = draft.stored, draft.observed, draft.stored.failover
+    if observed.copy:
+        yield "RestoredCopy", observed.copy
+    if failover is not None and failover.phase is FailoverPhase.STOPPED:
+        text = f"the log ends at {failover.end_of_log}, below the commit {failover.highest_commit_lsn_seen}"
+        yield "EndOfLogBelowCommit", text
+    if failed_import := given_up(draft):
+        advice = "there is no database yet: fix the cause, delete this lakebase and apply it again"
+        yield "ImportFailed", f"{failed_import.message}; {advice}"
     if ahead is not None:
         text = (
             f"page servers have pages as of {format_lsn(ahead.applied)}, but the log ends at {format_lsn(ahead.end_of_log)}: "
             "a copy of this lakebase has written to its objects, safekeepers were put back to an old copy, or all of it was "
             "copied while it ran"
         )
-        return Condition.of("Degraded", True, "PagesAheadOfLog", text)
-    for name, member in sorted(draft.observed.members.items()):
+        yield "PagesAheadOfLog", text
+    for name, member in sorted(observed.members.items()):
         if member.start_problem:
-            return Condition.of("Degraded", True, "CannotStart", f"{name}: {member.start_problem}")
+            yield "CannotStart", f"{name}: {member.start_problem}"
         if member.quick_ends >= QUICK_ENDS_MAX:
             # The message includes the exit, because on Kubernetes the log is deleted with each pod.
-            new = FirstError(member=name, code="", message=(member.exit or "its log says why")[:_MESSAGE_CHARACTERS])
+            new = FirstError(member=name, code="", message=(member.exit or "its log says why")[:MESSAGE_CHARACTERS])
             error = next((it for it in stored.first_errors if (it.member, it.code) == (name, "")), new)
             draft.first_errors.append(error)
-            return Condition.of("Degraded", True, "CannotStart", f"{name} ends again and again: {error.message}")
-    job = draft.observed.jobs.get(IMPORT_JOB)
+            yield "CannotStart", f"{name} ends again and again: {error.message}"
+    job = observed.jobs.get(IMPORT_JOB)
     if job is not None and job.state is JobState.RUNNING and job.message:
-        return Condition.of("Degraded", True, "CannotStart", f"the import: {job.message}")
-    if found := _refused(draft):
-        return found
-    for name, last in sorted(draft.observed.computes.items()):
-        report = last.now
-        if report is not None and report.unsupported_record:
-            return Condition.of("Degraded", True, "UnsupportedRecord", f"{name}: {report.unsupported_record}")
-        if report is not None and report.state == "failed":
-            return Condition.of("Degraded", True, "ComputeFailed", f"{name}: {report.last_error}")
-    if found := _failed_statement(draft) or _failed_start(draft):
-        return found
-    order = _sort_order(draft)
-    if order:
-        return Condition.of("Degraded", True, "SortOrderChanged", order)
-    full = sorted(name for name, last in draft.observed.safekeepers.items() if last.now and last.now.disk_full)
-    if full:
-        return Condition.of(
-            "Degraded", True, "DiskFull", f"{', '.join(full)}: make space; appends resume by themselves"
-        )
-    failed = sorted(name for name in draft.observed.safekeepers if has_failed(draft, name))
-    if failed:
+        yield "CannotStart", f"the import: {job.message}"
+    yield from _refused(draft)
+    for name, last in sorted(observed.computes.items()):
+        if last.now is not None and last.now.unsupported_record:
+            yield "UnsupportedRecord", f"{name}: {last.now.unsupported_record}"
+        if last.now is not None and last.now.state == "failed":
+            yield "ComputeFailed", f"{name}: {last.now.last_error}"
+    yield from _failed_statement(draft)
+    yield from _failed_start(draft)
+    yield from _sort_order(draft)
+    if full := sorted(name for name, last in observed.safekeepers.items() if last.now and last.now.disk_full):
+        yield "DiskFull", f"{', '.join(full)}: make space; appends resume by themselves"
+    if failed := sorted(name for name in observed.safekeepers if has_failed(draft, name)):
         text = f"{', '.join(failed)}: a disk operation failed; it is restarted, and replaced if that does not help"
-        return Condition.of("Degraded", True, "DiskFailed", text)
-    wrong = [
-        name
-        for reports in (draft.observed.safekeepers, draft.observed.page_servers, draft.observed.computes)
-        for name, last in sorted(reports.items())
-        if last.problem is CallProblem.TLS
-    ]
-    if wrong:
+        yield "DiskFailed", text
+    if wrong := [name for name, last in _engine_members(draft) if last.problem is CallProblem.TLS]:
         text = f"{', '.join(wrong)}: its certificate is of another cluster, or not valid at present"
-        return Condition.of("Degraded", True, "CertificateRefused", text)
+        yield "CertificateRefused", text
     if storage.status == "False" and storage.reason != "NotAsked":
-        return Condition.of("Degraded", True, "ObjectStorageFails", storage.message)
-    if (
-        stored.bootstrap.log_created
-        and log.configuration is not None
-        and len(log.acceptors) < len(all_members(log.configuration))
-    ):
-        present = {acceptor.member for acceptor in log.acceptors.values()}
-        votes = {member.member for member in all_members(log.configuration)}
-        missing = [_with_node(draft, grant.name) for grant in stored.safekeepers if grant.member in votes - present]
-        text = f"{', '.join(missing)}: missing, so the lakebase survives fewer failures than usual"
-        return Condition.of("Degraded", True, "SafekeeperMissing", text)
+        yield "ObjectStorageFails", storage.message
+    voters = all_members(log.configuration)
+    if stored.bootstrap.log_created and len(log.acceptors) < len(voters):
+        absent = {member.member for member in voters} - {acceptor.member for acceptor in log.acceptors.values()}
+        missing = [_with_node(draft, grant.name) for grant in stored.safekeepers if grant.member in absent]
+        yield "SafekeeperMissing", f"{', '.join(missing)}: missing, so the lakebase survives fewer failures than usual"
     detection = draft.spec.failover.detection
     silent = [_with_node(draft, grant.name) for grant in stored.computes if silent_ms(draft, grant.name) >= detection]
-    if silent and stored.failover is None:
-        return Condition.of("Degraded", True, "AgentUnreachable", f"{', '.join(silent)}: no answer to the operator")
-    behind = _behind(draft)
+    if silent and failover is None:
+        yield "AgentUnreachable", f"{', '.join(silent)}: no answer to the operator"
     # Without declared replicas, a second compute is a spare that is about to be promoted or removed.
-    if behind and draft.spec.compute.replicas:
-        return Condition.of("Degraded", True, "ReplicaBehind", "; ".join(behind))
-    if draft.observed.mistake:
-        return manifest_refused(draft.observed.mistake)
+    if draft.spec.compute.replicas and (behind := "; ".join(_behind(draft))):
+        yield "ReplicaBehind", behind
+    if observed.mistake:
+        yield "ManifestRefused", manifest_refused(observed.mistake).message
     # A set, because all computes refuse the same settings.
-    refused_settings = {
-        text for last in draft.observed.computes.values() if last.report for text in last.report.refused_settings
-    }
-    if refused_settings:
-        text = f"PostgreSQL runs without {'; '.join(sorted(refused_settings))}"
-        return Condition.of("Degraded", True, "SettingsRefused", text[:_MESSAGE_CHARACTERS])
-    if found := failed_resharding(draft):
-        return found
-    small = {name: member.size_refusal for name, member in draft.observed.members.items() if member.stays_small}
-    if small:
+    if refused := {text for last in observed.computes.values() if last.report for text in last.report.refused_settings}:
+        yield "SettingsRefused", f"PostgreSQL runs without {'; '.join(sorted(refused))}"[:MESSAGE_CHARACTERS]
+    if text := failed_resharding(draft):
+        yield "ReshardingFailed", text
+    if small := {name: member.size_refusal for name, member in observed.members.items() if member.stays_small}:
         text = f"{', '.join(sorted(small))}: cannot grow to the declared size; replace one after the other"
         why = next((small[name] for name in sorted(small) if small[name]), "")
-        return Condition.of(
-            "Degraded", True, "VolumeStaysSmall", f"{text}: {why}"[:_MESSAGE_CHARACTERS] if why else text
-        )
-    return Condition.of("Degraded", False, "Well")
+        yield "VolumeStaysSmall", f"{text}: {why}"[:MESSAGE_CHARACTERS] if why else text
+
+
+def _engine_members(draft: Draft) -> Iterator[tuple[str, MemberReport]]:
+    """Yields the last report of each safekeeper, page server and compute."""
+    for reports in (draft.observed.safekeepers, draft.observed.page_servers, draft.observed.computes):
+        yield from sorted(reports.items())
 
 
 def _with_node(draft: Draft, name: str) -> str:
@@ -395,24 +370,21 @@ def _with_node(draft: Draft, name: str) -> str:
     return f"{name} on {member.machine}" if member is not None and member.machine else name
 
 
-def _failed_statement(draft: Draft) -> Condition | None:
-    """Reports a declared SQL statement that PostgreSQL rejects, until the manifest changes; None if there is none."""
-    outcomes = declarations(draft)
+def _failed_statement(draft: Draft) -> _Problems:
+    """Reports a declared SQL statement that PostgreSQL rejects, until the manifest changes."""
+    outcomes, known = declarations(draft), draft.stored.reason("StatementFails")
     if draft.status.bootstrap.declared:
-        return None
+        return
     for outcome in outcomes:
         if outcome.word == STATEMENT_FAILED:
-            text = f"{outcome.message[:_REASON_CHARACTERS]}; correct it in the manifest"
-            return Condition.of("Degraded", True, "StatementFails", text)
+            yield "StatementFails", f"{outcome.message[:REASON_CHARACTERS]}; correct it in the manifest"
     # Without a primary nothing is tried, so the old failure is dropped: its cause, a missing extension say, may be gone.
-    is_tried = has_primary(draft)
-    is_same = draft.stored.observed_generation == draft.observed.generation and not outcomes and is_tried
-    known = (condition for condition in draft.stored.conditions if condition.reason == "StatementFails")
-    return next(known, None) if is_same else None
+    if known and draft.stored.observed_generation == draft.observed.generation and not outcomes and has_primary(draft):
+        yield known.reason, known.message
 
 
-def _failed_start(draft: Draft) -> Condition | None:
-    """Reports PostgreSQL's error if a compute repeatedly fails to start; None otherwise.
+def _failed_start(draft: Draft) -> _Problems:
+    """Reports PostgreSQL's error if a compute repeatedly fails to start.
 
     An outdated compute is left out: it is about to restart with the new settings, which may fix it.
     """
@@ -422,34 +394,31 @@ def _failed_start(draft: Draft) -> Condition | None:
     is_changing = failover is not None and failover.cause is not FailoverCause.BOOTSTRAP
     least = 1 if is_changing else _FAILED_STARTS_MIN
     why = {
-        name: last.now.start_error[:_REASON_CHARACTERS]
+        name: last.now.start_error[:REASON_CHARACTERS]
         for name, last in sorted(draft.observed.computes.items())
         if name not in draft.outdated
         and last.now is not None
         and cannot_start(last.now)
         and (last.now.failed_starts or 0) >= least
     }
-    if not why:
-        return None
     # Several computes fail at different moments. Keep naming the same one, so that the message does not flap.
     known = draft.stored.reason("StartFails")
     if known is not None and known.message in (f"{known.member}: {text}" for text in why.values()):
-        return known
-    name, text = next(iter(why.items()))
-    return Condition.of("Degraded", True, "StartFails", f"{name}: {text}")
+        yield known.reason, known.message
+    yield from (("StartFails", f"{name}: {text}") for name, text in why.items())
 
 
-def _sort_order(draft: Draft) -> str:
-    """Names the databases whose indexes may miss rows because the collation version changed; empty if there are none."""
+def _sort_order(draft: Draft) -> _Problems:
+    """Names the databases whose indexes may miss rows because the collation version changed."""
     found = draft.observed.sorted_otherwise
-    if found is None:
-        known = (condition for condition in draft.stored.conditions if condition.reason == "SortOrderChanged")
-        return next((condition.message for condition in known), "")
-    text = (
-        f"the sort order of text has changed since the indexes of {', '.join(found)} were built, so queries may miss rows: "
-        "in each, REINDEX DATABASE, then ALTER DATABASE … REFRESH COLLATION VERSION"
-    )
-    return text[:_MESSAGE_CHARACTERS] if found else ""
+    if found is None and (known := draft.stored.reason("SortOrderChanged")):
+        yield known.reason, known.message
+    if found:
+        text = (
+            f"the sort order of text has changed since the indexes of {', '.join(found)} were built, so queries may miss rows: "
+            "in each, REINDEX DATABASE, then ALTER DATABASE … REFRESH COLLATION VERSION"
+        )
+        yield "SortOrderChanged", text[:MESSAGE_CHARACTERS]
 
 
 def _pages_ahead(draft: Draft, log: Log) -> _PagesAhead | None:
@@ -470,14 +439,14 @@ def _pages_ahead(draft: Draft, log: Log) -> _PagesAhead | None:
 
 def manifest_refused(mistake: str) -> Condition:
     """The condition that says what to correct in a refused manifest."""
-    return Condition.of("Degraded", True, "ManifestRefused", "; ".join(mistake.splitlines())[:_MESSAGE_CHARACTERS])
+    return Condition.of("Degraded", True, "ManifestRefused", "; ".join(mistake.splitlines())[:MESSAGE_CHARACTERS])
 
 
 _PASSING = (CallProblem.REFUSED, CallProblem.UNREACHABLE, CallProblem.TLS)
 
 
-def _refused(draft: Draft) -> Condition | None:
-    """Reports a step that the platform refused since the last observation, such as a pod above a quota; None if there is none."""
+def _refused(draft: Draft) -> _Problems:
+    """Reports a step that the platform refused since the last observation, such as a pod above a quota."""
     found: list[tuple[str, str]] = []
     for applied in draft.observed.outcomes:
         outcome = applied.outcome
@@ -501,11 +470,8 @@ def _refused(draft: Draft) -> Condition | None:
             found.append((outcome.message, "NameTaken"))
         else:
             found.append((f"{what}: {outcome.message}", "CannotStart"))
-    if not found:
-        return None
     # Steps finish in any order; always choosing the smallest message keeps the condition from flapping.
-    text, reason = min(found)
-    return Condition.of("Degraded", True, reason, text[:_MESSAGE_CHARACTERS])
+    yield from ((reason, text[:MESSAGE_CHARACTERS]) for text, reason in sorted(found))
 
 
 REPLICA_LAG_MS_MAX = 60_000
@@ -514,23 +480,18 @@ REPLICA_LAG_MS_GOOD = 10_000
 """The lag below which the condition clears. The gap to REPLICA_LAG_MS_MAX keeps it from flapping."""
 
 
-def _behind(draft: Draft) -> list[str]:
+def _behind(draft: Draft) -> Iterator[str]:
     """A message for each replica that lags too far, or is not running and reports an error. A normal start is not reported."""
     stored = draft.stored
-    is_known = any(
-        (condition.type, condition.reason) == ("Degraded", "ReplicaBehind") for condition in stored.conditions
-    )
-    lag_ms_max = REPLICA_LAG_MS_GOOD if is_known else REPLICA_LAG_MS_MAX
-    found: list[str] = []
+    lag_ms_max = REPLICA_LAG_MS_GOOD if stored.reason("ReplicaBehind") else REPLICA_LAG_MS_MAX
     for grant in stored.computes:
         report = draft.compute(grant.name)
         if report is None or grant.name == stored.primary or stored.failover is not None:
             continue
         if is_replica(report) and report.replay_lag_ms >= lag_ms_max:
-            found.append(f"{grant.name} replays WAL more slowly than it is written: its reads are old")
+            yield f"{grant.name} replays WAL more slowly than it is written: its reads are old"
         elif not is_replica(report) and report.last_error:
-            found.append(f"{grant.name} is {report.state}: {report.last_error}")
-    return found
+            yield f"{grant.name} is {report.state}: {report.last_error}"
 
 
 def _fenced(draft: Draft, log: Log) -> Condition:

@@ -215,3 +215,6 @@ class ComputeReport:
     """Settings that PostgreSQL rejects and runs without, each with the reason."""
     raised_settings: tuple[str, ...] = ()
     """`name = value` of the settings that are higher than declared because replaying the log requires it."""
+
+
+MemberReport = LastReport[SafekeeperReport] | LastReport[PageServerReport] | LastReport[ComputeReport]

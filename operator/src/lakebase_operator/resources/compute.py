@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 
 from lakebase_operator.api.cluster import ClusterSpec, Declared
-from lakebase_operator.api.compute import Compute, ComputeSpec
 from lakebase_operator.api.engine_config import KEYS
+from lakebase_operator.api.members import Compute, ComputeSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant

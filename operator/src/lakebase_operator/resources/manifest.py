@@ -6,9 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
-from lakebase_operator.api.compute import Compute
-from lakebase_operator.api.page_server_shard import PageServerShard
-from lakebase_operator.api.safekeeper import Safekeeper
+from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
 from lakebase_operator.resources.site import Place, Port, Role
 
 Value = str | int | bool

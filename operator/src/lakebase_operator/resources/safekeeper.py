@@ -1,7 +1,7 @@
 """Renders safekeeper.toml (`docs/reference/configuration.md`)."""
 
+from lakebase_operator.api.members import Safekeeper, SafekeeperSpec
 from lakebase_operator.api.meta import Metadata
-from lakebase_operator.api.safekeeper import Safekeeper, SafekeeperSpec
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.resources.manifest import Manifest, digest, listen, table, tls
 from lakebase_operator.resources.site import Port, Role, Site

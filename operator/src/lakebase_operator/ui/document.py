@@ -4,6 +4,8 @@ import json
 from collections.abc import Mapping
 from dataclasses import asdict
 
+from pydantic import BaseModel
+
 from lakebase_operator.moment import Snapshot, from_observed
 
 
@@ -23,7 +25,8 @@ def document(snapshots: Mapping[str, Snapshot], chosen: str, now_ms: int, leader
             "looked_ms": known[name].observed.now_ms if name else 0,
             "age_ms": max(0, now_ms - known[name].observed.now_ms) if name else 0,
             "lakebase": asdict(from_observed(known[name].observed, known[name].events)) if name else None,
-        }
+        },
+        default=BaseModel.model_dump,
     )
 
 

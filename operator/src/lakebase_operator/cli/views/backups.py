@@ -5,7 +5,7 @@ import json
 from rich.text import Text
 
 from lakebase_operator.api.backup_status import LastBackup, LastProof
-from lakebase_operator.moment import Backup, Moment, Proof
+from lakebase_operator.moment import Moment
 from lakebase_operator.platform.conversation import size_text, time_text
 
 _BUSY = "yellow"
@@ -28,7 +28,7 @@ def backups(moment: Moment) -> list[Text]:
     return [*parts, *(Text(note, _BUSY) for note in moment.backup_notes)]
 
 
-def backup_text(backup: Backup | LastBackup) -> str:
+def backup_text(backup: LastBackup) -> str:
     """Says how far a backup reaches, and what it cost."""
     newest = f"the commit of {backup.newest_commit}" if backup.newest_commit else f"position {backup.lsn}"
     cost = f"{size_text(backup.bytes)}, {size_text(backup.copied_bytes)} copied in {backup.took_ms / 1000:.1f} s"
@@ -40,7 +40,7 @@ def backups_json(listed: list[LastBackup]) -> str:
     return json.dumps([each.model_dump(include=_LISTED, by_alias=True) for each in listed], indent=2)
 
 
-def proof_text(proof: Proof | LastProof) -> str:
+def proof_text(proof: LastProof) -> str:
     """Says what a proof has checked."""
     checked = f"{proof.layers} layers and {proof.relations} relations in {proof.took_ms / 1000:.1f} s"
     return f"backup {proof.number} was proven at {time_text(proof.at_ms)}: {checked}"

@@ -3,9 +3,9 @@
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from lakebase_operator.api.branch_status import BranchState
+from lakebase_operator.api.branch_status import BranchState, Origin
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.moment import BranchRow, History, Kept, Moment, Origin, Restore, from_status
+from lakebase_operator.moment import BranchRow, History, Kept, Moment, Restore, from_status
 from lakebase_operator.platform.conversation import size_text, time_text
 
 _BUSY = "yellow"

@@ -14,7 +14,7 @@ from lakebase_operator.plan.branch.roles import has_pooler_role
 from lakebase_operator.plan.branch.rollout import confined, keep_member
 from lakebase_operator.plan.client_model import DoorReport, Route, SetRoute
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import EnsureMember, PointEndpoints, RemoveMember
@@ -22,8 +22,6 @@ from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.pooler import door, pooler
 from lakebase_operator.resources.site import DOOR_ROLES, Role
-
-_MESSAGE_CHARACTERS = 300
 
 
 def keep_doors(draft: Draft, _log: Log) -> None:
@@ -146,7 +144,7 @@ def _last(draft: Draft, name: str) -> LastReport[DoorReport]:
 def _pooler(draft: Draft) -> Condition:
     names = pooler_names(draft)
     problems = [problem for name in names if (problem := pooler_problem(draft, name))]
-    text = "; ".join(problems)[:_MESSAGE_CHARACTERS]
+    text = "; ".join(problems)[:MESSAGE_CHARACTERS]
     if len(problems) == len(names):
         return Condition.of("Pooler", False, "NoPoolerServes", text)
     return Condition.of("Pooler", True, "SomePoolersServe" if text else "AllPoolersServe", text)

@@ -3,7 +3,7 @@
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import NO_LSN, parse_lsn
 from lakebase_operator.plan.core.computes import has_ended, is_replica
-from lakebase_operator.plan.core.draft import Draft, Kind
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import Endpoints, PointEndpoints
 from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
@@ -66,14 +66,13 @@ def why_no_primary(draft: Draft) -> str:
     for grant in stored.computes:
         member = draft.observed.members.get(grant.name)
         if member is not None and member.start_problem:
-            return f"{grant.name}: {member.start_problem}"[:_WHY_CHARACTERS]
+            return f"{grant.name}: {member.start_problem}"[:MESSAGE_CHARACTERS]
         if refused is not None and refused.member == grant.name:
-            return refused.message[:_WHY_CHARACTERS]
+            return refused.message[:MESSAGE_CHARACTERS]
     degraded = (it.reason for it in stored.conditions if (it.type, it.status) == ("Degraded", "True"))
     return next((f"the lakebase's status reports {reason}" for reason in degraded), "")
 
 
-_WHY_CHARACTERS = 300
 CAUGHT_UP_LAG_MAX_BYTES = 16 << 20
 """A replica within this distance counts as caught up: on a busy log it is always a little behind."""
 

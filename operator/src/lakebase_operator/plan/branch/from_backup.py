@@ -2,11 +2,9 @@
 
 from lakebase_operator.api.backup_status import Borrowing
 from lakebase_operator.plan.cluster.branch_list import metadata_server
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.sizes import PROGRESS_MS
-
-_MESSAGE_CHARACTERS = 600
 
 
 def note_borrowing(draft: Draft, _log: Log) -> None:
@@ -18,7 +16,7 @@ def note_borrowing(draft: Draft, _log: Log) -> None:
     if last is None or last.now is None:
         return
     left = last.now.borrowed_bytes
-    problem = last.now.borrowing_trouble[:_MESSAGE_CHARACTERS] if left else ""
+    problem = last.now.borrowing_trouble[:REASON_CHARACTERS] if left else ""
     # The end restarts the page servers, which must not hold up the first start of PostgreSQL.
     if left is None or (left == 0 and draft.is_unprepared):
         return

@@ -11,7 +11,7 @@ from lakebase_operator.api.roles import DeclaredRole, Ensure, EntryRecord
 from lakebase_operator.api.status import Condition, Identity
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_primary
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.roles_model import (
@@ -27,7 +27,6 @@ from lakebase_operator.resources.manifest import digest
 
 RETRY_MS = (2000, 10_000, 30_000, 60_000, 300_000)
 """The pauses after an entry's failures in a row; the last one repeats. Each attempt costs a write of the status."""
-_PROBLEM_CHARACTERS = 300
 _NAMED_MAX = 5
 """A message names this many entries. The status has the records of all."""
 _POOLER = label(PoolerRole())
@@ -129,12 +128,12 @@ def _note_outcomes(draft: Draft) -> None:
     records = _records(draft)
     for step, outcome in draft.outcomes(DeclareRoles):
         if not isinstance(reply := outcome.answer, RolesReply):
-            draft.wait(f"roles and databases: {outcome.message[:_PROBLEM_CHARACTERS]}")
+            draft.wait(f"roles and databases: {outcome.message[:MESSAGE_CHARACTERS]}")
             continue
         for entry in step.entries:
             name = label(entry)
             before = records.pop(name, EntryRecord(entry=name))
-            problem = reply.problems.get(name, "")[:_PROBLEM_CHARACTERS]
+            problem = reply.problems.get(name, "")[:MESSAGE_CHARACTERS]
             if problem and not before.problem:
                 draft.event("EntryFailed", f"{name}: {problem}", warning=True)
             has_attributes = not problem or isinstance(entry, RotatedRole)

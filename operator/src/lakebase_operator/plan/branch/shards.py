@@ -7,7 +7,12 @@ from lakebase_operator.naming import page_server
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import ObservedMember, PushShardMap
-from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport, PageServerReport, SafekeeperReport
+from lakebase_operator.plan.reports import (
+    CallProblem,
+    LastReport,
+    MemberReport,
+    PageServerReport,
+)
 from lakebase_operator.resources.shard_map import shard_map
 
 ATTACH_MS_MAX = 900_000
@@ -148,7 +153,7 @@ def _is_machine_silent(draft: Draft, member: ObservedMember) -> bool:
     return bool(beside) and all(each is not None and _is_silent(each) for each in beside)
 
 
-def _is_silent(last: LastReport[SafekeeperReport] | LastReport[ComputeReport] | LastReport[PageServerReport]) -> bool:
+def _is_silent(last: MemberReport) -> bool:
     """Whether a member is silent rather than slow: on a busy machine answers miss their observation, but do arrive.
 
     A machine without power refuses no connections, so two failed calls take four seconds. The age of the last report shows it

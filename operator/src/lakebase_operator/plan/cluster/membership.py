@@ -11,6 +11,7 @@ The log of a branch takes the same steps towards the members of the lakebase's l
 """
 
 import re
+from collections.abc import Collection
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.quantities import format_duration
@@ -63,7 +64,11 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
     if joining:
         _join(draft, log, stored.membership, joining[0], lost)
     elif lost and len(present.members) > draft.spec.safekeepers.count:
-        _leave_out(draft, log, present, lost[0])
+        # Fewer safekeepers are declared, so this one gets no replacement.
+        if _is_quorum_without(log, present, lost[0]):
+            draft.grant(membership=_joint(draft, present, [lost[0].member]))
+        else:
+            draft.wait(f"safekeepers: {lost[0].name} is left out when the others are a quorum without it")
     elif lost:
         _begin_replacement(draft, log, stored.membership, lost[0])
     else:
@@ -124,9 +129,8 @@ def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
     elif any(not _is_quorum_without(log, present, grant) for grant in leaving):
         draft.wait(f"safekeepers: {leaving[0].name} is left out when the others are a quorum without it")
     else:
-        staying = [member for member in present.members if all(member.disk != grant.disk for grant in leaving)]
-        new_members = (*staying, *(as_member(draft, grant) for grant in joining))
-        joint = Configuration(generation=present.generation + 1, members=present.members, new_members=new_members)
+        gone = [member.member for member in present.members if any(member.disk == grant.disk for grant in leaving)]
+        joint = _joint(draft, present, gone, *joining)
         draft.grant(membership=joint, safekeepers=(*stored.safekeepers, *joining))
 
 
@@ -143,7 +147,7 @@ def _set_configuration(draft: Draft, log: Log, wanted: Configuration) -> None:
         if acceptor is not None:
             if acceptor.log.configuration.generation < wanted.generation:
                 draft.do(SetMembership(acceptor.name, draft.identity, wanted))
-        elif grant is not None and not _was_member(wanted, member):
+        elif grant is not None and not _is_in(wanted.members, member):
             _create_joining(draft, log, grant, wanted)
 
 
@@ -205,7 +209,8 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
                 "safekeepers: reverting the change waits for more of the new set to answer: they may have finished it"
             )
             return
-        _give_up_joint(draft, joint)
+        _leave_joint(draft, joint, joint.members)
+        draft.event("MembershipGivenUp", "the new safekeeper was lost before it had caught up", warning=True)
         return
     if not log.majority_of(joint, is_set):
         draft.wait("safekeepers: the joint configuration is being set")
@@ -216,24 +221,27 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
         if member.disk not in log.acceptors
         or log.commit_lsn - log.acceptors[member.disk].log.flush_lsn > CATCH_UP_LAG_MAX_BYTES
     }
-    added = {member.member for member in new_members if not _was_member(joint, member)}
+    added = {member.member for member in new_members if not _is_in(joint.members, member)}
     ready = [member for member in new_members if member.member not in behind]
     if added & behind or 2 * len(ready) <= len(new_members):
         draft.wait(f"safekeepers: member {min(behind)} catches up before the old set is left")
         return
-    final = Configuration(generation=joint.generation + 1, members=new_members)
-    remaining = tuple(grant for grant in draft.stored.safekeepers if _is_listed(final, grant))
-    draft.grant(membership=final, safekeepers=remaining)
+    _leave_joint(draft, joint, new_members)
     numbers = ", ".join(str(member.member) for member in new_members)
-    draft.event("MembershipChanged", f"generation {final.generation}: members {numbers}")
+    draft.event("MembershipChanged", f"generation {joint.generation + 1}: members {numbers}")
 
 
-def _give_up_joint(draft: Draft, joint: Configuration) -> None:
-    """Reverts to the old set, because the joining member was lost before it had caught up."""
-    back = Configuration(generation=joint.generation + 1, members=joint.members)
-    remaining = tuple(grant for grant in draft.stored.safekeepers if _is_listed(back, grant))
-    draft.grant(membership=back, safekeepers=remaining)
-    draft.event("MembershipGivenUp", "the new safekeeper was lost before it had caught up", warning=True)
+def _leave_joint(draft: Draft, joint: Configuration, members: tuple[ConfigurationMember, ...]) -> None:
+    """Grants the configuration that has only the new set, or only the old one."""
+    remaining = tuple(grant for grant in draft.stored.safekeepers if _is_in(members, grant))
+    draft.grant(membership=Configuration(generation=joint.generation + 1, members=members), safekeepers=remaining)
+
+
+def _joint(draft: Draft, present: Configuration, leaving: Collection[int], *joining: SafekeeperGrant) -> Configuration:
+    """The joint configuration that leads to a set without the members numbered `leaving`, and with `joining`."""
+    staying = (member for member in present.members if member.member not in leaving)
+    new_members = (*staying, *(as_member(draft, grant) for grant in joining))
+    return Configuration(generation=present.generation + 1, members=present.members, new_members=new_members)
 
 
 def _join(draft: Draft, log: Log, present: Configuration, grant: SafekeeperGrant, lost: list[SafekeeperGrant]) -> None:
@@ -253,10 +261,8 @@ def _join(draft: Draft, log: Log, present: Configuration, grant: SafekeeperGrant
     if leaving is not None and not _is_quorum_without(log, present, leaving):
         draft.wait(f"safekeepers: replacing {leaving.name} waits for the others, which are no quorum without it")
         return
-    members = tuple(member for member in present.members if leaving is None or member.member != leaving.member)
     named = grant.but(disk=report.disk)
-    new_members = (*members, as_member(draft, named))
-    joint = Configuration(generation=present.generation + 1, members=present.members, new_members=new_members)
+    joint = _joint(draft, present, [leaving.member] if leaving else [], named)
     grants = tuple(named if other.name == grant.name else other for other in draft.stored.safekeepers)
     draft.grant(membership=joint, safekeepers=grants)
 
@@ -288,21 +294,6 @@ def _begin_replacement(draft: Draft, log: Log, present: Configuration, lost: Saf
     draft.event("SafekeeperLost", f"{lost.name} {why}: {grant.name} takes its place", warning=True)
 
 
-def _leave_out(draft: Draft, log: Log, present: Configuration, lost: SafekeeperGrant) -> None:
-    """Removes a lost or long-silent member without a replacement, because fewer safekeepers are declared."""
-    if not _is_quorum_without(log, present, lost):
-        draft.wait(f"safekeepers: {lost.name} is left out when the others are a quorum without it")
-        return
-    _shrink(draft, present, lost.member)
-
-
-def _shrink(draft: Draft, present: Configuration, leaving: int) -> None:
-    members = tuple(member for member in present.members if member.member != leaving)
-    draft.grant(
-        membership=Configuration(generation=present.generation + 1, members=present.members, new_members=members)
-    )
-
-
 def _scale(draft: Draft, log: Log, present: Configuration) -> None:
     """Grows or shrinks to the declared count, one member at a time and only while all answer. The highest number leaves first."""
     wanted, count = draft.spec.safekeepers.count, len(present.members)
@@ -314,7 +305,7 @@ def _scale(draft: Draft, log: Log, present: Configuration) -> None:
     if wanted > count:
         draft.grant(safekeepers=(*draft.stored.safekeepers, _next_safekeeper(draft)))
         return
-    _shrink(draft, present, max(member.member for member in present.members))
+    draft.grant(membership=_joint(draft, present, [max(member.member for member in present.members)]))
 
 
 def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> None:
@@ -323,7 +314,7 @@ def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> No
     Nothing downstream checks this step, so a safekeeper whose number or disk is still a member stays, whatever its name.
     """
     granted = {grant.name for grant in draft.stored.safekeepers}
-    members = [*all_members(present), *(all_members(log.configuration) if log.configuration else ())]
+    members = [*all_members(present), *all_members(log.configuration)]
     numbers, disks = {str(member.member) for member in members}, {member.disk for member in members}
     for name, member in sorted(draft.observed.members.items()):
         last = draft.observed.safekeepers.get(name)
@@ -401,7 +392,7 @@ def _is_quorum_without(log: Log, present: Configuration, lost: SafekeeperGrant) 
 def _next_safekeeper(draft: Draft) -> SafekeeperGrant:
     """A new safekeeper, with a name and a number above all that the status and the platform know."""
     stored = draft.stored
-    members = all_members(stored.membership) if stored.membership else ()
+    members = all_members(stored.membership)
     numbers = [grant.member for grant in stored.safekeepers] + [member.member for member in members]
     ordinals = [ordinal_of(member.name) for member in draft.observed.members.values() if member.role is Role.SAFEKEEPER]
     number = max([*numbers, *(ordinal + 1 for ordinal in ordinals)], default=0) + 1
@@ -412,12 +403,8 @@ def _is_listed(configuration: Configuration, grant: SafekeeperGrant) -> bool:
     return _is_in(all_members(configuration), grant)
 
 
-def _is_in(members: tuple[ConfigurationMember, ...], grant: SafekeeperGrant) -> bool:
+def _is_in(members: tuple[ConfigurationMember, ...], grant: SafekeeperGrant | ConfigurationMember) -> bool:
     return any((member.member, member.disk) == (grant.member, grant.disk) for member in members)
-
-
-def _was_member(configuration: Configuration, member: ConfigurationMember) -> bool:
-    return any((other.member, other.disk) == (member.member, member.disk) for other in configuration.members)
 
 
 def _progress(draft: Draft) -> Condition | None:

@@ -15,6 +15,11 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport, PageServer
 from lakebase_operator.resources.manifest import Manifest
 from lakebase_operator.resources.site import Site
 
+MESSAGE_CHARACTERS = 300
+"""Texts from members and platforms are cut to this length, which bounds the size of the status."""
+REASON_CHARACTERS = 600
+"""The longer limit for errors that end with advice on what to do, as PostgreSQL's do."""
+
 _Step = TypeVar("_Step", bound=Step)
 _Fields = ParamSpec("_Fields")
 

@@ -93,7 +93,7 @@ def observe_log(
     ]
     # Between two configurations of one generation the granted one wins: a malicious writer may have forged the other.
     newest = max(configurations, key=lambda found: (found.generation, found == known), default=None)
-    listed = [*(all_members(newest) if newest else ()), *(all_members(known) if known else ())]
+    listed = [*all_members(newest), *all_members(known)]
     members = {(member.member, member.disk) for member in listed}
     return Log(
         newest,
@@ -126,8 +126,10 @@ def _is_trusted(log: LogReport, observed: Observed, answers: Sequence[Acceptor],
     return is_majority(known, have | gone)
 
 
-def all_members(configuration: Configuration) -> tuple[ConfigurationMember, ...]:
+def all_members(configuration: Configuration | None) -> tuple[ConfigurationMember, ...]:
     """The members of the old and the new set, each once."""
+    if configuration is None:
+        return ()
     present = {(member.member, member.disk) for member in configuration.members}
     joining = configuration.new_members or ()
     return configuration.members + tuple(member for member in joining if (member.member, member.disk) not in present)

@@ -2,19 +2,18 @@
 
 from lakebase_operator.api.branch_status import RestoreAnswer
 from lakebase_operator.api.status import Refusal
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.model import RESTORE_REQUESTS, Request, RequestKind
 
 REQUEST_MS_MAX = 300_000
 """An older request is refused: whoever asked has stopped waiting, and does not expect the database to change any more."""
 REFUSED = "RequestRefused"
 """Reason of the event that says why a request was not carried out."""
-_MESSAGE_CHARACTERS = 600
 
 
 def refuse(draft: Draft, request: Request, why: str) -> None:
     """Marks a request as handled without carrying it out, and gives the reason in the status and in an event."""
-    draft.note(last_request=request.id, refusal=Refusal(request=request.id, problem=why[:_MESSAGE_CHARACTERS]))
+    draft.note(last_request=request.id, refusal=Refusal(request=request.id, problem=why[:REASON_CHARACTERS]))
     if request.kind in RESTORE_REQUESTS:
         draft.note(restore_answer=RestoreAnswer(request=request.id, problem=why))
     draft.event(REFUSED, f"{request.kind.value}: {why}", warning=True)

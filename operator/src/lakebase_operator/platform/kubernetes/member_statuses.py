@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 
 from lakebase_operator import naming
-from lakebase_operator.api.member_status import MemberStatus
+from lakebase_operator.api.members import MemberStatus
 from lakebase_operator.moment import Member, from_observed
 from lakebase_operator.plan.model import Event, Observed
 from lakebase_operator.plan.reports import CallProblem

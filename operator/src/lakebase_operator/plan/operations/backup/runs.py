@@ -17,7 +17,7 @@ from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_primary
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.sizes import PROGRESS_MS
@@ -42,13 +42,16 @@ REQUESTED_HOURS = 72
 """Without `keep.last`, the day's next backup would replace a requested one. Even one request a minute stays below the engine's
 5,000 backups.
 """
-_MESSAGE_CHARACTERS = 600
 
 
 class _Report(BaseModel, defer_build=True):
     number: int
     newest_commit: str | None = Field(max_length=40)
     warning: str = ""
+
+    def facts(self) -> dict[str, object]:
+        """The fields that the status takes over under the same names."""
+        return self.model_dump(exclude={"warning"}, exclude_none=True)
 
 
 class _BackupReport(_Report):
@@ -234,22 +237,12 @@ def _follow_backup(draft: Draft, state: BackupStatus, run: Run, step: BackupJob)
         # The run that replaces a failed or interrupted one is kept in its place.
         return state.but(backups=runs, keep_hours=max(state.keep_hours, 0 if runs.running else run.keep_hours))
     if report.warning and (state.last is None or state.last.warning in ("", _vanished_text(state))):
-        draft.event("BackupWarning", report.warning[:_MESSAGE_CHARACTERS], warning=True)
+        draft.event("BackupWarning", report.warning[:REASON_CHARACTERS], warning=True)
     state = _notice_vanished(draft, state, report)
     has_vanished = state.vanished_ms > 0 and runs.ended_ms - state.vanished_ms < VANISHED_WARNING_MS
     warnings = (_vanished_text(state) if has_vanished else "", report.warning)
-    last = LastBackup(
-        number=report.number,
-        at_ms=runs.ended_ms,
-        took_ms=max(0, runs.ended_ms - runs.started_ms),
-        lsn=report.lsn,
-        newest_commit=report.newest_commit or "",
-        bytes=report.bytes,
-        copied_bytes=report.copied_bytes,
-        kept=report.kept,
-        kept_until=report.kept_until or "",
-        warning="; ".join(filter(None, warnings))[:_MESSAGE_CHARACTERS],
-    )
+    last = LastBackup(number=report.number, at_ms=runs.ended_ms, took_ms=max(0, runs.ended_ms - runs.started_ms))
+    last = last.but(**report.facts(), warning="; ".join(filter(None, warnings))[:REASON_CHARACTERS])
     # An event for each backup would be one a minute.
     if state.last is None or before.failures:
         draft.event("BackedUp", f"backup {last.number} reaches to {last.lsn}")
@@ -301,17 +294,8 @@ def _follow_proof(draft: Draft, state: BackupStatus, run: Run, step: ProofJob) -
         state = state.but(backups=state.backups.but(is_requested=True))
     if report is None:
         return state.but(proofs=runs)
-    proof = LastProof(
-        number=report.number,
-        at_ms=runs.ended_ms,
-        took_ms=report.took_ms,
-        newest_commit=report.newest_commit or "",
-        part=run.part,
-        parts=run.parts,
-        relations=report.relations,
-        layers=report.layers,
-        warning=report.warning[:_MESSAGE_CHARACTERS],
-    )
+    proof = LastProof(number=report.number, at_ms=runs.ended_ms, part=run.part, parts=run.parts)
+    proof = proof.but(**report.facts(), warning=report.warning[:REASON_CHARACTERS])
     draft.event(
         "BackupProven", f"backup {proof.number}: {proof.layers} layers and {proof.relations} relations are sound"
     )
@@ -349,7 +333,7 @@ def _follow(
         )
         return _ended(runs.but(timeouts=runs.timeouts + 1), now_ms, problem), None
     if job.state is JobState.RUNNING:
-        progress = (f"waits: {waits}" if waits else job.progress)[:_MESSAGE_CHARACTERS]
+        progress = (f"waits: {waits}" if waits else job.progress)[:REASON_CHARACTERS]
         is_news = progress != run.progress and abs(now_ms - run.progress_ms) >= PROGRESS_MS
         return (runs.but(running=run.but(progress=progress, progress_ms=now_ms)) if is_news else runs), None
     ended_ms = now_ms - job.ended_ms
@@ -366,11 +350,11 @@ def _why_failed(draft: Draft, declared: Backup, job: ObservedJob) -> str:
     lacks_role = to.credentials and not to.service_account_name and draft.spec.object_storage.service_account_name
     if job.name == PROOF_JOB and lacks_role and (job.is_denied or to.url in message):
         advice = ". If the Secret of backup.to has no keys, set backup.to.serviceAccountName, or proofs have no role"
-        return message[: _MESSAGE_CHARACTERS - len(advice)] + advice
+        return message[: REASON_CHARACTERS - len(advice)] + advice
     return message
 
 
 def _ended(runs: Runs, ended_ms: int, problem: str) -> Runs:
-    failures, problem = runs.failures + 1 if problem else 0, problem[:_MESSAGE_CHARACTERS]
+    failures, problem = runs.failures + 1 if problem else 0, problem[:REASON_CHARACTERS]
     runs = runs if problem else runs.but(timeouts=0, evictions=0)
     return runs.but(running=None, ended=runs.ended + 1, ended_ms=ended_ms, failures=failures, problem=problem)

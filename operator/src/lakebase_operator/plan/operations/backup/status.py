@@ -4,14 +4,12 @@ from lakebase_operator.api.backup import Prove
 from lakebase_operator.api.backup_status import BackupStatus, Runs
 from lakebase_operator.api.moments import format_time
 from lakebase_operator.api.status import Condition
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import JobState
 from lakebase_operator.plan.operations.backup.runs import backup_obstacle
 from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
-
-_MESSAGE_CHARACTERS = 600
 
 
 def _conditions(draft: Draft, _log: Log) -> list[Condition]:
@@ -24,7 +22,7 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
     if declared.prove is not Prove.NEVER:
         found["BackupProven"] = _proven(draft, state)
     return [
-        Condition(type=kind, status=str(is_true), reason=reason, message=message[:_MESSAGE_CHARACTERS])
+        Condition(type=kind, status=str(is_true), reason=reason, message=message[:REASON_CHARACTERS])
         for kind, (is_true, reason, message) in found.items()
     ]
 

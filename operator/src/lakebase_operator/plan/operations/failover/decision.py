@@ -53,13 +53,11 @@ def decide_writer(draft: Draft, log: Log) -> None:
     if draft.stored.primary == "":
         _first_writer(draft, log)
         return
-    _detect(draft, log)
-    if not draft.granted:
-        _hand_over(draft, log)
-    if not draft.granted:
-        _take_up_request(draft, log)
-    if not draft.granted:
-        _note_proof(draft)
+    for decide in (_detect, _hand_over, _take_up_request):
+        decide(draft, log)
+        if draft.granted:
+            return
+    _note_proof(draft)
 
 
 def _note_proof(draft: Draft) -> None:

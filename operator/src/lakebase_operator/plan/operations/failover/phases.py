@@ -170,9 +170,7 @@ def _stopped(draft: Draft, log: Log, failover: FailoverState) -> None:
         draft.event("LostCommitsAccepted", "a person gave up the commits behind the end of the log", warning=True)
         return
     missing = [
-        f"member {member.member}"
-        for member in (all_members(log.configuration) if log.configuration else ())
-        if member.disk not in log.acceptors
+        f"member {member.member}" for member in all_members(log.configuration) if member.disk not in log.acceptors
     ]
     draft.wait(
         f"failover: the log ends at {failover.end_of_log}, below the commit {failover.highest_commit_lsn_seen}; "

@@ -31,7 +31,7 @@ from lakebase_operator.plan.branch.shards import (
 from lakebase_operator.plan.cluster.branch_list import metadata_server
 from lakebase_operator.plan.cluster.branching import even_shards
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log, registered_generations
 from lakebase_operator.plan.model import RemoveMember
 from lakebase_operator.plan.operations.reshard.autoscaling import Proposal, propose
@@ -52,8 +52,6 @@ HEIR_LAG_BYTES = 1 << 20
 HEIR_LAG_BYTES_MAX = 16 << 20
 HEIR_PATIENCE_MS = 10_000
 """After this long HEIR_LAG_BYTES_MAX is close enough: under a bulk load, many heirs are never all that close at one moment."""
-
-_MESSAGE_CHARACTERS = 300
 
 
 def note_declared_shards(draft: Draft) -> None:
@@ -188,7 +186,7 @@ def _grant(draft: Draft, proposal: Proposal) -> None:
     )
     draft.grant(resharding=change, splits=proposal.splits)
     text = f"from {change.from_shards} to {change.to_shards} page servers: {proposal.why or 'declared'}"
-    draft.event("ReshardingStarted", text[:_MESSAGE_CHARACTERS])
+    draft.event("ReshardingStarted", text[:MESSAGE_CHARACTERS])
 
 
 # ---- before the switch ----
@@ -259,7 +257,7 @@ def _is_wanted(draft: Draft, change: ReshardState) -> bool:
 
 
 def _failed(draft: Draft, change: ReshardState, problem: str) -> ReshardState:
-    return change.but(problem=problem[:_MESSAGE_CHARACTERS], generation=draft.observed.generation)
+    return change.but(problem=problem[:MESSAGE_CHARACTERS], generation=draft.observed.generation)
 
 
 # ---- after the switch ----
@@ -401,4 +399,4 @@ def _elapsed_ms(draft: Draft, since_ms: int) -> int:
 
 
 def _wait(draft: Draft, change: ReshardState, text: str) -> None:
-    draft.wait(f"page servers {change.from_shards} -> {change.to_shards}: {text}"[:_MESSAGE_CHARACTERS])
+    draft.wait(f"page servers {change.from_shards} -> {change.to_shards}: {text}"[:MESSAGE_CHARACTERS])

@@ -7,13 +7,12 @@ from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.reshard.phases import failure
 
 
-def failed_resharding(draft: Draft) -> Condition | None:
-    """The condition `Degraded` if the last change has failed, and is still wanted."""
+def failed_resharding(draft: Draft) -> str:
+    """Why the last change has failed, if it is still wanted; otherwise empty."""
     failed = failure(draft)
     if failed is None or draft.status.resharding is not None or wanted_count(draft) == len(draft.stored.shards):
-        return None
-    text = f"from {failed.from_shards} to {failed.to_shards} page servers: {failed.problem}"
-    return Condition.of("Degraded", True, "ReshardingFailed", text)
+        return ""
+    return f"from {failed.from_shards} to {failed.to_shards} page servers: {failed.problem}"
 
 
 def _progress(draft: Draft) -> Condition | None:

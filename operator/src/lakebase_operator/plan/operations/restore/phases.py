@@ -17,7 +17,7 @@ from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.cluster.membership import has_lenders_members
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.operations.restore.records import are_saved, as_record, keep_records
 from lakebase_operator.plan.operations.restore.reopening import await_clients
@@ -31,7 +31,6 @@ _ACTIVITY_AGE_MS_MAX = 3_000
 """An older report does not say whether the state that is left has subscriptions."""
 _NEVER_MAIN = ("other_main", "removed", "not_made")
 """Error codes after which the successor cannot become main any more."""
-_MESSAGE_CHARACTERS = 600
 
 
 def drive_restore(draft: Draft, log: Log) -> None:
@@ -209,9 +208,9 @@ def _parting_position(draft: Draft, restore: RestoreState) -> str:
 
 def _fail(draft: Draft, restore: RestoreState, why: str) -> None:
     """Gives the successor up. `kept.py` then removes it if the list says that it has never served, and else fences it again."""
-    _record(draft, as_record(restore, draft.observed.now_ms).but(problem=why[:_MESSAGE_CHARACTERS]))
+    _record(draft, as_record(restore, draft.observed.now_ms).but(problem=why[:REASON_CHARACTERS]))
     draft.grant(restore=None)
-    draft.event(f"{restore.kind.value}Failed", f"{why[:_MESSAGE_CHARACTERS]}; the database is as it was", warning=True)
+    draft.event(f"{restore.kind.value}Failed", f"{why[:REASON_CHARACTERS]}; the database is as it was", warning=True)
 
 
 def _record(draft: Draft, record: RestoreRecord) -> None:

@@ -1,7 +1,7 @@
 """The condition `Asleep`, the pace of sleep, and what sleep changes in the other conditions (`conditions.py`)."""
 
 from lakebase_operator.api.status import Condition
-from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.sleep.activity import Awake
@@ -9,7 +9,6 @@ from lakebase_operator.plan.operations.sleep.phases import why_awake
 
 WAKING_MS_MAX = 10_000
 """A lakebase that has been waking for longer counts as unavailable."""
-_MESSAGE_CHARACTERS = 300
 
 
 def available_in_sleep(draft: Draft) -> Condition | None:
@@ -34,7 +33,7 @@ def _asleep(draft: Draft, log: Log) -> Condition:
         why = Awake("Waking", "a compute is starting")
     elif status.sleep is None:
         why = why_awake(draft, log) or why
-    return Condition.of("Asleep", False, why.reason, why.message[:_MESSAGE_CHARACTERS])
+    return Condition.of("Asleep", False, why.reason, why.message[:MESSAGE_CHARACTERS])
 
 
 SLEEP = Reporter(
