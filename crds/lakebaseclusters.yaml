@@ -1879,7 +1879,7 @@ spec:
                   type: string
                 type: array
               firstErrors:
-                description: The repeating errors that conditions, `waiting` and `branches` quote.
+                description: The repeating errors that `conditions` and `waiting` quote.
                 items:
                   description: The first message of an error that repeats. Later messages differ in positions or times, and each would
                     cost a write.
@@ -2279,6 +2279,18 @@ spec:
                     problem:
                       description: Why the branch is refused, or what it waits for.
                       type: string
+                    failedCall:
+                      description: The error that `problem` quotes, if any.
+                      properties:
+                        member:
+                          type: string
+                        code:
+                          description: The error code of a failed call; empty for the end of the member's process.
+                          type: string
+                        message:
+                          type: string
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array

@@ -33,6 +33,15 @@ class BranchState(StrEnum):
     """Object storage has the branch, and no manifest claims it. It stays until a Branch with `spec.id` takes it up."""
 
 
+class FirstError(OperatorModel):
+    """The first message of an error that repeats. Later messages differ in positions or times, and each would cost a write."""
+
+    member: str
+    code: str
+    """The error code of a failed call; empty for the end of the member's process."""
+    message: str
+
+
 class BranchEntry(OperatorModel):
     """A named branch, as the lakebase and the branch's parent know it."""
 
@@ -57,6 +66,8 @@ class BranchEntry(OperatorModel):
     """Layers that no other branch needs: what removing this branch frees. Absent until they are counted."""
     problem: str = ""
     """Why the branch is refused, or what it waits for."""
+    failed_call: FirstError | None = None
+    """The error that `problem` quotes, if any."""
 
 
 class Origin(OperatorModel):

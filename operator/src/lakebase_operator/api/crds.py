@@ -54,15 +54,10 @@ _CONDITIONS: Schema = {
 """The schema of `metav1.Condition`. The Kubernetes platform adds the times; no decision depends on them."""
 
 
-@dataclass(frozen=True)
-class Column:
-    """A column of `kubectl get`."""
-
-    name: str
-    path: str
-    kind: str = "string"
-    priority: int = 0
-    """1 shows the column only with `-o wide`."""
+def _column(name: str, path: str, kind: str = "string", priority: int = 0) -> Schema:
+    """A column of `kubectl get`. priority: 1 shows it only with `-o wide`."""
+    found: Schema = {"name": name, "type": kind, "jsonPath": path}
+    return {**found, "priority": priority} if priority else found
 
 
 @dataclass(frozen=True)
@@ -72,7 +67,7 @@ class Kind:
     model: type[BaseModel]
     plural: str
     short: tuple[str, ...]
-    columns: tuple[Column, ...]
+    columns: tuple[Schema, ...]
     rules: tuple[Json, ...] = ()
     """The API server's rules for the whole object. Only the kinds that users write have some."""
 
@@ -121,13 +116,13 @@ _BRANCH_RULES: tuple[Json, ...] = (
 
 
 _MEMBER_COLUMNS = (
-    Column("State", ".status.state"),
-    Column("Since", ".status.since", "date"),
-    Column("Node", ".status.node"),
-    Column("Lag", ".status.lag"),
-    Column("Position", ".status.position", priority=1),
-    Column("Age", ".metadata.creationTimestamp", "date"),
-    Column("Why", ".status.message"),
+    _column("State", ".status.state"),
+    _column("Since", ".status.since", "date"),
+    _column("Node", ".status.node"),
+    _column("Lag", ".status.lag"),
+    _column("Position", ".status.position", priority=1),
+    _column("Age", ".metadata.creationTimestamp", "date"),
+    _column("Why", ".status.message"),
 )
 """The columns for the status of every member. The message is last, because it is long."""
 
@@ -137,14 +132,14 @@ KINDS = (
         "lakebaseclusters",
         ("lakebase", "lb"),
         (
-            Column("Phase", ".status.phase"),
-            Column("Primary", ".status.primary"),
-            Column("Replicas", ".status.members.replicas"),
-            Column("Safekeepers", ".status.members.safekeepers"),
-            Column("Page servers", ".status.members.pageServers"),
-            Column("Term", ".status.term", "integer", priority=1),
-            Column("Reason", ".status.summary", priority=1),
-            Column("Age", ".metadata.creationTimestamp", "date"),
+            _column("Phase", ".status.phase"),
+            _column("Primary", ".status.primary"),
+            _column("Replicas", ".status.members.replicas"),
+            _column("Safekeepers", ".status.members.safekeepers"),
+            _column("Page servers", ".status.members.pageServers"),
+            _column("Term", ".status.term", "integer", priority=1),
+            _column("Reason", ".status.summary", priority=1),
+            _column("Age", ".metadata.creationTimestamp", "date"),
         ),
         rules=(*_NAME_RULES, *cast("list[Json]", CHANGES["x-kubernetes-validations"])),
     ),
@@ -153,17 +148,17 @@ KINDS = (
         "branches",
         ("lbb",),
         (
-            Column("Cluster", ".spec.cluster"),
-            Column("Parent", ".status.origin.parent"),
-            Column("At", ".status.origin.at"),
-            Column("Position", ".status.origin.lsn", priority=1),
-            Column("Phase", ".status.phase"),
-            Column("Holds alone", ".status.origin.holdsAlone"),
+            _column("Cluster", ".spec.cluster"),
+            _column("Parent", ".status.origin.parent"),
+            _column("At", ".status.origin.at"),
+            _column("Position", ".status.origin.lsn", priority=1),
+            _column("Phase", ".status.phase"),
+            _column("Holds alone", ".status.origin.holdsAlone"),
             # Not of the kind `date`, which shows a time in the future as `<invalid>`.
-            Column("Expires", ".status.origin.expires"),
-            Column("Primary", ".status.primary", priority=1),
-            Column("Reason", ".status.summary", priority=1),
-            Column("Age", ".metadata.creationTimestamp", "date"),
+            _column("Expires", ".status.origin.expires"),
+            _column("Primary", ".status.primary", priority=1),
+            _column("Reason", ".status.summary", priority=1),
+            _column("Age", ".metadata.creationTimestamp", "date"),
         ),
         rules=(*_NAME_RULES, *_BRANCH_RULES),
     ),
@@ -172,8 +167,8 @@ KINDS = (
         "safekeepers",
         ("sk",),
         (
-            Column("Cluster", ".spec.cluster"),
-            Column("Member", ".spec.member", "integer"),
+            _column("Cluster", ".spec.cluster"),
+            _column("Member", ".spec.member", "integer"),
             *_MEMBER_COLUMNS,
         ),
     ),
@@ -182,9 +177,9 @@ KINDS = (
         "pageservershards",
         ("pss",),
         (
-            Column("Cluster", ".spec.cluster"),
-            Column("Shard", ".spec.shard", "integer"),
-            Column("Generation", ".spec.generation", "integer"),
+            _column("Cluster", ".spec.cluster"),
+            _column("Shard", ".spec.shard", "integer"),
+            _column("Generation", ".spec.generation", "integer"),
             *_MEMBER_COLUMNS,
         ),
     ),
@@ -193,9 +188,9 @@ KINDS = (
         "computes",
         (),
         (
-            Column("Cluster", ".spec.cluster"),
-            Column("Writer", ".spec.writer", priority=1),
-            Column("Role", ".status.role"),
+            _column("Cluster", ".spec.cluster"),
+            _column("Writer", ".spec.writer", priority=1),
+            _column("Role", ".status.role"),
             *_MEMBER_COLUMNS,
         ),
     ),
@@ -224,7 +219,7 @@ def _definition(kind: Kind) -> Schema:
         "served": True,
         "storage": True,
         "schema": {"openAPIV3Schema": _root(kind)},
-        "additionalPrinterColumns": [_column(column) for column in kind.columns],
+        "additionalPrinterColumns": list(kind.columns),
         "subresources": {"status": {}, "scale": _SCALE} if kind.is_declared else {"status": {}},
     }
     names: Schema = {"kind": name, "listKind": f"{name}List", "plural": kind.plural, "singular": name.lower()}
@@ -237,11 +232,6 @@ def _definition(kind: Kind) -> Schema:
         "metadata": {"name": f"{kind.plural}.{API_GROUP}"},
         "spec": {"group": API_GROUP, "names": names, "scope": "Namespaced", "versions": [version]},
     }
-
-
-def _column(column: Column) -> Schema:
-    found: Schema = {"name": column.name, "type": column.kind, "jsonPath": column.path}
-    return {**found, "priority": column.priority} if column.priority else found
 
 
 class _WithDocstrings(GenerateJsonSchema):

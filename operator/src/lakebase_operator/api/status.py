@@ -14,6 +14,7 @@ from pydantic import Field
 from lakebase_operator.api.backup_status import BackupStatus, Borrowing
 from lakebase_operator.api.branch_status import (
     BranchEntry,
+    FirstError,
     History,
     KeptState,
     Origin,
@@ -299,15 +300,6 @@ class Refusal(OperatorModel):
     problem: str
 
 
-class FirstError(OperatorModel):
-    """The first message of an error that repeats. Later messages differ in positions or times, and each would cost a write."""
-
-    member: str
-    code: str
-    """The error code of a failed call; empty for the end of the member's process."""
-    message: str
-
-
 class Topic(StrEnum):
     """What a line of `status.waiting` is about. It is stored before the line's first colon, and the rest is for people only."""
 
@@ -522,7 +514,7 @@ class ClusterStatus(Grants):
     """Number of read replicas that serve queries; for the `scale` subresource."""
     waiting: tuple[str, ...] = ()
     first_errors: tuple[FirstError, ...] = ()
-    """The repeating errors that conditions, `waiting` and `branches` quote."""
+    """The repeating errors that `conditions` and `waiting` quote."""
     not_in_force: tuple[str, ...] | None = None
     """Declared changes that are not in force yet; each line names its member. Empty: all are in force. Absent: the status was
     written by an older operator, which does not track this.

@@ -7,8 +7,9 @@ Messages avoid times and moving positions, because each change costs a write of 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
+from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.quantities import Lsn, format_lsn
-from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, FirstError, MemberCounts
+from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
@@ -88,9 +89,6 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
     by_type["Ready"] = _ready(draft, by_type)
     conditions.insert(0, by_type["Ready"])
     replicas = sum(serves_reads(draft, grant.name) for grant in stored.computes if grant.name != stored.primary)
-    if draft.granted and any(entry.problem for entry in draft.status.branches):
-        # A grant ends the plan early, and the branches still quote what the last plan found.
-        draft.first_errors += [error for error in stored.first_errors if error.code]
     draft.note(
         observed_generation=draft.observed.generation,
         accepted_spec=draft.observed.accepted_spec,
@@ -102,7 +100,7 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
         phase=_phase(draft, by_type),
         summary=_summary(by_type),
         waiting=tuple(draft.waiting),
-        first_errors=tuple(dict.fromkeys(draft.first_errors)),
+        first_errors=tuple(draft.first_errors),
         not_in_force=differences,
         volumes=volumes(draft),
         end_of_log=format_lsn(ahead.end_of_log) if ahead else "",

@@ -7,7 +7,7 @@ from typing import Generic, TypeVar
 
 from lakebase_operator.api.call_problem import CallProblem
 from lakebase_operator.api.quantities import NO_LSN, Lsn
-from lakebase_operator.api.status import Configuration, Identity
+from lakebase_operator.api.status import Configuration, Identity, ShardGrant
 
 Report = TypeVar("Report")
 
@@ -111,6 +111,11 @@ class ShardRange:
     shard: int
     begin: int
     end: int
+
+    @staticmethod
+    def of(grant: ShardGrant) -> "ShardRange":
+        """The shard of a grant, without its owner."""
+        return ShardRange(grant.shard, grant.begin, grant.end)
 
 
 @dataclass(frozen=True)

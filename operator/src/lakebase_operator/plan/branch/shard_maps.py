@@ -134,7 +134,7 @@ def _change(draft: Draft, found: StoredShardMap, joining: tuple[ShardGrant, ...]
 
 def _continues(known: ReshardState, found: StoredShardMap, heirs: tuple[ShardRange, ...]) -> bool:
     """Whether a stored map is a later step of the change that the status has."""
-    granted = {_range(grant) for grant in known.joining}
+    granted = {ShardRange.of(grant) for grant in known.joining}
     is_latest = max((shard.shard for shard in granted), default=-1) + 1 == found.next_shard
     first = min((shard.shard for shard in granted), default=0)
     return known.phase in _BEFORE_THE_SWITCH and is_latest and granted == {it for it in heirs if it.shard >= first}
@@ -159,7 +159,7 @@ def _found_change(draft: Draft, found: StoredShardMap, *, is_given_up: bool) -> 
 def _is_given_up(change: ReshardState, steady: StoredShardMap) -> bool:
     """Whether a change that a steady map has ended left the parents in place."""
     if change.phase in _BEFORE_THE_SWITCH:
-        return not {_range(grant) for grant in change.joining} <= set(steady.serving)
+        return not {ShardRange.of(grant) for grant in change.joining} <= set(steady.serving)
     return change.switched_ms is None
 
 
@@ -179,8 +179,4 @@ def _grants(draft: Draft, log: Log, shards: Iterable[ShardRange]) -> tuple[Shard
 
 def _granted(status: ClusterStatus) -> dict[ShardRange, ShardGrant]:
     joining = status.resharding.joining if status.resharding is not None else ()
-    return {_range(grant): grant for grant in (*status.shards, *joining)}
-
-
-def _range(grant: ShardGrant) -> ShardRange:
-    return ShardRange(grant.shard, grant.begin, grant.end)
+    return {ShardRange.of(grant): grant for grant in (*status.shards, *joining)}

@@ -51,16 +51,12 @@ def reconcile_shards(draft: Draft, log: Log) -> None:
             shards.append(grant.but(disk=member.disk))
         else:
             shards.append(grant)
-    if moved:
-        # Computes do not know the heirs yet, so an heir's new generation does not change their map.
-        is_mapped = any(grant.shard in moved for grant in stored.shards)
-        owned = stored.with_owners(shards)
-        draft.grant(
-            shards=owned.shards, resharding=owned.resharding, shard_map_version=stored.shard_map_version + is_mapped
-        )
-    elif tuple(shards) != stored.owned_shards:
+    if tuple(shards) != stored.owned_shards:
         owned = stored.with_owners(shards)
         draft.note(shards=owned.shards, resharding=owned.resharding)
+    if moved:
+        # Computes do not know the heirs yet, so an heir's new generation does not change their map.
+        draft.grant(shard_map_version=stored.shard_map_version + any(grant.shard in moved for grant in stored.shards))
 
 
 def push_shard_map(draft: Draft, _log: Log) -> None:

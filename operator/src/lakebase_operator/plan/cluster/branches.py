@@ -161,7 +161,7 @@ def _declared_entry(
     if branch.refusal:
         return _ended(entry, BranchState.REFUSED, branch.refusal)
     if listed is not None and listed.is_made:
-        return _as_listed(entry, listed).but(state=BranchState.MADE, problem="")
+        return _made(entry, listed)
     if not branch.parent and not entry.parent_branch:
         entry = entry.but(parent_branch=_state_of_clients(draft))
     # A branch that has begun is made, whatever an older list says.
@@ -173,7 +173,7 @@ def _declared_entry(
         # Until a listed branch is made or removed, no layer of the lakebase is removed.
         return _ended(entry, BranchState.REFUSED, f"its parent {branch.parent} went while it was made: choose another")
     problem = "" if has_parent else f"its parent {branch.parent}: {draft.name} has no such branch, or it has expired"
-    return entry.but(problem=problem)
+    return entry.but(problem=problem, failed_call=None)
 
 
 def _state_of_clients(draft: Draft) -> str:
@@ -194,8 +194,12 @@ def _as_listed(entry: BranchEntry, listed: ListedBranch) -> BranchEntry:
     )
 
 
+def _made(entry: BranchEntry, listed: ListedBranch) -> BranchEntry:
+    return _as_listed(entry, listed).but(state=BranchState.MADE, problem="", failed_call=None)
+
+
 def _ended(entry: BranchEntry, state: BranchState, why: str) -> BranchEntry:
-    return entry.but(state=state, problem=why, alone_bytes=None)
+    return entry.but(state=state, problem=why, failed_call=None, alone_bytes=None)
 
 
 # ---- the parent ----
@@ -243,14 +247,10 @@ def _choose_position(
         return _refused_after_restore(draft, entry)
     result = _host_obstacle(draft, branch, begun_count) or obstacle(draft, log)
     result = result or (None if is_time else _unknown_restores(draft, branch)) or _position(draft, log, branch)
-    match result:
-        case Impossible(why):
-            return _ended(entry, BranchState.REFUSED, why)
-        case NotYet(why):
-            return entry.but(problem=why)
-        case (lsn, at_ms):
-            parent = draft.identity.branch
-            return entry.but(state=BranchState.MAKING, parent_branch=parent, lsn=lsn, at_ms=at_ms, problem="")
+    if isinstance(result, Impossible | NotYet):
+        return _held_up(entry, result)
+    chosen = entry.but(state=BranchState.MAKING, parent_branch=draft.identity.branch, lsn=result[0], at_ms=result[1])
+    return chosen.but(problem="", failed_call=None)
 
 
 def _host_obstacle(draft: Draft, branch: DeclaredBranch, begun_count: int) -> Impossible | NotYet | None:
@@ -299,13 +299,14 @@ def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEnt
         keeps_history=False,
         expires_ms=branch.expires_ms,
     )
-    match make(draft, step):
-        case Impossible(why):
-            return _ended(entry, BranchState.REFUSED, why)
-        case NotYet(why):
-            return entry.but(problem=why)
-        case listed:
-            return _as_listed(entry, listed).but(state=BranchState.MADE, problem="")
+    result = make(draft, step)
+    return _made(entry, result) if isinstance(result, ListedBranch) else _held_up(entry, result)
+
+
+def _held_up(entry: BranchEntry, result: Impossible | NotYet) -> BranchEntry:
+    if isinstance(result, Impossible):
+        return _ended(entry, BranchState.REFUSED, result.why)
+    return entry.but(problem=result.why, failed_call=result.failed_call)
 
 
 def _is_of_left_state(draft: Draft, entry: BranchEntry) -> bool:

@@ -2,9 +2,9 @@
 
 from dataclasses import dataclass
 
+from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.moments import Moment, Time, format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
-from lakebase_operator.api.status import FirstError
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch_model import (
     BranchList,
@@ -43,6 +43,8 @@ class NotYet:
 
     why: str = ""
     """What it waits for, if that is more than the answer to a step."""
+    failed_call: FirstError | None = None
+    """The error that `why` quotes, if any."""
 
 
 def obstacle(draft: Draft, log: Log) -> Impossible | NotYet | None:
@@ -150,12 +152,13 @@ def _trouble(draft: Draft, calls: list[Applied]) -> NotYet:
         for it in calls
         if it.outcome.result is not Result.DONE
     }
-    known = [it for it in draft.stored.first_errors if it.code and (not calls or (it.member, it.code) in failed)]
+    quoted = (*draft.stored.first_errors, *(entry.failed_call for entry in draft.stored.branches))
+    known = [it for it in quoted if it and it.code and (not calls or (it.member, it.code) in failed)]
     new = [FirstError(member=member, code=code, message=text) for (member, code), text in sorted(failed.items())]
     if not known and not new:
         return NotYet()
-    draft.first_errors.append(error := (known or new)[0])
-    return NotYet(f"{error.member}, whose last call failed ({error.code}): {error.message}")
+    error = (known or new)[0]
+    return NotYet(f"{error.member}, whose last call failed ({error.code}): {error.message}", error)
 
 
 def _mistake_in(draft: Draft, log: Log, moment: Moment) -> str:

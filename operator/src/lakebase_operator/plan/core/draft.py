@@ -7,13 +7,13 @@ from collections.abc import Callable
 from enum import Flag, auto
 from typing import Concatenate, ParamSpec, TypeVar
 
-from lakebase_operator.api.cluster import ClusterSpec, Declared
-from lakebase_operator.api.status import ClusterStatus, FirstError, Grants, Identity, RestorePhase, Topic
+from lakebase_operator.api.branch_status import FirstError
+from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, Topic
 from lakebase_operator.plan.core.states import own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport, PageServerReport, SafekeeperReport
 from lakebase_operator.resources.manifest import Manifest
-from lakebase_operator.resources.site import Site
 
 MESSAGE_CHARACTERS = 300
 """Texts from members and platforms are cut to this length, which bounds the size of the status."""
@@ -49,7 +49,8 @@ class Draft:
 
     def __init__(self, cluster: Declared, whole: Observed, successor: Grants | None = None) -> None:
         """Starts with no steps and an unchanged status, for the branch that the status has, or else for its successor."""
-        self.cluster = cluster
+        self.cluster, self.spec = cluster, cluster.spec
+        self.name, self.site = whole.name, whole.site
         self.kind = Kind.SUCCESSOR if successor is not None else Kind.MAIN if whole.host is None else Kind.NAMED
         self.whole = whole
         self.observed = own_view(whole) if successor is None else successor_view(whole, successor)
@@ -75,21 +76,6 @@ class Draft:
         """The log has wrong addresses of its safekeepers (`addresses.py`)."""
         self.wants_pause = False
         """A recipe needs the poolers paused (`pause.py`)."""
-
-    @property
-    def spec(self) -> ClusterSpec:
-        """What the user declared."""
-        return self.cluster.spec
-
-    @property
-    def site(self) -> Site:
-        """The platform's addresses and paths for members."""
-        return self.observed.site
-
-    @property
-    def name(self) -> str:
-        """The cluster's name."""
-        return self.observed.name
 
     @property
     def identity(self) -> Identity:
@@ -173,9 +159,10 @@ class Draft:
         else:
             self.do(EnsureMember(manifest, member.instance, member.revision != manifest.revision, abandons_generation))
 
-    def wait(self, text: str, topic: Topic | None = None) -> None:
+    def wait(self, text: str, topic: Topic | None = None, quoted: FirstError | None = None) -> None:
         """Records what is not done yet and why, for `status.waiting`."""
         self.waiting.append(f"{topic}: {text}" if topic else text)
+        self.first_errors += [quoted] if quoted else []
 
     def event(self, reason: str, message: str, *, warning: bool = False) -> None:
         """Adds an event. Call it together with the status change that keeps later plans from repeating the event."""

@@ -56,10 +56,7 @@ class _Shard:
     name: str
     load: ShardLoad
     layer_bytes: int
-
-    @property
-    def busy_permille(self) -> int:
-        return mean_permille(self.load)
+    busy_permille: int
 
 
 def propose(draft: Draft, limits: Autoscale) -> Proposal:
@@ -77,8 +74,8 @@ def propose(draft: Draft, limits: Autoscale) -> Proposal:
 
 def _measured(draft: Draft, grant: ShardGrant) -> _Shard:
     name = page_server(draft.name, grant.shard)
-    report = draft.page_server(name).report
-    return _Shard(grant, name, draft.observed.loads.get(name, ShardLoad()), report.layer_bytes if report else 0)
+    report, load = draft.page_server(name).report, draft.observed.loads.get(name, ShardLoad())
+    return _Shard(grant, name, load, report.layer_bytes if report else 0, mean_permille(load))
 
 
 def _split(shards: Sequence[_Shard], earlier: Sequence[Split], count_max: int) -> Proposal:

@@ -359,7 +359,7 @@ def _announce(draft: Draft) -> None:
     if change is not None and change.leaving:
         step, leaving = MapStep.GIVE_UP if change.switched_ms is None else MapStep.SWITCH, change.leaving
     elif change is not None and change.phase is not ReshardPhase.BEGIN:
-        step, heirs = MapStep.BEGIN, _ranges(change.joining)
+        step, heirs = MapStep.BEGIN, tuple(map(ShardRange.of, change.joining))
     is_retiring = change is not None and change.phase is ReshardPhase.RETIRE
     for shard in sorted({*(grant.shard for grant in stored.owned_shards), *(() if is_retiring else leaving)}):
         name = page_server(draft.name, shard)
@@ -375,7 +375,7 @@ def _send(draft: Draft, step: MapStep, to: Iterable[ShardGrant], heirs: Sequence
     for grant in to:
         if _report(draft, grant) is not None:
             name = page_server(draft.name, grant.shard)
-            draft.do(ChangeShardMap(name, draft.stored.stored_map_version, step, _ranges(heirs)))
+            draft.do(ChangeShardMap(name, draft.stored.stored_map_version, step, tuple(map(ShardRange.of, heirs))))
 
 
 def _report(draft: Draft, grant: ShardGrant) -> PageServerReport | None:
@@ -386,10 +386,6 @@ def _report(draft: Draft, grant: ShardGrant) -> PageServerReport | None:
 
 def _parents(status: ClusterStatus, heirs: Sequence[ShardGrant]) -> list[ShardGrant]:
     return [it for it in status.shards if any(it.begin < heir.end and heir.begin < it.end for heir in heirs)]
-
-
-def _ranges(grants: Iterable[ShardGrant]) -> tuple[ShardRange, ...]:
-    return tuple(ShardRange(grant.shard, grant.begin, grant.end) for grant in grants)
 
 
 def _elapsed_ms(draft: Draft, since_ms: int) -> int:

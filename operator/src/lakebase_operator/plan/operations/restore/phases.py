@@ -12,7 +12,7 @@ from lakebase_operator.plan.branch.pause import pause_poolers
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_server, newest_main
-from lakebase_operator.plan.cluster.branching import Impossible, NotYet, even_shards, make
+from lakebase_operator.plan.cluster.branching import Impossible, even_shards, make
 from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.cluster.membership import has_lenders_members
 from lakebase_operator.plan.core.admission import Work, held_by
@@ -112,8 +112,8 @@ def _branch(draft: Draft, restore: RestoreState) -> None:
         successor = new_successor(draft, restore.branch)
         _next_phase(draft, restore, RestorePhase.START, successor=successor, has_subscriptions=result.has_subscriptions)
     else:
-        why = result.why if isinstance(result, NotYet) else ""
-        draft.wait(f"waits for {why or 'the page servers to make the new state in object storage'}", Topic.RESTORE)
+        why = result.why or "the page servers to make the new state in object storage"
+        draft.wait(f"waits for {why}", Topic.RESTORE, result.failed_call)
 
 
 def _start(draft: Draft, restore: RestoreState) -> None:

@@ -37,7 +37,7 @@ def take_up_request(draft: Draft, log: Log) -> None:
     if isinstance(result, Impossible):
         refuse(draft, request, result.why)
     elif isinstance(result, NotYet):
-        draft.wait(f"waits for {result.why or 'the page server to find the moment'}", Topic.RESTORE)
+        draft.wait(f"waits for {result.why or 'the page server to find the moment'}", Topic.RESTORE, result.failed_call)
 
 
 def new_successor(draft: Draft, branch: str) -> Grants:
