@@ -496,6 +496,7 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
         start_error=reply.start_error or "",
         unsupported_record=reply.unsupported_record or "",
         followed_settings=None if followed is None else {name: str(value) for name, value in followed.items()},
+        hba_sha256=reply.hba_sha256,
         refused_settings=tuple(f"{name}: {why}" for name, why in sorted(reply.refused_settings.items())),
         raised_settings=tuple(f"{name} = {value}" for name, value in sorted(reply.raised_settings.items())),
     )

@@ -1,11 +1,12 @@
 """The differences between the declared spec and the running members: the status names each one until there is none."""
 
 from dataclasses import replace
+from hashlib import sha256
 
 from control_plane.scenes import cluster, conditions, look, ready, status_of, with_compute, with_status
 from lakebase_operator.api.status import Condition, Volumes
 from lakebase_operator.plan.branch.differences import NOT_COMPARED
-from lakebase_operator.plan.model import Observed, Stored
+from lakebase_operator.plan.model import EnsureMember, Observed, Stored
 from lakebase_operator.plan.planner import plan
 
 LOWERED = {"parameters": {"max_connections": "50"}}
@@ -149,6 +150,23 @@ def test_changed_rules_for_connections_are_in_force_when_their_file_is_there() -
     assert text in (decided.status.not_in_force or ())
     later = replace(observed, stored=Stored(decided.status, "later"))
     assert text in (plan(changed_rules, later).status.not_in_force or ()), "the file is still the old one"
+
+
+def test_changed_rules_for_connections_are_in_force_only_when_postgresql_has_read_them() -> None:
+    """The agent notices a new file within half a second, and a login right after `up` once met the old rules."""
+    world = ready()
+    world.cluster = cluster(postgres={"superuserAccess": True})
+    manifests = [step.manifest for step in plan(world.cluster, look(world)).steps if isinstance(step, EnsureMember)]
+    rules = next(each.files["pg_hba.conf"] for each in manifests if each.name == "demo-1")
+    world.settle()
+
+    def left(digest: str | None) -> tuple[str, ...] | None:
+        observed = with_compute(changed(look(world)), "demo-1", hba_sha256=digest)
+        return plan(world.cluster, observed).status.not_in_force
+
+    assert left(sha256(b"the old rules").hexdigest()) == ("demo-1 is yet to get its changed files",)
+    assert left(sha256(rules.encode()).hexdigest()) == ()
+    assert left(None) == (), "an older agent does not say it"
 
 
 def test_a_primary_of_the_first_release_with_more_than_declared_is_a_difference() -> None:

@@ -12,7 +12,7 @@ use std::{
     },
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak},
     thread,
     time::{Duration, Instant},
 };
@@ -101,6 +101,20 @@ pub struct Postgres {
     child: Child,
     kill_switch: KillSwitch,
     disk: WriteBack,
+    files: Arc<WatchedFiles>,
+}
+
+/// The files that PostgreSQL reads again when they change.
+struct WatchedFiles {
+    paths: Vec<PathBuf>,
+    /// Their stamps when PostgreSQL was last told to read them.
+    loaded: Mutex<Vec<Option<Stamp>>>,
+}
+
+impl WatchedFiles {
+    fn loaded(&self) -> MutexGuard<'_, Vec<Option<Stamp>>> {
+        self.loaded.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Kills PostgreSQL from any thread, at once.
@@ -126,7 +140,7 @@ impl Postgres {
     /// The helper process cannot be started.
     pub fn launch(launch: &Launch, mut on_event: impl FnMut(PostgresEvent) + Send + 'static) -> io::Result<Self> {
         // Read the stamps before PostgreSQL reads the files, so that every later change is noticed.
-        let known = stamps(&launch.watched);
+        let files = Arc::new(WatchedFiles { paths: launch.watched.clone(), loaded: stamps(&launch.watched).into() });
         let (agent_end, init_end) = UnixStream::pair()?;
         let (alive_read, alive_write) = pipe()?;
         let pgdata = launch.pgdata.display().to_string();
@@ -214,14 +228,18 @@ impl Postgres {
             }
         })?;
         if !launch.watched.is_empty() {
-            let (files, pgdata, processes) =
-                (launch.watched.clone(), launch.pgdata.clone(), Arc::downgrade(&kill_switch.0));
+            let (files, pgdata, processes) = (files.clone(), launch.pgdata.clone(), Arc::downgrade(&kill_switch.0));
             // This thread, too, ends when the last `KillSwitch` is dropped.
             thread::Builder::new()
                 .name("postgres-files".into())
-                .spawn(move || reload_when_changed(&files, known, &pgdata, &processes))?;
+                .spawn(move || reload_when_changed(&files, &pgdata, &processes))?;
         }
-        Ok(Self { child, kill_switch, disk })
+        Ok(Self { child, kill_switch, disk, files })
+    }
+
+    /// Whether a watched file has changed, and PostgreSQL has not been told to read it yet.
+    pub fn is_reload_due(&self) -> bool {
+        stamps(&self.files.paths) != *self.files.loaded()
     }
 
     /// Asks PostgreSQL to end its sessions, write a checkpoint and shut down.
@@ -390,18 +408,17 @@ fn stamps(files: &[PathBuf]) -> Vec<Option<Stamp>> {
     files.iter().map(|file| stamp(file).ok().flatten()).collect()
 }
 
-/// Makes PostgreSQL read its configuration again whenever one of the files differs from its `known` stamp. Returns when
-/// PostgreSQL has ended.
-fn reload_when_changed(files: &[PathBuf], mut known: Vec<Option<Stamp>>, pgdata: &Path, processes: &Weak<Processes>) {
+/// Makes PostgreSQL read its configuration again whenever one of the files changes. Returns when PostgreSQL has ended.
+fn reload_when_changed(files: &WatchedFiles, pgdata: &Path, processes: &Weak<Processes>) {
     loop {
         thread::sleep(FILES_INTERVAL);
         let Some(processes) = processes.upgrade() else { return };
-        let seen = stamps(files);
+        let seen = stamps(&files.paths);
         // Before the postmaster has written its state, it may not handle the signal yet (`PostmasterMain`).
-        if seen != known && postmaster_status(pgdata).is_some() {
-            tracing::info!(?files, "configuration has changed: PostgreSQL reads it again");
+        if seen != *files.loaded() && postmaster_status(pgdata).is_some() {
+            tracing::info!(files = ?files.paths, "configuration has changed: PostgreSQL reads it again");
             processes.send_request(RELOAD);
-            known = seen;
+            *files.loaded() = seen;
         }
     }
 }

@@ -115,10 +115,12 @@ pub struct StatusFields {
     pub replica_trouble: Option<String>,
     /// Settings of the present PostgreSQL that are higher than configured.
     pub raised_settings: BTreeMap<String, i32>,
-    /// The reloadable settings that the agent has last taken from its configuration file; `None` before the first time.
+    /// The reloadable settings that PostgreSQL was last told to read; `None` before the first time.
     pub followed_settings: Option<BTreeMap<String, String>>,
     /// Settings that PostgreSQL refuses, each with the reason. PostgreSQL runs without them.
     pub refused_settings: BTreeMap<String, String>,
+    /// The SHA-256 of the `hba_file` that PostgreSQL was last told to read.
+    pub hba_sha256: Option<String>,
     /// The rows that VACUUM keeps for replicas.
     pub kept_rows: HotStandbyFeedback,
     /// Why VACUUM does not keep all rows that replicas need.
@@ -188,6 +190,7 @@ pub struct StatusBody<'a> {
     raised_settings: &'a BTreeMap<String, i32>,
     followed_settings: Option<&'a BTreeMap<String, String>>,
     refused_settings: &'a BTreeMap<String, String>,
+    hba_sha256: Option<&'a str>,
     replica_trouble: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     shard_map: Option<&'a ShardMap>,
@@ -335,6 +338,7 @@ impl Status {
             raised_settings: &fields.raised_settings,
             followed_settings: fields.followed_settings.as_ref(),
             refused_settings: &fields.refused_settings,
+            hba_sha256: fields.hba_sha256.as_deref(),
             replica_trouble: fields.replica_trouble.as_deref(),
             shard_map: fields.shard_map.as_ref(),
             page_service: self.page_service(),

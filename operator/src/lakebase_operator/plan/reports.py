@@ -215,7 +215,9 @@ class ComputeReport:
     """Why the last start failed; empty once PostgreSQL has stayed up."""
     unsupported_record: str = ""
     followed_settings: Mapping[str, str] | None = None
-    """The reloadable settings that the agent last read from its configuration; None from an older agent."""
+    """The reloadable settings that PostgreSQL was last told to read; None from an older agent."""
+    hba_sha256: str | None = None
+    """Of the `pg_hba.conf` that PostgreSQL was last told to read; None from an older agent."""
     refused_settings: tuple[str, ...] = ()
     """Settings that PostgreSQL rejects and runs without, each with the reason."""
     raised_settings: tuple[str, ...] = ()

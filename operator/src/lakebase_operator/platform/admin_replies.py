@@ -210,6 +210,7 @@ class ComputeStatus(Reply):
     followed_settings: dict[str, object] | None = None
     refused_settings: dict[str, object]
     raised_settings: dict[str, object]
+    hba_sha256: str | None = None
 
 
 class Demoted(Reply):

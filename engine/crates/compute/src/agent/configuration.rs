@@ -5,14 +5,16 @@
 
 use std::{
     collections::BTreeMap,
+    fs,
     time::{Duration, Instant},
 };
 
 use compute_postgres::{
-    Stamp, program, restore,
+    Postgres, Stamp, program, restore,
     settings::{self, CheckedSettings},
     stamp,
 };
+use sha2::{Digest, Sha256};
 
 use super::{Agent, AttemptError};
 use crate::config::Config;
@@ -28,12 +30,20 @@ pub(super) struct FollowedSettings {
     stamp: Option<Stamp>,
     /// The settings that PostgreSQL has last checked.
     asked: BTreeMap<String, String>,
+    /// `asked` when the settings file was last written.
+    written: Option<BTreeMap<String, String>>,
     /// The checked settings that PostgreSQL accepts.
     accepted: BTreeMap<String, String>,
     /// The checked settings that PostgreSQL refuses, each with the reason.
     refused: BTreeMap<String, String>,
     /// When to try again after settings could not be written.
     again: Option<Instant>,
+    /// The stamp of `hba_file` when it was last read.
+    hba_stamp: Option<Stamp>,
+    /// The SHA-256 of `hba_file`, in hexadecimal; `None` if it cannot be read.
+    hba_sha256: Option<String>,
+    /// Whether settings or access rules have changed since the status last showed them.
+    is_unreported: bool,
     /// The command line of PostgreSQL's last start.
     pub(super) arguments: Vec<String>,
 }
@@ -59,7 +69,34 @@ impl Agent {
     }
 
     /// While PostgreSQL runs: gives it the settings of a changed configuration file.
-    pub(super) fn follow_settings(&mut self) {
+    ///
+    /// The status shows settings and access rules only after PostgreSQL was told to read them: commands wait for that.
+    pub(super) fn follow_settings(&mut self, postgres: &Postgres) {
+        self.write_changed_settings();
+        self.read_changed_hba();
+        if self.followed.is_unreported && !postgres.is_reload_due() {
+            self.followed.is_unreported = false;
+            // Set all under one lock: no reader of the status may see the followed settings without the refused ones.
+            let mut fields = self.status.fields();
+            fields.followed_settings.clone_from(&self.followed.written);
+            fields.refused_settings.clone_from(&self.followed.refused);
+            fields.hba_sha256.clone_from(&self.followed.hba_sha256);
+        }
+    }
+
+    fn read_changed_hba(&mut self) {
+        let Some(file) = &self.settings.config.postgres.hba_file else { return };
+        let seen = stamp(file).ok().flatten();
+        if seen != self.followed.hba_stamp {
+            self.followed.hba_stamp = seen;
+            // PostgreSQL logs why it cannot read the file.
+            let digest = fs::read(file).ok().map(Sha256::digest);
+            self.followed.hba_sha256 = digest.map(|digest| digest.iter().map(|byte| format!("{byte:02x}")).collect());
+            self.followed.is_unreported = true;
+        }
+    }
+
+    fn write_changed_settings(&mut self) {
         let seen = self.settings.config.file.as_deref().and_then(|file| stamp(file).ok().flatten());
         let is_due = self.followed.again.is_some_and(|again| again <= Instant::now());
         if seen == self.followed.stamp && !is_due {
@@ -106,10 +143,8 @@ impl Agent {
         let [included, _] = self.configuration_files();
         let text = settings::file(&self.followed.accepted, &self.followed.arguments, &included);
         restore::replace_as_user(&path, text.as_bytes(), self.settings.user.as_ref())?;
-        // Set both under one lock: no reader of the status may see the followed settings without the refused ones.
-        let mut fields = self.status.fields();
-        fields.followed_settings = Some(self.followed.asked.clone());
-        fields.refused_settings.clone_from(&self.followed.refused);
+        self.followed.written = Some(self.followed.asked.clone());
+        self.followed.is_unreported = true;
         Ok(())
     }
 }

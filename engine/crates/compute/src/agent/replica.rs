@@ -333,7 +333,7 @@ impl Agent {
         let mut certificates = CopiedCertificates::new();
         let mut progress = Progress::new();
         loop {
-            self.follow_settings();
+            self.follow_settings(postgres);
             self.follow_certificates(&mut certificates);
             if reason.is_none() && self.has_lost_sources(&mut sources) {
                 reason = Some("none of the safekeepers that the replica streams from is a member any more".to_owned());

@@ -121,7 +121,7 @@ impl Agent {
         let mut escalation = StopEscalation::default();
         let mut feedback = FeedbackSender::new();
         loop {
-            self.follow_settings();
+            self.follow_settings(postgres);
             if ready_since.is_some_and(|since: Instant| since.elapsed() >= GOOD_RUN) {
                 self.note_good_start();
             }

@@ -5,6 +5,7 @@ before it has caught up, and the primary last, by a switchover if there is a rep
 """
 
 from dataclasses import replace
+from hashlib import sha256
 
 from lakebase_operator.api.status import FailoverCause, FailoverPhase
 from lakebase_operator.naming import page_server
@@ -196,7 +197,15 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
     if member.digest != manifest.digest:
         draft.unwritten.add(manifest.name)
         draft.ensure(manifest)
+    elif manifest.role is Role.COMPUTE and _has_old_access_rules(draft, manifest):
+        draft.unwritten.add(manifest.name)
     return []
+
+
+def _has_old_access_rules(draft: Draft, manifest: Manifest) -> bool:
+    report = draft.compute(manifest.name)
+    wanted = sha256(manifest.files["pg_hba.conf"].encode()).hexdigest()
+    return report is not None and report.hba_sha256 not in (None, wanted)
 
 
 def _does_not_come_up(member: ObservedMember) -> bool:

@@ -69,7 +69,7 @@ class Draft:
         self.differences: tuple[str, ...] | None = None
         """What is declared but not in force yet; None if this plan has not compared manifest and members."""
         self.unwritten: set[str] = set()
-        """Running members whose configuration files are out of date."""
+        """Running members whose configuration files are out of date, or have not been read by PostgreSQL yet."""
         self.outdated: frozenset[str] = frozenset()
         """Members that need a restart to run with what is declared."""
         self.corrects_addresses = False
