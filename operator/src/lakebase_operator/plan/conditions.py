@@ -12,6 +12,7 @@ from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
+from lakebase_operator.plan.core.draft import Kind
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
 from lakebase_operator.plan.branch.doors import pooler_count
 from lakebase_operator.plan.branch.endpoints import serves_reads
@@ -373,9 +374,11 @@ def _failed_statement(draft: Draft) -> _Problems:
     outcomes, known = declarations(draft), draft.stored.reason("StatementFails")
     if draft.status.bootstrap.declared:
         return
+    # A branch that a command made has no manifest of the user's.
+    where = "" if draft.kind is Kind.NAMED else " in the manifest"
     for outcome in outcomes:
         if outcome.word == STATEMENT_FAILED:
-            yield "StatementFails", f"{outcome.message[:REASON_CHARACTERS]}; correct it in the manifest"
+            yield "StatementFails", f"{outcome.message[:REASON_CHARACTERS]}; correct it{where}"
     # Without a primary nothing is tried, so the old failure is dropped: its cause, a missing extension say, may be gone.
     if known and draft.stored.observed_generation == draft.observed.generation and not outcomes and has_primary(draft):
         yield known.reason, known.message

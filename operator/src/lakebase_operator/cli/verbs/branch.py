@@ -162,7 +162,7 @@ def _waits_for(status: ClusterStatus) -> str:
 def _failed_statement(found: FoundBranch) -> str:
     """Why `onCreateSQL` fails, which waiting does not mend; otherwise empty."""
     failed = found.status.reason("StatementFails") if found.status is not None else None
-    return "" if failed is None else failed.message.removesuffix(" in the manifest")
+    return "" if failed is None else failed.message
 
 
 def _make(host: Target, person: Person, branch: Branch, seconds: float) -> None:

@@ -69,6 +69,7 @@ def end_branch(draft: Draft, entry: BranchEntry) -> None:
         replicas=0,
         waiting=(),
         not_in_force=(),
+        first_errors=(),
     )
 
 
