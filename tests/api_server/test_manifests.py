@@ -11,8 +11,8 @@ from lakebase_operator.api.manifest import ManifestError, parse_cluster, read_cl
 from lakebase_operator.cli.kubernetes.render import ENGINE_IMAGE, objects_of
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.credentials import find_access
-from lakebase_operator.platform.kubernetes.documents import owner_of, read_manifest
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.custom_resources import owner_of, read_manifest
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.network_policy import policies

@@ -10,11 +10,11 @@ from axe_playwright_python.base import AXE_SCRIPT
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from control_plane import observations
-from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.ui.answers import PATH
-from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import Server
+from lakebase_operator.ui.state_json import document
+from lakebase_operator.view_model import Snapshot, TimedEvent
 from lakebase_testing.waiting import PATIENCE_SECONDS
 
 EVENTS = (

@@ -13,7 +13,7 @@ from control_plane.agent import Agent
 from control_plane.loop import STORE, Operator
 from control_plane.safekeeper import Safekeeper
 from control_plane.world import HOUR_MS, World
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch.shards import QUICK_ENDS_MAX

@@ -15,7 +15,7 @@ from lakebase_operator.api.status import Configuration
 from lakebase_operator.plan.branch.shards import QUICK_ENDS_MAX
 from lakebase_operator.plan.model import EnsureMember, ObservedMember
 from lakebase_operator.plan.reports import ComputeRole, PageServerReport
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 _RESTART_MS = 200

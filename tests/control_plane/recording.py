@@ -20,7 +20,7 @@ from control_plane.walk import MIXES, walk
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Observed, Plan, WriteStatus
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 
 
 def record(seeds: range, take: Callable[[str], object]) -> None:

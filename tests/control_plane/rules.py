@@ -16,7 +16,7 @@ from lakebase_operator.api.status import ClusterStatus, ReshardPhase
 from lakebase_operator.plan.branch_model import BranchList, ListedBranch
 from lakebase_operator.plan.client_model import Route
 from lakebase_operator.plan.model import DeclareDatabase, Endpoints, EnsureMember, Observed, Plan, RemoveMember
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 

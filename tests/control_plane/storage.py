@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from control_plane.acceptor import START_LSN, Refused
 from control_plane.page_service import IMPORTED, ShardMaps, numbers
 from lakebase_operator.api.branch_status import RestoreRecord
-from lakebase_operator.api.moments import Moment, Time
+from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch

@@ -31,7 +31,7 @@ from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import Host
 from lakebase_operator.plan.client_model import ActivityReport, RecentUse
-from lakebase_operator.plan.cluster.branches import ENDED
+from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.core.quorum import is_majority
 from lakebase_operator.plan.model import (
     Applied,

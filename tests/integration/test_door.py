@@ -25,12 +25,12 @@ from lakebase_operator.api.pooler import PARAMETERS
 from lakebase_operator.api.status import Identity
 from lakebase_operator.door import console
 from lakebase_operator.door.config import read_config
-from lakebase_operator.door.pgbouncer import PgBouncer
+from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
 from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.platform.declared_roles import ensure_pooler
 from lakebase_operator.resources import access
-from lakebase_operator.resources import pooler as rendering
+from lakebase_operator.resources import pooler_config as rendering
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
 from lakebase_testing.certificates import Authority, Credentials

@@ -13,7 +13,7 @@ import pytest
 
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, FailoverPhase, Signal
 from lakebase_operator.platform.local import procfs
-from lakebase_operator.platform.local.documents import read_request
+from lakebase_operator.platform.local.state_files import read_request
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.halting_operator import halting_operator
 from lakebase_testing.local import LocalLakebase, load, time_of_first_write

@@ -23,7 +23,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from lakebase_operator.platform.lifetime import lifetime
+from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.members import Phase

@@ -15,7 +15,7 @@ from lakebase_operator.api.parameters import REFUSED, needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant, ShardGrant
 from lakebase_operator.platform import admin_replies
 from lakebase_operator.resources.compute import compute
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map

@@ -8,7 +8,7 @@ from psycopg import sql
 
 from lakebase_operator.platform.database import Declaration, DeclarationFailed, declare
 from lakebase_operator.platform.login import Login
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 

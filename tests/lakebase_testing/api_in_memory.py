@@ -20,7 +20,7 @@ from aiohttp import web
 from kubernetes.aio.client import Configuration
 
 from lakebase_operator.platform.kubernetes.credentials import Access
-from lakebase_operator.platform.kubernetes.objects import labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.waiting import PATIENCE_SECONDS
 

@@ -14,7 +14,10 @@ from tempfile import TemporaryDirectory
 
 _PROGRAM = "lakebase_operator.__main__"
 _CONTEXT = multiprocessing.get_context("forkserver")
-_VERBS = [f"lakebase_operator.cli.{name}" for name in ("commands", "values", "errors", "local.target", "local.status")]
+_VERBS = [
+    f"lakebase_operator.cli.{name}"
+    for name in ("commands_and_options", "values", "errors", "local.target", "local.status")
+]
 # Each fork runs pytest's script again, up to its `if __name__`.
 _CONTEXT.set_forkserver_preload([_PROGRAM, *_VERBS, "pytest"])
 

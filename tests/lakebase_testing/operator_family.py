@@ -10,7 +10,7 @@ from typing import cast
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.family import Family
-from lakebase_operator.platform.kubernetes.objects import Objects
+from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
 from lakebase_testing.examples import example_manifest

@@ -14,17 +14,17 @@ from lakebase_operator import naming
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.plan.model import Endpoints, EnsureMember, Observed, Outcome, Result, Step
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, read_manifest
+from lakebase_operator.platform.kubernetes.custom_resources import AcceptedManifest, read_manifest
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.nodes import Nodes
-from lakebase_operator.platform.kubernetes.objects import Objects
 from lakebase_operator.platform.kubernetes.settings import read_settings
+from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_testing.api_in_memory import ApiInMemory, served

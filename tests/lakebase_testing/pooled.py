@@ -10,7 +10,7 @@ import psycopg
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.local import procfs
-from lakebase_operator.platform.local.documents import read_request, swap_request
+from lakebase_operator.platform.local.state_files import read_request, swap_request
 from lakebase_testing.clients import Pgbench
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.tellers import Tellers

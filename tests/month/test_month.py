@@ -11,7 +11,7 @@ import pytest
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server
-from lakebase_operator.platform.lifetime import lifetime
+from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.jumping_clock import DAY, HOUR, JumpingClock
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase

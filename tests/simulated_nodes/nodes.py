@@ -24,7 +24,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import SELECTOR, labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import SELECTOR, labels, metadata
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT
 from lakebase_operator.resources.kubernetes.meta import KINDS, Object
 from lakebase_operator.resources.kubernetes.pod import certificate

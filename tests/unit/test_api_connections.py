@@ -12,7 +12,7 @@ from lakebase_operator.platform.kubernetes import api as api_module
 from lakebase_operator.platform.kubernetes import credentials
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.credentials import Access
-from lakebase_operator.platform.kubernetes.objects import KINDS, METADATA_KINDS
+from lakebase_operator.platform.kubernetes.watch_cache import KINDS, METADATA_KINDS
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
 

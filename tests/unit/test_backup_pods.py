@@ -22,9 +22,9 @@ from lakebase_operator.plan.model import JobState
 from lakebase_operator.plan.operations.backup.steps import BackupJob, ProofJob
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.documents import read_manifest
+from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.jobs import Jobs, job_of
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, annotations, metadata
 from lakebase_operator.resources.kubernetes.backup_pods import ANNOTATION_SQL, backup_pod
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.pod import Defaults, pod, template

@@ -12,15 +12,15 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
 from lakebase_operator.plan.model import EnsureMember, Observed, Outcome, RemoveMember, RenewAuthority, Result, Step
-from lakebase_operator.platform.kubernetes.documents import AcceptedBranch, AcceptedManifest, read_manifest
+from lakebase_operator.platform.kubernetes.custom_resources import AcceptedBranch, AcceptedManifest, read_manifest
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.nodes import Nodes
-from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
 from lakebase_operator.platform.kubernetes.settings import read_settings
+from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_family import family_scene, uid_of, write_branch, write_lakebase

@@ -11,7 +11,7 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.manifest import read_cluster
 from lakebase_operator.cli.kubernetes.render import ENGINE_IMAGE, objects_of
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.kubernetes.objects import annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_testing.documents import TOP

@@ -14,8 +14,8 @@ from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus, Identity, ShardGrant
 from lakebase_operator.cli.kubernetes.export import export
 from lakebase_operator.cli.kubernetes.target import with_lakebase
-from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.platform.kubernetes.documents import with_status
+from lakebase_operator.platform.kubernetes.custom_resources import with_status
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.export_pod import export_pod
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.pod import Defaults

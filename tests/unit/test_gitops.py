@@ -6,7 +6,7 @@ import pytest
 import yaml
 
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
-from lakebase_operator.platform.kubernetes.documents import read_status
+from lakebase_operator.platform.kubernetes.custom_resources import read_status
 from lakebase_operator.resources.kubernetes.meta import Object
 
 

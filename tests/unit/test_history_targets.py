@@ -8,11 +8,11 @@ import pytest
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import ClusterStatus, ShardGrant
 from lakebase_operator.platform import CallFailed, CallProblem, CallRefused
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.catalog import PG_DATABASE
 from lakebase_operator.platform.history.servers import Json, Kind, Servers
-from lakebase_operator.platform.history.targets import before_transaction
-from lakebase_operator.platform.typed_moment import TypedMoment
+from lakebase_operator.platform.history.xid_and_restore_point import before_transaction
+from lakebase_operator.platform.point_in_time_parser import TypedMoment
+from lakebase_operator.platform.user_messages import CommandFailed
 
 _DROP, _OTHER = 20, 21
 _ONCE = {0x800: 0, 0x880: _DROP}

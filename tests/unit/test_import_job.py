@@ -19,9 +19,9 @@ from lakebase_operator.cli.local.up import bring_up
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.documents import read_manifest
+from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.jobs import Jobs, job_of, reader_of
-from lakebase_operator.platform.kubernetes.objects import Objects
+from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.resources.kubernetes.import_pod import import_pod, reader

@@ -7,7 +7,7 @@ from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.api.status import ClusterStatus, Condition, FailoverCause, FailoverEnd, FailoverRecord
 from lakebase_operator.plan.model import Event, RequestKind
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.kubernetes.documents import (
+from lakebase_operator.platform.kubernetes.custom_resources import (
     AcceptedManifest,
     read_manifest,
     read_request,
@@ -15,7 +15,7 @@ from lakebase_operator.platform.kubernetes.documents import (
     with_mistake,
     with_status,
 )
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 
 FOUND: Object = {

@@ -10,13 +10,13 @@ from lakebase_operator.api.manifest import ManifestError, parse_cluster
 from lakebase_operator.api.status import Identity
 from lakebase_operator.cli.kubernetes.render import objects_of
 from lakebase_operator.plan.model import Endpoints, EnsureMember, PointEndpoints, RemoveMember, Result
-from lakebase_operator.platform.kubernetes.documents import read_manifest
-from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
+from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
+from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
 from lakebase_operator.resources.kubernetes.network_policy import door_policy
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.pooler import pooler
+from lakebase_operator.resources.pooler_config import pooler
 from lakebase_operator.resources.site import DOOR_ROLES
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.examples import example_manifest

@@ -29,9 +29,9 @@ from lakebase_operator.plan.model import (
     WriteStatus,
 )
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, read_manifest
-from lakebase_operator.platform.kubernetes.objects import annotations, labels
-from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
+from lakebase_operator.platform.kubernetes.custom_resources import AcceptedManifest, read_manifest
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels
+from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed, metadata
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.removal import read_remains

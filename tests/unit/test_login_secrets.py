@@ -13,8 +13,8 @@ from lakebase_operator.plan.model import (
     Result,
 )
 from lakebase_operator.platform.database import Declaration
-from lakebase_operator.platform.kubernetes.documents import read_manifest
-from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
+from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
+from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.platform.login import Login
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
 from lakebase_testing.api_in_memory import ApiInMemory

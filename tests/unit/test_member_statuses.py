@@ -7,12 +7,12 @@ import pytest
 
 from control_plane.scenes import look, ready, with_compute
 from lakebase_operator.api.members import MemberStatus
-from lakebase_operator.moment import from_observed
 from lakebase_operator.plan.model import Event, Observed
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWriter, report
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.view_model import from_observed
 from lakebase_testing.api_in_memory import ApiInMemory, served
 
 OBSERVED = look(ready())

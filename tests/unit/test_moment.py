@@ -10,8 +10,8 @@ from control_plane.scenes import look, ready
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, RestoreKind, RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, Condition
 from lakebase_operator.cli.views.status import picture
-from lakebase_operator.moment import Member, Moment, from_observed, from_status
 from lakebase_operator.plan.model import Observed
+from lakebase_operator.view_model import Member, Moment, from_observed, from_status
 
 
 def members(moment: Moment) -> dict[str, Member]:

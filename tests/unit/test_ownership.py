@@ -16,7 +16,7 @@ from lakebase_operator.plan.model import (
     Result,
     Step,
 )
-from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
+from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.operator_scene import OWNER, SAFEKEEPER, SHOP, certified, scene

@@ -14,8 +14,8 @@ from lakebase_operator.cli.kubernetes.render import objects_of
 from lakebase_operator.cli.kubernetes.status import as_text
 from lakebase_operator.cli.plugin import main
 from lakebase_operator.cli.verbs.fence import confirmation, unconfirmed
-from lakebase_operator.platform.kubernetes.documents import with_mistake, with_status
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.custom_resources import with_mistake, with_status
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import Defaults
 

@@ -14,7 +14,7 @@ from aiohttp import web
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import parse_duration
 from lakebase_operator.cli.plugin import main
-from lakebase_operator.platform.kubernetes.objects import annotations, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
 from lakebase_testing.waiting import PATIENCE_SECONDS

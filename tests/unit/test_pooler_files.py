@@ -12,8 +12,8 @@ from lakebase_operator.api.status import Identity
 from lakebase_operator.door.program import VARIABLE, PgBouncerMissing, find_pgbouncer
 from lakebase_operator.door.sessions import with_sessions
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.manifest import Manifest
-from lakebase_operator.resources.pooler import pooler
+from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.pooler_config import pooler
 
 
 def rendered(**spec: object) -> Manifest:

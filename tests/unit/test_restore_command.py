@@ -9,11 +9,11 @@ import pytest
 
 from lakebase_operator.api.branch_status import KeptState, Reopening, RestoreAnswer, RestoreKind, RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, Condition, Identity, RestorePhase, RestoreState
-from lakebase_operator.cli.commands import lakebase
+from lakebase_operator.cli.commands_and_options import lakebase
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.restore import restore
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted
 
 NOW = datetime(2026, 12, 22, 8, 0, tzinfo=UTC)

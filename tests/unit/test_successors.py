@@ -9,8 +9,8 @@ import pytest
 
 from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.kubernetes.documents import with_status
-from lakebase_operator.platform.kubernetes.objects import metadata as metadata_of
+from lakebase_operator.platform.kubernetes.custom_resources import with_status
+from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.quota import has_room_without
 from lakebase_testing.api_in_memory import ApiInMemory

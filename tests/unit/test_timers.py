@@ -8,7 +8,7 @@ from aiohttp import web
 from control_plane.clusters import demo
 from lakebase_operator.plan.model import JobState
 from lakebase_operator.plan.operations.backup.steps import ProofJob
-from lakebase_operator.platform.kubernetes import nodes, objects
+from lakebase_operator.platform.kubernetes import nodes, watch_cache
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.local import jobs
 from lakebase_operator.platform.local.directory import Directory, Settings
@@ -18,7 +18,7 @@ from lakebase_testing.api_in_memory import ApiInMemory, served
 
 def test_a_silent_watch_begins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     """A connection that died without a word would hide every later change of a pod."""
-    monkeypatch.setattr(objects, "_SILENCE_SECONDS", 0.2)
+    monkeypatch.setattr(watch_cache, "_SILENCE_SECONDS", 0.2)
     store, watches = ApiInMemory(), asyncio.Queue[None]()
 
     async def answer(request: web.BaseRequest) -> web.StreamResponse:
@@ -29,7 +29,7 @@ def test_a_silent_watch_begins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     async def whole() -> None:
         async with served(answer) as access, asyncio.timeout(30):
             api = Api(access)
-            watching = asyncio.create_task(objects.Objects(api, ["shop"], lambda found, is_gone: None).run())
+            watching = asyncio.create_task(watch_cache.Objects(api, ["shop"], lambda found, is_gone: None).run())
             for _ in range(2):
                 await watches.get()
             assert watching.cancel()

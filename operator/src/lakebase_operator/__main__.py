@@ -4,7 +4,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from lakebase_operator.cli.running import exit_status, load
+from lakebase_operator.cli.verb_loader import exit_status, load
 from lakebase_operator.platform.local import invocation
 
 
@@ -21,9 +21,9 @@ def _run(words: list[str]) -> int | None:
         case ["door", "--config", config]:
             return load("processes:run_door")(Path(config))
         case ["local", *rest] if invocation.is_short():
-            return load("commands:lakebase")().run("lakebase", rest)
+            return load("commands_and_options:lakebase")().run("lakebase", rest)
         case _:
-            return load("commands:operator")().run("lakebase-operator", words)
+            return load("commands_and_options:operator")().run("lakebase-operator", words)
 
 
 if __name__ == "__main__":

@@ -21,28 +21,28 @@ from prometheus_client.registry import Collector
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import DeletionPolicy
 from lakebase_operator.metrics import MetricsServer
-from lakebase_operator.moment import Snapshot
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.branch_reconciler import BranchReconciler
 from lakebase_operator.platform.kubernetes.credentials import Access, find_access
-from lakebase_operator.platform.kubernetes.documents import OVER, owner_of
+from lakebase_operator.platform.kubernetes.custom_resources import OVER, owner_of
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
 from lakebase_operator.platform.kubernetes.nodes import Nodes
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
 from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
 from lakebase_operator.platform.kubernetes.removal import begin_removals
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import TimeShare
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
-from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import serve
+from lakebase_operator.ui.state_json import document
+from lakebase_operator.view_model import Snapshot
 
 _log = logging.getLogger("lakebase.operator")
 

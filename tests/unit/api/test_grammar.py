@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment, format_time, parse_moment
+from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment, format_time, parse_moment
 from lakebase_operator.api.quantities import format_duration, parse_duration, spell_duration
 from lakebase_operator.api.schedule import check_schedule, next_ms
-from lakebase_operator.platform.typed_moment import read_duration_ms, read_moment
+from lakebase_operator.platform.point_in_time_parser import read_duration_ms, read_moment
 from lakebase_testing.grammar import cases
 
 NOW = datetime(2026, 12, 28, 1, tzinfo=UTC)

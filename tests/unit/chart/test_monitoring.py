@@ -9,7 +9,7 @@ from typing import cast
 import promql_parser
 import pytest
 
-from lakebase_operator.moment import ALARMS
+from lakebase_operator.view_model import ALARMS
 from lakebase_testing.documented_metrics import documented
 from lakebase_testing.monitoring import DASHBOARD, Expression, Rule, filled_in, of_alerts, of_dashboard, rules
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import click
 import pytest
 
-from lakebase_operator.cli.commands import lakebase, operator, plugin
+from lakebase_operator.cli.commands_and_options import lakebase, operator, plugin
 from lakebase_operator.cli.parsing import Verb
-from lakebase_operator.cli.running import load
+from lakebase_operator.cli.verb_loader import load
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.passwords import Passwords

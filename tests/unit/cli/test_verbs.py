@@ -23,7 +23,7 @@ from lakebase_operator import naming
 from lakebase_operator.__main__ import main
 from lakebase_operator.api.pooler import RECONNECTED
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.cli import commands, plugin
+from lakebase_operator.cli import commands_and_options, plugin
 from lakebase_operator.cli.kubernetes.session import connected
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.local.target import LocalTarget
@@ -35,14 +35,14 @@ from lakebase_operator.cli.users import find_user
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform import database
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.platform.kubernetes.objects import labels
+from lakebase_operator.platform.kubernetes.watch_cache import labels
 from lakebase_operator.platform.local.branch_homes import all_branches, is_deleted
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.login import Login
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
 from lakebase_testing.waiting import PATIENCE_SECONDS
@@ -571,5 +571,5 @@ def test_no_verb_lacks_its_success() -> None:
         found = {name: verb.forms for name, verb in program.commands.items() if isinstance(verb, Verb)}
         return {*found, *(f"{name} {form}" for name, forms in found.items() for form in forms)} - {"completion"}
 
-    assert verbs(commands.lakebase()) - {"up", "down", "ui", "kill", "freeze"} == set(SUCCESSES)
-    assert verbs(commands.plugin()) - {"report", "render"} == set(SUCCESSES)
+    assert verbs(commands_and_options.lakebase()) - {"up", "down", "ui", "kill", "freeze"} == set(SUCCESSES)
+    assert verbs(commands_and_options.plugin()) - {"report", "render"} == set(SUCCESSES)

@@ -11,7 +11,7 @@ from control_plane.clusters import demo
 from control_plane.site import SimulatedSite
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.plan.model import EnsureMember, Result
-from lakebase_operator.platform.lifetime import lifetime
+from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
 from lakebase_operator.platform.local.local_platform import LocalPlatform

@@ -16,7 +16,7 @@ from control_plane.clusters import demo
 from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.platform.local import marks
 from lakebase_operator.platform.local.backup_store import check_copy
-from lakebase_operator.platform.local.copies import settle
+from lakebase_operator.platform.local.copied_directory import settle
 from lakebase_operator.platform.local.directory import (
     OPERATOR,
     READ_WRITE,

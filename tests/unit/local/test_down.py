@@ -8,10 +8,10 @@ import pytest
 
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.platform.local.directory import Directory, Settings
-from lakebase_operator.platform.local.documents import write_status
 from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.members import WantedMember
+from lakebase_operator.platform.local.state_files import write_status
 
 BEGUN = Bootstrap(import_attempts=1)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from lakebase_operator.door import door
+from lakebase_operator.door import proxy
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.local import forwarder
@@ -251,7 +251,7 @@ def test_waiting_connections_move_from_a_frozen_replica_to_another_one(
     """The kernel still accepts connections for the frozen replica. After its thaw, it must not read anything from them, since
     another replica has them.
     """
-    monkeypatch.setattr(door, "_SILENT_SECONDS", 0.2)
+    monkeypatch.setattr(proxy, "_SILENT_SECONDS", 0.2)
 
     async def story(it: Scene) -> None:
         stopped = Echo("stopped", tmp_path)
@@ -359,7 +359,7 @@ def test_nobody_waits_for_a_fenced_lakebase(tmp_path: Path) -> None:
 
 def test_the_number_of_waiting_connections_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each waiting connection needs a file descriptor."""
-    monkeypatch.setattr(door, "_WAITING_MAX", 3)
+    monkeypatch.setattr(proxy, "_WAITING_MAX", 3)
 
     async def story(it: Scene) -> None:
         await it.set([], [])

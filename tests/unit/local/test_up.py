@@ -16,9 +16,9 @@ from lakebase_operator.cli.local.up import (
     print_how_to_connect,
 )
 from lakebase_operator.platform.local.directory import Directory, Settings
-from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
+from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_testing.documents import TOP
 
 

@@ -42,7 +42,7 @@ from lakebase_operator.plan.operations.backup.times import (
     RUN_MS_MIN,
 )
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted
 
 HOUR_MS = 3_600_000

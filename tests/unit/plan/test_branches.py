@@ -12,7 +12,7 @@ from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.branch import BranchPageServers
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.model import Observed, Plan
 from lakebase_operator.plan.planner import plan
@@ -263,7 +263,7 @@ def test_a_branch_whose_manifest_allows_jobs_starts_sealed(parameters: dict[str,
 @pytest.mark.parametrize("parent", ["", "a"])
 def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch, parent: str) -> None:
     """Regression: those that got their positions in one round did not count each other."""
-    monkeypatch.setattr("lakebase_operator.plan.cluster.branches.BRANCHES_MAX", 3)
+    monkeypatch.setattr("lakebase_operator.plan.cluster.branch_lifecycle.BRANCHES_MAX", 3)
     world = serving()
     world.declare_branch("a")
     world.converge()

@@ -18,11 +18,11 @@ from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, FailoverPhase, ReshardPhase, RestoreState
 from lakebase_operator.plan import checks
 from lakebase_operator.plan import planner as cluster
-from lakebase_operator.plan.branch import adopt, bootstrap, rollout, shard_maps
+from lakebase_operator.plan.branch import bootstrap, rebuild_status, rollout, shard_maps
 from lakebase_operator.plan.branch.shard_maps import newest_map
 from lakebase_operator.plan.branch_model import BranchList
 from lakebase_operator.plan.checks import grants_of
-from lakebase_operator.plan.cluster import branch_list, branches, membership
+from lakebase_operator.plan.cluster import branch_lifecycle, branch_list, membership
 from lakebase_operator.plan.core.computes import is_cordoned
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members
@@ -168,7 +168,7 @@ def test_terms_of_a_restored_status_are_found(monkeypatch: pytest.MonkeyPatch) -
         del acceptors_term
         return stored_term
 
-    monkeypatch.setattr(adopt, "_adopt_term", nothing_adopted)
+    monkeypatch.setattr(rebuild_status, "_adopt_term", nothing_adopted)
     monkeypatch.setattr("lakebase_operator.plan.branch.terms.known_term", of_the_status)
 
     found(plan)
@@ -176,7 +176,7 @@ def test_terms_of_a_restored_status_are_found(monkeypatch: pytest.MonkeyPatch) -
 
 def test_granting_an_outdated_term_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """No majority would elect the target in this term. A late call of the same change is harmless, and must be accepted."""
-    monkeypatch.setattr(adopt, "_adopt_term", nothing_adopted)
+    monkeypatch.setattr(rebuild_status, "_adopt_term", nothing_adopted)
     world = ready()
 
     def lose(name: str) -> None:
@@ -277,7 +277,7 @@ def branches_behind_the_last_commit(patch: pytest.MonkeyPatch) -> None:
     def position(_: Draft, log: Log) -> Lsn:
         return Lsn(max(1000, log.commit_lsn - 10))
 
-    patch.setattr(branches, "committed_now", position)
+    patch.setattr(branch_lifecycle, "committed_now", position)
 
 
 def never_seals(patch: pytest.MonkeyPatch) -> None:
@@ -328,7 +328,7 @@ def repeats_a_restore_from_a_backup(patch: pytest.MonkeyPatch) -> None:
 
 def leaves_logs_behind(patch: pytest.MonkeyPatch) -> None:
     """Removes neither the logs nor the members of a left state."""
-    patch.setattr(branches, "remove_remains", never)
+    patch.setattr(branch_lifecycle, "remove_remains", never)
 
 
 def takes_no_backup_after_a_restore(patch: pytest.MonkeyPatch) -> None:

@@ -10,7 +10,7 @@ from control_plane.page_service import ShardMaps
 from control_plane.scenes import serving, until
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, ReshardPhase, RestorePhase
 from lakebase_operator.plan.client_model import ActivityReport
@@ -20,7 +20,7 @@ from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import observe_log
 from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
 from lakebase_operator.plan.operations.restore import phases as restoring
-from lakebase_operator.plan.operations.restore import records as restore_records
+from lakebase_operator.plan.operations.restore import saved_restores as restore_records
 from lakebase_operator.plan.operations.restore.steps import ReadRestores
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import LastReport

@@ -9,7 +9,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.branch_model import StartKind
 from lakebase_operator.plan.model import DeclareDatabase, EnsureMember, Observed, Plan, PointEndpoints, Step
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 

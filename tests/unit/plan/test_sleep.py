@@ -11,7 +11,7 @@ from control_plane.world import World
 from lakebase_operator.api.client_status import SleepPhase
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions, SetRoute
-from lakebase_operator.plan.cluster.branching import committed_now
+from lakebase_operator.plan.cluster.branch_point import committed_now
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import observe_log
 from lakebase_operator.plan.model import EnsureMember, Fence, RemoveMember, Request, RequestKind

@@ -44,7 +44,7 @@ from lakebase_operator.resources.kubernetes.pod import (
 )
 from lakebase_operator.resources.kubernetes.removal import Remains, read_remains, removal_job
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map

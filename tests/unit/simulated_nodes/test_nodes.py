@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from lakebase_operator import naming
-from lakebase_operator.platform.kubernetes.objects import SELECTOR
+from lakebase_operator.platform.kubernetes.watch_cache import SELECTOR
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_testing.api_in_memory import ApiInMemory, served

@@ -14,10 +14,10 @@ import pytest
 
 import lakebase_operator.ui.answers
 from control_plane import observations
-from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.ui.answers import PATH, Answer, answer
-from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import Server, serve
+from lakebase_operator.ui.state_json import document
+from lakebase_operator.view_model import Snapshot, TimedEvent
 
 FILES = Path(lakebase_operator.ui.answers.__file__).parent
 

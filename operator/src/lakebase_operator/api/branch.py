@@ -20,7 +20,7 @@ from lakebase_operator.api.cluster import (
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
-from lakebase_operator.api.moments import MOMENT_PATTERN, check_moment
+from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, within
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import CLUSTER_PATTERN, check_cluster_name

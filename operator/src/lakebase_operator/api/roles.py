@@ -10,7 +10,7 @@ from pydantic import AfterValidator, BeforeValidator, ConfigDict, Field, model_v
 from pydantic.config import JsonDict
 
 from lakebase_operator.api.model import Model, OperatorModel, rules
-from lakebase_operator.api.moments import check_moment
+from lakebase_operator.api.point_in_time import check_moment
 
 ENTRIES_MAX = 100
 """Most entries of each list. The status has a record for each role and database."""

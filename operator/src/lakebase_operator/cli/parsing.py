@@ -8,7 +8,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem, shell_complete
 
-from lakebase_operator.cli.running import load
+from lakebase_operator.cli.verb_loader import load
 
 _OPTION = re.compile(r"-(?![0-9]*\.?[0-9]+$)[^ ]+")
 """Neither a negative number nor a text with a space, such as SQL that begins with a comment."""

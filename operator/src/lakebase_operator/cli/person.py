@@ -10,8 +10,8 @@ from pydantic.alias_generators import to_camel
 from rich.console import Console, RenderableType
 from rich.text import Text
 
-from lakebase_operator.platform.conversation import CommandFailed
-from lakebase_operator.platform.typed_moment import read_moment
+from lakebase_operator.platform.point_in_time_parser import read_moment
+from lakebase_operator.platform.user_messages import CommandFailed
 
 ANSWER_SECONDS = 30.0
 """An operator that runs answers within a second. After this long without any answer, a command gives up."""

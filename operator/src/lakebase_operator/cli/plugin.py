@@ -3,8 +3,8 @@
 import sys
 from collections.abc import Sequence
 
-from lakebase_operator.cli.commands import plugin
-from lakebase_operator.cli.running import exit_status
+from lakebase_operator.cli.commands_and_options import plugin
+from lakebase_operator.cli.verb_loader import exit_status
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -3,12 +3,12 @@
 import uuid
 from collections.abc import Iterator
 
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 
 LATE_SECONDS = 3.0
 """The operator may have read a request just before it was replaced. Its answer is awaited for this long."""

@@ -9,11 +9,11 @@ from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.branches import over
-from lakebase_operator.moment import ENDED_PHASES
 from lakebase_operator.plan.model import Request
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.orphans import Ask
+from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.view_model import ENDED_PHASES
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.roles import Ensure
 from lakebase_operator.plan.roles_model import secret_of
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 
 
 @dataclass(frozen=True)

@@ -9,7 +9,7 @@ from lakebase_operator.api.cluster import SHARDS_MAX
 from lakebase_operator.api.object_storage import check_object_storage
 from lakebase_operator.api.quantities import parse_size
 from lakebase_operator.platform.history.listing import ENTRIES_MAX
-from lakebase_operator.platform.typed_moment import read_duration_ms
+from lakebase_operator.platform.point_in_time_parser import read_duration_ms
 
 NEVER = 0
 LIFETIME_MS_MAX = 3650 * 86_400_000

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter
 
 from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, DoorReport, Pause, Route
 from lakebase_operator.door.config import Config
-from lakebase_operator.door.pgbouncer import PgBouncer
+from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
 
 _REPORT, _ROUTE, _PAUSE = TypeAdapter(DoorReport), TypeAdapter(Route), TypeAdapter(Pause)
 # Requests that are open at the end are only waits for a client.

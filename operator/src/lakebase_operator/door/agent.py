@@ -17,12 +17,12 @@ from lakebase_operator.api.door import DoorReport, PoolerState, Route
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
 from lakebase_operator.door import tcp
 from lakebase_operator.door.admin import serving_admin
+from lakebase_operator.door.byte_copy import Relays
 from lakebase_operator.door.config import read_config
 from lakebase_operator.door.console import Console
-from lakebase_operator.door.door import Door, Port
 from lakebase_operator.door.metrics import door_metrics, pooler_metrics
-from lakebase_operator.door.pgbouncer import PgBouncer
-from lakebase_operator.door.relay import Relays
+from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.door.proxy import Door, Port
 from lakebase_operator.tasks import wait_until
 
 _log = logging.getLogger("lakebase.door")

@@ -1,4 +1,7 @@
-"""door.toml, which `resources/pooler.py` renders. Unknown keys are ignored: the operator may be newer than a pooler's image."""
+"""door.toml, which `resources/pooler_config.py` renders.
+
+Unknown keys are ignored: the operator may be newer than a pooler's image.
+"""
 
 import ssl
 import tomllib

@@ -3,8 +3,8 @@
 from collections.abc import Mapping
 
 from lakebase_operator.api.door import PoolerState
-from lakebase_operator.door.door import Door
-from lakebase_operator.door.pgbouncer import PgBouncer, total
+from lakebase_operator.door.pgbouncer_supervisor import PgBouncer, total
+from lakebase_operator.door.proxy import Door
 
 
 def door_metrics(door: Door) -> str:

@@ -12,7 +12,7 @@ from enum import StrEnum
 
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry, BranchState
-from lakebase_operator.api.moments import Moment
+from lakebase_operator.api.point_in_time import Moment
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Identity
 from lakebase_operator.plan.operations.restore.steps import SetMain

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from lakebase_operator.api.status import ClusterStatus, FailoverPhase, Grants, ReshardPhase, RestorePhase
 from lakebase_operator.plan.branch.shard_maps import is_retired
 from lakebase_operator.plan.branch_model import DeleteLog, RemoveBranch
-from lakebase_operator.plan.cluster.branches import granted_in
+from lakebase_operator.plan.cluster.branch_lifecycle import granted_in
 from lakebase_operator.plan.core.quorum import NOBODY
 from lakebase_operator.plan.model import (
     CreateLog,

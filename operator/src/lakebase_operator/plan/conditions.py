@@ -12,7 +12,6 @@ from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
-from lakebase_operator.plan.core.draft import Kind
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
 from lakebase_operator.plan.branch.doors import pooler_count
 from lakebase_operator.plan.branch.endpoints import serves_reads
@@ -27,7 +26,7 @@ from lakebase_operator.plan.core.computes import (
     is_replica,
     silent_ms,
 )
-from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, observe_log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import (

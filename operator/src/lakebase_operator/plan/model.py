@@ -45,7 +45,7 @@ from lakebase_operator.plan.reports import (
     StoredShardMap,
 )
 from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.shard_map import ShardAddress
 from lakebase_operator.resources.site import Role, Site
 
@@ -292,8 +292,8 @@ class Request:
     id: str
     kind: RequestKind
     to: str = ""
-    """Name of the target compute; empty lets the planner choose. For a preview or a restore: the moment (`api/moments.py`). For
-    an undo: the UUID of a kept state; empty for the most recently left one. For a backup: how long it is kept.
+    """Name of the target compute; empty lets the planner choose. For a preview or a restore: the moment (`api/point_in_time.py`).
+    For an undo: the UUID of a kept state; empty for the most recently left one. For a backup: how long it is kept.
     """
     accept_lost_commits: bool = False
     """For a failover: continue even if the log ends below a reported commit."""

@@ -9,21 +9,21 @@ from dataclasses import replace
 
 from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import RestorePhase, Topic
-from lakebase_operator.plan.branch.adopt import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.bootstrap import BOOTSTRAP, bootstrap
 from lakebase_operator.plan.branch.doors import POOLERS, keep_doors
 from lakebase_operator.plan.branch.endpoints import keep_endpoints
 from lakebase_operator.plan.branch.fence import keep_fenced
 from lakebase_operator.plan.branch.from_backup import note_borrowing
-from lakebase_operator.plan.branch.lifecycle import begin_branch, end_branch, note_origin
 from lakebase_operator.plan.branch.preparation import note_prepared
+from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.roles import ROLES, keep_roles
 from lakebase_operator.plan.branch.rollout import roll_out, scale_computes
 from lakebase_operator.plan.branch.shard_maps import adopt_stored_map
 from lakebase_operator.plan.branch.shards import push_shard_map, reconcile_shards
+from lakebase_operator.plan.branch.start_stop import begin_branch, end_branch, note_origin
 from lakebase_operator.plan.checks import check, check_branch
 from lakebase_operator.plan.cluster.addresses import keep_addresses
-from lakebase_operator.plan.cluster.branches import ENDED, keep_branches
+from lakebase_operator.plan.cluster.branch_lifecycle import ENDED, keep_branches
 from lakebase_operator.plan.cluster.certificates import renew_authority
 from lakebase_operator.plan.cluster.disks import judge_disks
 from lakebase_operator.plan.cluster.membership import MEMBERSHIP, reconcile_membership

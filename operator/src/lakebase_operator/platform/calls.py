@@ -25,9 +25,9 @@ from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.database import DeclarationFailed
 from lakebase_operator.platform.doors import set_route
+from lakebase_operator.platform.init_sql import StatementFailed
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.saved_restores import keep_restores
-from lakebase_operator.platform.statements import StatementFailed
 
 Call = (
     CreateLog

@@ -6,10 +6,10 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
+from lakebase_operator.admin_clients import AdminClient, ComputeAgent, Credentials, Door, PageServer, Safekeeper
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.resources.site import Role
-from lakebase_operator.storage_api import AdminClient, ComputeAgent, Credentials, Door, PageServer, Safekeeper
 
 AnyClient = TypeVar("AnyClient", bound=AdminClient)
 _KINDS = {Role.SAFEKEEPER: Safekeeper, Role.PAGE_SERVER: PageServer, Role.COMPUTE: ComputeAgent}

@@ -19,8 +19,7 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.plan.branch_model import DatabaseReply, FirstStart, StartKind
 from lakebase_operator.platform import first_start, prepared_transactions
-from lakebase_operator.platform.login import Login
-from lakebase_operator.platform.statements import (
+from lakebase_operator.platform.init_sql import (
     ON_CREATE_FIELD,
     POST_INIT_FIELD,
     Connection,
@@ -28,6 +27,7 @@ from lakebase_operator.platform.statements import (
     carry_out,
     have_run,
 )
+from lakebase_operator.platform.login import Login
 
 _log = logging.getLogger("lakebase.operator")
 

@@ -6,7 +6,7 @@ from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
 from lakebase_operator.platform.declared_roles import refuse_if_administered
-from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.init_sql import Connection
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
 _SCHEMA_OWNER = "SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = %s"

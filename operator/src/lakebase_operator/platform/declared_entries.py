@@ -16,7 +16,7 @@ from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.plan.roles_model import Entry, PoolerRole, RolesReply, RotatedRole, label, secret_of
 from lakebase_operator.platform import declared_databases, declared_roles
 from lakebase_operator.platform.database import DeclarationFailed, session
-from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.verifiers import NoPassword
 
 ReadPassword = Callable[[str, str], Awaitable[str | None]]

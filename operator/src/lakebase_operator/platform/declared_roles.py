@@ -8,7 +8,7 @@ from psycopg.sql import SQL, Identifier
 from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION
 from lakebase_operator.api.roles import DeclaredRole
 from lakebase_operator.naming import POOLER_ROLE
-from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.verifiers import set_password
 
 _MEMBERSHIPS = """

@@ -10,7 +10,7 @@ from psycopg import sql
 
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
-from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.init_sql import Connection
 
 
 def is_prepared(connection: Connection, start: FirstStart) -> bool:

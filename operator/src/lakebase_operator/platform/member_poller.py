@@ -15,7 +15,7 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
-from lakebase_operator.plan.cluster.branches import ENDED
+from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.model import ClusterDescription, Observed, ShardLoad, StoreAnswer, Stored
 from lakebase_operator.plan.operations.reshard.load import track
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max

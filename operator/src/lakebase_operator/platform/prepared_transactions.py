@@ -5,7 +5,7 @@ from typing import cast
 
 from psycopg import sql
 
-from lakebase_operator.platform.statements import Connection
+from lakebase_operator.platform.init_sql import Connection
 
 _NAMED_MAX = 5
 # A transaction's name has the encoding of its own database. With this setting it arrives as bytes, without a conversion.

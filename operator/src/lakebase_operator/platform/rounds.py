@@ -14,7 +14,6 @@ from typing import Self
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
-from lakebase_operator.moment import Snapshot, TimedEvent
 from lakebase_operator.plan import pace
 from lakebase_operator.plan.branch_model import BranchStep
 from lakebase_operator.plan.client_model import DoorStep, SetRoute
@@ -38,6 +37,7 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import Platform, StatusUnreadable
 from lakebase_operator.tasks import wait_until
+from lakebase_operator.view_model import Snapshot, TimedEvent
 
 _log = logging.getLogger("lakebase.operator")
 

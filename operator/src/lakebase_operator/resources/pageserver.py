@@ -7,7 +7,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.members import PageServerShard, PageServerShardSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.status import Identity, SafekeeperGrant, ShardGrant
-from lakebase_operator.resources.manifest import Manifest, digest, listen, table, tables, tls
+from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tables, tls
 from lakebase_operator.resources.site import Port, Role, Site
 
 

@@ -3,7 +3,7 @@
 from lakebase_operator.api.members import Safekeeper, SafekeeperSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.status import Identity, SafekeeperGrant
-from lakebase_operator.resources.manifest import Manifest, digest, listen, table, tls
+from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tls
 from lakebase_operator.resources.site import Port, Role, Site
 
 

@@ -9,7 +9,7 @@ from lakebase_operator.api.engine_config import (
     LAG_LIMITS_IN_WAL_ROOM,
     SAFEKEEPER_RESERVED_BYTES,
 )
-from lakebase_operator.resources.manifest import Value
+from lakebase_operator.resources.member_manifest import Value
 
 _LAG_MIN = 16 << 20
 """One segment. This much WAL is always on its way to object storage, so a lower limit would always slow the writer."""

@@ -11,10 +11,10 @@ from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.session import Session
 from lakebase_operator.cli.target import FoundBranch
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.documents import read_status
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.custom_resources import read_status
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
 
 

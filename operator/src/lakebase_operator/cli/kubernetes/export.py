@@ -7,11 +7,11 @@ from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.kubectl import follow
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.verbs.history import refuse_left_time
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.documents import owner_of
-from lakebase_operator.platform.kubernetes.objects import labels, metadata
+from lakebase_operator.platform.kubernetes.custom_resources import owner_of
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
+from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.export_pod import DIRECTORY, export_pod, new_claim
 from lakebase_operator.resources.kubernetes.meta import Object, owner_key
 from lakebase_operator.resources.kubernetes.pod import Defaults

@@ -3,7 +3,7 @@
 import sys
 from typing import cast
 
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _TOOLS = {

@@ -8,7 +8,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.kubernetes.kubectl import become, inside, read
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget, superuser_psql
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.site import POSTGRES_BIN
 from lakebase_operator.resources.site import Role
 

@@ -5,7 +5,7 @@ from lakebase_operator.api.pooler import RECONNECTED
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.target import only_lakebase
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.site import CONFIGURATION
 from lakebase_operator.resources.site import Role
 

@@ -7,11 +7,11 @@ from lakebase_operator.api.backup import Prove
 from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
 from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ShardGrant
-from lakebase_operator.cli.kubernetes.documents import as_yaml
+from lakebase_operator.cli.kubernetes.yaml_output import as_yaml
 from lakebase_operator.plan.model import EnsureMember, Observed, Plan, StoreAnswer, Stored
 from lakebase_operator.plan.operations.reshard.phases import even_ranges
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, proof_pod
 from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
@@ -27,8 +27,8 @@ from lakebase_operator.resources.kubernetes.pod import (
     volume_claim,
 )
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.manifest import Manifest
-from lakebase_operator.resources.pooler import door, pooler
+from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.pooler_config import door, pooler
 from lakebase_operator.resources.site import Role
 
 ENGINE_IMAGE = "lakebase/engine:dev"

@@ -10,15 +10,15 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.branches import host_of
-from lakebase_operator.cli.kubernetes.documents import as_yaml
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.logs import LINES_MAX
 from lakebase_operator.cli.kubernetes.redaction import Redaction
 from lakebase_operator.cli.kubernetes.status import as_text
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.cli.kubernetes.yaml_output import as_yaml
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.objects import labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, KINDS, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
 from lakebase_operator.resources.site import ENGINE_ROLES, Port, Role

@@ -8,10 +8,10 @@ from rich.text import Text
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget, status_of
 from lakebase_operator.cli.verbs.fence import refusal
 from lakebase_operator.cli.views.status import json_of, picture, show
-from lakebase_operator.moment import from_status
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.view_model import from_status
 
 _TEXT_COLUMNS = 200
 

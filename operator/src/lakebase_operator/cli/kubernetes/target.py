@@ -23,13 +23,18 @@ from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.target import Target, living
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.database import shield
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.documents import AcceptedManifest, read_manifest, read_request, read_status
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.custom_resources import (
+    AcceptedManifest,
+    read_manifest,
+    read_request,
+    read_status,
+)
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.platform.orphans import Ask
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
 from lakebase_operator.resources.kubernetes.site import DATA

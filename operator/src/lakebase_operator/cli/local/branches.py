@@ -8,16 +8,16 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import FoundBranch
 from lakebase_operator.cli.verbs.branch import await_ready
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local.branch_homes import is_deleted
 from lakebase_operator.platform.local.branches import change_branch, create_branch, delete_branch, read_branch
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
-from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.refusal import is_serving
+from lakebase_operator.platform.local.state_files import read_status
+from lakebase_operator.platform.password_check import is_serving
+from lakebase_operator.platform.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.03
 

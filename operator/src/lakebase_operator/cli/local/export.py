@@ -7,9 +7,9 @@ from lakebase_operator import naming
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.history import find_target, refuse_left_time
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.site import Port, Role
 
 

@@ -8,9 +8,9 @@ import uuid
 
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import Directory, MemberNote
-from lakebase_operator.platform.local.documents import read_primary
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.members import MemberState, Phase
+from lakebase_operator.platform.local.state_files import read_primary
 
 # How long a killed member may take to exit while the kernel frees its resources.
 _END_SECONDS = 30.0

@@ -8,10 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from lakebase_operator.cli.local.dsn import find_login
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
+from lakebase_operator.platform.user_messages import CommandFailed
 
 _WAKE_SECONDS = 40
 """Longer than a door holds a client."""

@@ -8,16 +8,16 @@ from rich.text import Text
 
 from lakebase_operator.cli.local.up import ui_address
 from lakebase_operator.cli.views.status import json_of, picture, show
-from lakebase_operator.moment import from_observed
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import present_status
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.running import is_stopped
+from lakebase_operator.platform.local.state_files import present_status
 from lakebase_operator.platform.local.stopped import stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.view_model import from_observed
 
 _ROW_CHARACTERS = 1000
 _PASSING = (StatusUnreadable, ValueError, OSError)

@@ -22,9 +22,8 @@ from lakebase_operator.cli.target import Target, living
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.door.sockets import pinned_directory
 from lakebase_operator.plan.model import Request
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.servers import Servers
-from lakebase_operator.platform.local import documents
+from lakebase_operator.platform.local import state_files
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.branches import change_branch, read_branch
 from lakebase_operator.platform.local.directory import Directory
@@ -32,6 +31,7 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.orphans import Ask
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
 
 _POLL_SECONDS = 0.03
@@ -74,31 +74,31 @@ class LocalTarget(Target):
             raise CommandFailed(f"nothing runs: start it with {self._directory.up}")
 
     def read_status(self) -> ClusterStatus:
-        return living(self.name, documents.present_status(self._directory))
+        return living(self.name, state_files.present_status(self._directory))
 
     def declared_spec(self) -> ClusterSpec:
         return Family(self._directory).manifest(self._directory.branch).spec
 
     def accepted_spec(self) -> ClusterSpec:
-        return documents.read_manifest(self._directory).spec
+        return state_files.read_manifest(self._directory).spec
 
     def declare_fenced(self, is_fenced: bool) -> int:
-        return declare(self._directory, _changed(documents.read_manifest(self._directory), fenced=is_fenced))
+        return declare(self._directory, _changed(state_files.read_manifest(self._directory), fenced=is_fenced))
 
     def declare_shards(self, count: int) -> int:
         def resharded(manifest: _Manifest) -> _Manifest:
             return _changed(manifest, page_servers=manifest.spec.page_servers.model_copy(update={"shards": count}))
 
         if not self._directory.branch:
-            return declare(self._directory, resharded(documents.read_manifest(self._directory)))
+            return declare(self._directory, resharded(state_files.read_manifest(self._directory)))
         known = read_branch(self._directory)
         return change_branch(self._directory, known, resharded(known.manifest)).manifest.metadata.generation
 
     def read_request(self) -> Request | None:
-        return documents.understood_request(self._directory)
+        return state_files.understood_request(self._directory)
 
     def swap_request(self, before: Request | None, request: Request) -> bool:
-        return documents.swap_request(self._directory, before, request)
+        return state_files.swap_request(self._directory, before, request)
 
     def page_servers(self) -> AbstractAsyncContextManager[Servers]:
         from lakebase_operator.platform.local.history import page_servers
@@ -124,7 +124,7 @@ class LocalTarget(Target):
         from lakebase_operator.platform.local.site import LocalSite
 
         self.read_status()
-        primary = documents.read_primary(self._directory)
+        primary = state_files.read_primary(self._directory)
         socket = LocalSite(self._directory, self._directory.settings()).socket_of(primary)
         try:
             with pinned_directory(socket) as host:

@@ -26,7 +26,7 @@ from lakebase_operator.platform.local import invocation, procfs
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branches import allow_branches
-from lakebase_operator.platform.local.copies import holder_of, recovery_advice, settle
+from lakebase_operator.platform.local.copied_directory import holder_of, recovery_advice, settle
 from lakebase_operator.platform.local.directory import (
     FORWARDER,
     LOOPBACK,
@@ -40,7 +40,6 @@ from lakebase_operator.platform.local.directory import (
     Settings,
     is_free,
 )
-from lakebase_operator.platform.local.documents import present_status, read_manifest, read_status
 from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.engine import Engine, NotReady, find_engine
 from lakebase_operator.platform.local.files import clear, last_line, write_durably
@@ -53,9 +52,10 @@ from lakebase_operator.platform.local.pooler import as_pooler, pgbouncer_for, po
 from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
+from lakebase_operator.platform.local.state_files import present_status, read_manifest, read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
-from lakebase_operator.platform.refusal import is_serving
+from lakebase_operator.platform.password_check import is_serving
 from lakebase_operator.resources.site import Role
 from lakebase_operator.ui.answers import PATH
 

@@ -15,8 +15,8 @@ from lakebase_operator.cli.target import Branches, FoundBranch, Target
 from lakebase_operator.cli.values import LIFETIME_MS_MAX, NEVER
 from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.cli.views.branches import branch_tree, origin_text, over
-from lakebase_operator.moment import from_status
-from lakebase_operator.platform.conversation import CommandFailed, time_text
+from lakebase_operator.platform.user_messages import CommandFailed, time_text
+from lakebase_operator.view_model import from_status
 
 EXPIRES_AFTER_MS = 7 * 86_400_000
 

@@ -7,9 +7,9 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import follow, submit
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.views.status import finished_change
-from lakebase_operator.moment import finished
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.view_model import finished
 
 _REQUEST_SECONDS = 120.0
 _REQUESTED = (FailoverCause.SWITCHOVER, FailoverCause.FORCED, FailoverCause.TARGET_UNREACHABLE)

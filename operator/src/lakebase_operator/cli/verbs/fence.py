@@ -4,7 +4,7 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
-from lakebase_operator.platform.conversation import CommandFailed
+from lakebase_operator.platform.user_messages import CommandFailed
 
 FENCE_SECONDS = 60.0
 """How long a majority of the safekeepers may take to answer, or a replica to take over."""

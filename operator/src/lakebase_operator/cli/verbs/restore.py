@@ -7,17 +7,17 @@ import uuid
 from contextlib import suppress
 
 from lakebase_operator.api.branch_status import KeptState, RestoreAnswer, RestoreKind, RestoreRecord
-from lakebase_operator.api.moments import Time, format_time, parse_moment
+from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.quantities import format_duration, parse_lsn
 from lakebase_operator.api.status import ClusterStatus, Topic
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.history import find_target
-from lakebase_operator.moment import RESTORE_PHASES, STATE_CHARACTERS
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.conversation import CommandFailed, size_text, time_text
-from lakebase_operator.platform.typed_moment import EXAMPLES
+from lakebase_operator.platform.point_in_time_parser import EXAMPLES
+from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
+from lakebase_operator.view_model import RESTORE_PHASES, STATE_CHARACTERS
 
 _COUNT_SECONDS = 3.0
 """An undo waits this long for the number of transactions that it loses. It must also work when no page server answers."""

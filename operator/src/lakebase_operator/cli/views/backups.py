@@ -5,8 +5,8 @@ import json
 from rich.text import Text
 
 from lakebase_operator.api.backup_status import LastBackup, LastProof
-from lakebase_operator.moment import Moment
-from lakebase_operator.platform.conversation import size_text, time_text
+from lakebase_operator.platform.user_messages import size_text, time_text
+from lakebase_operator.view_model import Moment
 
 _BUSY = "yellow"
 _LISTED = {"number", "at_ms", "lsn", "newest_commit", "bytes", "kept_until"}

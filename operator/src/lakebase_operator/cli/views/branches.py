@@ -5,8 +5,8 @@ from rich.text import Text
 
 from lakebase_operator.api.branch_status import BranchState, Origin
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.moment import BranchRow, History, Kept, Moment, Restore, from_status
-from lakebase_operator.platform.conversation import size_text, time_text
+from lakebase_operator.platform.user_messages import size_text, time_text
+from lakebase_operator.view_model import BranchRow, History, Kept, Moment, Restore, from_status
 
 _BUSY = "yellow"
 _BAD = "bold red"

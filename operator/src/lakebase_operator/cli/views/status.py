@@ -15,8 +15,8 @@ from rich.text import Text
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
-from lakebase_operator.moment import Change, Member, Moment
-from lakebase_operator.platform.conversation import size_text
+from lakebase_operator.platform.user_messages import size_text
+from lakebase_operator.view_model import Change, Member, Moment
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
 _WAITING_MAX = 8

@@ -157,7 +157,7 @@ def _empty_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:
 
 
 def _first_membership(draft: Draft, grants: tuple[SafekeeperGrant, ...]) -> None:
-    """Grants membership generation 1 with these safekeepers. If the log exists, `adopt.py` takes the configuration from it."""
+    """Grants membership generation 1 with these safekeepers. `rebuild_status.py` takes that of an existing log."""
     if draft.stored.membership is None and grants:
         members = tuple(as_member(draft, grant) for grant in grants)
         draft.grant(safekeepers=grants, membership=Configuration(generation=1, members=members))

@@ -12,7 +12,7 @@ from lakebase_operator.plan.branch.shard_maps import wanted_count
 from lakebase_operator.plan.core.computes import is_primary, is_replica
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.resources.compute import reloadable_settings
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 _DEFAULTS = {

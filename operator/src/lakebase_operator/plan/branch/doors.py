@@ -19,8 +19,8 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import EnsureMember, PointEndpoints, RemoveMember
 from lakebase_operator.plan.reports import LastReport
-from lakebase_operator.resources.manifest import Manifest
-from lakebase_operator.resources.pooler import door, pooler
+from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.pooler_config import door, pooler
 from lakebase_operator.resources.site import DOOR_ROLES, Role
 
 

@@ -12,7 +12,7 @@ from lakebase_operator.plan.core.computes import is_leaving, is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import EnsureMember
 from lakebase_operator.plan.reports import LastReport
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 WAIT_MS_MAX = 5000

@@ -2,7 +2,7 @@
 
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import ResizeMember, ResizeState
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 
 PENDING_MS_MAX = 30_000
 """A node that has not found room by then is not waited for: a new pod can go to another node."""

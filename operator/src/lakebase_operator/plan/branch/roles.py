@@ -23,7 +23,7 @@ from lakebase_operator.plan.roles_model import (
     label,
     secret_of,
 )
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 
 RETRY_MS = (2000, 10_000, 30_000, 60_000, 300_000)
 """The pauses after an entry's failures in a row; the last one repeats. Each attempt costs a write of the status."""

@@ -22,23 +22,20 @@ from lakebase_operator.plan.cluster.membership import is_disk_lost
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
-    candidates,
     cannot_start,
     has_primary,
     is_lost,
     is_primary,
     is_replica,
     next_compute,
-    replicas,
     silent_ms,
-    successors,
-    would_return,
 )
 from lakebase_operator.plan.core.draft import Draft, Kind
+from lakebase_operator.plan.core.promotion_candidates import candidates, replicas, successors, would_return
 from lakebase_operator.plan.core.quorum import Log, is_majority
 from lakebase_operator.plan.model import ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server as page_server_manifest
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map

@@ -6,7 +6,7 @@ Page servers would answer for such a moment with the rows of another one, so res
 from collections.abc import Iterable
 
 from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.core.draft import Draft

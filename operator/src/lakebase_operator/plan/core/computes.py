@@ -1,6 +1,4 @@
-"""Questions about computes: which can become the writer, and which provably have no backend of a writer left."""
-
-from collections.abc import Collection
+"""Questions about computes: what state each is in, and which provably have no backend of a writer left."""
 
 from lakebase_operator.api.quantities import NO_LSN, Lsn, parse_lsn
 from lakebase_operator.api.status import ComputeGrant
@@ -18,7 +16,6 @@ for a minute keeps its replica.
 """
 UNKNOWN_PREDECESSOR = "?"
 """Stands for an earlier writer whose name is unknown, so that its end can never be proven."""
-_UNUSABLE = {"failed", "stopping"}
 STARTS_MAX = 3
 """After this many failed or short-lived starts of PostgreSQL in a row, another compute is tried: it may not share the cause, such
 as a full disk or a broken installation.
@@ -30,39 +27,10 @@ def grant_of(draft: Draft, name: str) -> ComputeGrant | None:
     return next((grant for grant in draft.stored.computes if grant.name == name), None)
 
 
-def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]:
-    """The computes that can be granted a term: they answered in this observation, with the writer UUID that the status has.
-
-    Best first: running replicas by how far they have replayed, then computes that would start cold; those about to stop come
-    last.
-    """
-    usable: list[tuple[bool, bool, int, int, ComputeGrant]] = []
-    for place, grant in enumerate(draft.stored.computes):
-        report = draft.compute(grant.name)
-        if grant.name in excluded or report is None or report.writer != grant.writer or report.state in _UNUSABLE:
-            continue
-        usable.append((is_leaving(draft, grant.name), not is_replica(report), -int(report.replay_lsn), place, grant))
-    return [grant for *_, grant in sorted(usable, key=lambda row: row[:4])]
-
-
 def is_leaving(draft: Draft, name: str) -> bool:
     """Whether the compute was told to stop, and will whatever the plan says."""
     member = draft.observed.members.get(name)
     return member is not None and member.leaving
-
-
-def replicas(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]:
-    """The candidates that already serve queries. The other candidates may fail to start just like the compute being replaced."""
-    return [grant for grant in candidates(draft, excluded) if is_replica(draft.compute(grant.name))]
-
-
-def successors(draft: Draft) -> list[ComputeGrant]:
-    """The replicas that a switchover can go to, best first; those that will or may have to stop soon come last."""
-
-    def risks(grant: ComputeGrant) -> tuple[bool, ...]:
-        return is_leaving(draft, grant.name), is_cordoned(draft, grant.name), _may_be_drained(draft, grant.name)
-
-    return sorted(replicas(draft, excluded={draft.stored.primary}), key=risks)
 
 
 def fails_to_start(report: ComputeReport | None, term: int) -> bool:
@@ -78,23 +46,10 @@ def cannot_start(report: ComputeReport | None) -> bool:
     return report is not None and bool(report.failed_starts) and report.state != "running"
 
 
-def _may_be_drained(draft: Draft, name: str) -> bool:
-    """Whether the compute shares a node with a primary that was told to stop. A drain evicts pods one after the other, and its
-    cordon is seen seconds later, or never by an operator that may not read nodes.
-    """
-    primary, member = draft.observed.members.get(draft.stored.primary), draft.observed.members.get(name)
-    return primary is not None and member is not None and primary.leaving and primary.machine == member.machine != ""
-
-
 def is_cordoned(draft: Draft, name: str) -> bool:
     """Whether the compute's node is cordoned."""
     member = draft.observed.members.get(name)
     return member is not None and member.cordoned
-
-
-def would_return(draft: Draft, name: str) -> bool:
-    """Whether a primary moved to this compute would be moved back at once: its node is cordoned, and the primary's is not."""
-    return is_cordoned(draft, name) and not is_cordoned(draft, draft.stored.primary)
 
 
 def is_replica(report: ComputeReport | None) -> bool:

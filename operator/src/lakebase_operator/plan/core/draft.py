@@ -13,7 +13,7 @@ from lakebase_operator.api.status import ClusterStatus, Grants, Identity, Restor
 from lakebase_operator.plan.core.states import own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport, PageServerReport, SafekeeperReport
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 
 MESSAGE_CHARACTERS = 300
 """Texts from members and platforms are cut to this length, which bounds the size of the status."""

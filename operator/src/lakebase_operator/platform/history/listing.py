@@ -5,8 +5,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from lakebase_operator.api.moments import Moment, Time
-from lakebase_operator.platform.conversation import time_text
+from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.deeds import LARGE_ROWS, UNKNOWN, named_deeds, numbered_deeds
 from lakebase_operator.platform.history.servers import (
@@ -21,6 +20,7 @@ from lakebase_operator.platform.history.servers import (
     Unanswered,
     written,
 )
+from lakebase_operator.platform.user_messages import time_text
 
 ENTRIES = 50
 ENTRIES_MAX = 1000

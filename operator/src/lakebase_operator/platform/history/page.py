@@ -6,9 +6,9 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict
 
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.listing import Listing, list_history
 from lakebase_operator.platform.history.servers import Servers
+from lakebase_operator.platform.user_messages import CommandFailed
 
 _SECONDS = 30.0
 

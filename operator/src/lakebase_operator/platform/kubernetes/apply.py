@@ -36,9 +36,8 @@ from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
-from lakebase_operator.platform.kubernetes.documents import read_status, stored_status, with_status
+from lakebase_operator.platform.kubernetes.custom_resources import read_status, stored_status, with_status
 from lakebase_operator.platform.kubernetes.logins import SUPERUSER
-from lakebase_operator.platform.kubernetes.objects import metadata
 from lakebase_operator.platform.kubernetes.ownership import (
     change_owner,
     is_kept,
@@ -48,6 +47,7 @@ from lakebase_operator.platform.kubernetes.ownership import (
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.access import FIRST_DATABASE
 from lakebase_operator.resources.kubernetes.doors import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget

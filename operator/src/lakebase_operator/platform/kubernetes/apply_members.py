@@ -11,16 +11,16 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import EnsureMember, RemoveMember
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
-from lakebase_operator.platform.kubernetes.objects import annotations, metadata, status_of
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import is_abandoned_door, made_for, node_of, process_of
 from lakebase_operator.platform.kubernetes.resize import is_as_declared
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata, status_of
 from lakebase_operator.resources.kubernetes.member import KIND_OF, companions, configuration
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.pod import CLAIM_ROLES, Template, certificate, pod, template, volume_claim
 from lakebase_operator.resources.kubernetes.quota import has_room_without
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
 
 

@@ -8,8 +8,8 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import Volume
 from lakebase_operator.api.quantities import format_size
 from lakebase_operator.platform.kubernetes.api import REFUSALS, Api, ApiFailed, key_of
-from lakebase_operator.platform.kubernetes.objects import Objects, metadata
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, is_ours
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, metadata
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
 from lakebase_operator.resources.kubernetes.pod import asks_for_too_much, growth, is_smaller
 

@@ -12,11 +12,11 @@ from lakebase_operator import naming
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, key_of
-from lakebase_operator.platform.kubernetes.copies import is_stray
-from lakebase_operator.platform.kubernetes.documents import Obstacle, owner_of, with_obstacle
-from lakebase_operator.platform.kubernetes.objects import KINDS, METADATA_KINDS, Objects, labels, metadata, version
+from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
+from lakebase_operator.platform.kubernetes.custom_resources import Obstacle, owner_of, with_obstacle
 from lakebase_operator.platform.kubernetes.ownership import is_left_over
 from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
+from lakebase_operator.platform.kubernetes.watch_cache import KINDS, METADATA_KINDS, Objects, labels, metadata, version
 from lakebase_operator.resources.kubernetes.meta import LAKEBASE, Object
 from lakebase_operator.tasks import wait_until
 

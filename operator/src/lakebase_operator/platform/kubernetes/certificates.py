@@ -19,23 +19,23 @@ from pathlib import Path
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.plan.model import Certificates
-from lakebase_operator.platform.kubernetes import copies
+from lakebase_operator.platform.kubernetes import copied_namespace
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.objects import annotations, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, name_taken
 from lakebase_operator.platform.kubernetes.signer import Signer, certificates_in, lifetime, sign
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.platform.programs import run
 from lakebase_operator.resources.kubernetes.member import secret
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import hosts
-from lakebase_operator.resources.manifest import Manifest, digest
+from lakebase_operator.resources.member_manifest import Manifest, digest
 from lakebase_operator.resources.site import DOOR_ROLES
-from lakebase_operator.storage_api import Credentials
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -128,15 +128,17 @@ class Authority:
                 self._foreign_secret = None if found is None or _is_authority(found) else found
                 if self._foreign_secret is not None:
                     found = None
-                self.copy = copies.advice(found) if found is not None and copies.is_restored(found) else ""
+                self.copy = (
+                    copied_namespace.advice(found) if found is not None and copied_namespace.is_restored(found) else ""
+                )
                 if found is not None and not is_left_over(found, self._owner) and not self.copy:
-                    await self._adopt(await copies.mark(self._api, found))
+                    await self._adopt(await copied_namespace.mark(self._api, found))
             elif time.time() > self._renew_after:
                 self._renew_after = await self._issue(OPERATOR, OPERATOR, ())
             known = self._objects.get("Secret", self._owner.namespace, self._name)
-            if self._content and known is not None and copies.is_restored(known):
+            if self._content and known is not None and copied_namespace.is_restored(known):
                 # The Secret was restored while this operator kept running the lakebase, so the lakebase is not a copy.
-                self._objects.put(await copies.mark(self._api, known))
+                self._objects.put(await copied_namespace.mark(self._api, known))
             if self._content:
                 await self._signer.refresh(declared, self._directory / f"{OPERATOR}.pem")
 
@@ -274,7 +276,7 @@ class Authority:
         meta = new_metadata(self._owner, self._name, annotations=noted, owned=not kept)
         document = new_object("Secret", meta, stringData=dict(content))
         try:
-            return await copies.mark(self._api, await self._api.create(document))
+            return await copied_namespace.mark(self._api, await self._api.create(document))
         except ApiFailed as error:
             if not error.is_conflict:
                 raise
@@ -283,8 +285,8 @@ class Authority:
             raise ApiFailed(0, "", "the Secret with an earlier authority is still being deleted")
         if not _is_authority(found):
             raise name_taken(found, self._owner)
-        if not self._content and copies.is_restored(found):
-            raise ApiFailed(0, "", copies.advice(found))
+        if not self._content and copied_namespace.is_restored(found):
+            raise ApiFailed(0, "", copied_namespace.advice(found))
         return found
 
     async def _adopt(self, found: Object) -> None:

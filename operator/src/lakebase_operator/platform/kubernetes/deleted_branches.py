@@ -9,8 +9,8 @@ import logging
 from collections.abc import Callable, Mapping
 
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.documents import branch_id
-from lakebase_operator.platform.kubernetes.objects import cluster_of, metadata
+from lakebase_operator.platform.kubernetes.custom_resources import branch_id
+from lakebase_operator.platform.kubernetes.watch_cache import cluster_of, metadata
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Owner, new_object
 from lakebase_operator.tasks import Background
 

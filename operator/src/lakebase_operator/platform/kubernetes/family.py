@@ -15,8 +15,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.deleted_branches import DeletedBranches
-from lakebase_operator.platform.kubernetes.documents import (
+from lakebase_operator.platform.kubernetes.custom_resources import (
     Obstacle,
     branch_id,
     declared_branch,
@@ -24,7 +23,8 @@ from lakebase_operator.platform.kubernetes.documents import (
     read_branch,
     stored_status,
 )
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata, version
+from lakebase_operator.platform.kubernetes.deleted_branches import DeletedBranches
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata, version
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
 from lakebase_operator.resources.site import Role
 

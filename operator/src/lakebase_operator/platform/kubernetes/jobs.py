@@ -8,10 +8,10 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.objects import annotations, conditions, labels, metadata, status_of
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pods import container_of, process_of
 from lakebase_operator.platform.kubernetes.removal import Removal
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, conditions, labels, metadata, status_of
 from lakebase_operator.platform.programs import DENIED
 from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
 from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, lookup_pod, proof_pod

@@ -12,7 +12,7 @@ from lakebase_operator.platform import CallRefused, StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply import Applier
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.documents import (
+from lakebase_operator.platform.kubernetes.custom_resources import (
     AcceptedBranch,
     AcceptedManifest,
     owner_of,
@@ -21,11 +21,11 @@ from lakebase_operator.platform.kubernetes.documents import (
 )
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.nodes import Nodes
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, version
 from lakebase_operator.platform.kubernetes.observe import Observer
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.previous_spec import PreviousSpec
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, version
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
 

@@ -19,7 +19,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import metadata
+from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
 
 _log = logging.getLogger("lakebase.operator")

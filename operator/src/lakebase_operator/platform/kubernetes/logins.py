@@ -19,8 +19,8 @@ from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.objects import metadata, texts_of
 from lakebase_operator.platform.kubernetes.ownership import is_controlled, is_ours, name_taken
+from lakebase_operator.platform.kubernetes.watch_cache import metadata, texts_of
 from lakebase_operator.platform.login import Login, draw_password
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata

@@ -8,15 +8,15 @@ from collections.abc import Callable
 
 from lakebase_operator import naming
 from lakebase_operator.api.members import MemberStatus
-from lakebase_operator.moment import Member, from_observed
 from lakebase_operator.plan.model import Event, Observed
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.resources.kubernetes.member import KIND_OF
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
 from lakebase_operator.tasks import Background
+from lakebase_operator.view_model import Member, from_observed
 
 _log = logging.getLogger("lakebase.operator")
 

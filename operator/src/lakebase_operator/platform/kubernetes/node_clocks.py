@@ -8,8 +8,8 @@ from collections.abc import Mapping
 from datetime import datetime, timedelta
 from typing import cast
 
-from lakebase_operator.platform.kubernetes.objects import conditions, metadata, status_of
 from lakebase_operator.platform.kubernetes.pods import NEVER, PREPARED, node_of
+from lakebase_operator.platform.kubernetes.watch_cache import conditions, metadata, status_of
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _TIMES = ("startTime", "startedAt", "finishedAt")

@@ -9,7 +9,7 @@ import time
 from typing import cast
 
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import conditions, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import conditions, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _log = logging.getLogger("lakebase.operator")

@@ -14,7 +14,7 @@ from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy
 from lakebase_operator.plan.model import NAME_TAKEN
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import Api, key_of
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, is_owner_reference, owned_by, owner_key
 from lakebase_operator.resources.kubernetes.removal import REMOVAL
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import AdminAddress, Clients
@@ -11,18 +12,17 @@ from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority
 from lakebase_operator.platform.kubernetes.jobs import Jobs
 from lakebase_operator.platform.kubernetes.logins import Logins
-from lakebase_operator.platform.kubernetes.objects import Objects
 from lakebase_operator.platform.kubernetes.pods import target_of
 from lakebase_operator.platform.kubernetes.process_exits import ProcessExits
 from lakebase_operator.platform.kubernetes.role_secrets import RoleSecrets
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.kubernetes.endpoints import leading_to
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.pod import Template
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Port, Role
-from lakebase_operator.storage_api import Credentials
 
 
 class Parts:

@@ -9,7 +9,14 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, conditions, labels, metadata, status_of
+from lakebase_operator.platform.kubernetes.watch_cache import (
+    Objects,
+    annotations,
+    conditions,
+    labels,
+    metadata,
+    status_of,
+)
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.site import DOOR_ROLES, Role

@@ -11,20 +11,20 @@ from prometheus_client import CollectorRegistry
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
-from lakebase_operator.moment import Snapshot
 from lakebase_operator.plan.model import Event
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.documents import AcceptedBranch, AcceptedManifest, owner_of
+from lakebase_operator.platform.kubernetes.custom_resources import AcceptedBranch, AcceptedManifest, owner_of
 from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.kubernetes_platform import KubernetesPlatform
 from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWriter
 from lakebase_operator.platform.kubernetes.nodes import Nodes
-from lakebase_operator.platform.kubernetes.objects import Objects, metadata
 from lakebase_operator.platform.kubernetes.settings import Settings
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, metadata
 from lakebase_operator.platform.rounds import Rounds, TimeShare
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.view_model import Snapshot
 
 _log = logging.getLogger("lakebase.operator")
 

@@ -14,10 +14,10 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, DeletionPolicy
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.objects import Objects, annotations, labels, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_left_over
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.storage import places
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, annotations, labels, metadata
 from lakebase_operator.resources.kubernetes.job import place_of_computes
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.kubernetes.removal import REMOVAL, Remains, read_remains, removal_job, removal_note

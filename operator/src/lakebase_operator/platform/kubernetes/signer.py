@@ -14,9 +14,9 @@ from pathlib import Path
 from lakebase_operator.api.cluster import SecretReference
 from lakebase_operator.plan.model import ObservedSigner
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import texts_of
+from lakebase_operator.platform.kubernetes.watch_cache import texts_of
 from lakebase_operator.platform.programs import ProgramFailed, run
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 
 _log = logging.getLogger("lakebase.operator")
 

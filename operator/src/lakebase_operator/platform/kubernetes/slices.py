@@ -5,8 +5,8 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Services
 from lakebase_operator.plan.model import Endpoints
-from lakebase_operator.platform.kubernetes.objects import Objects, labels, metadata, status_of
 from lakebase_operator.platform.kubernetes.ownership import own
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata, status_of
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
 from lakebase_operator.resources.site import Port, Role

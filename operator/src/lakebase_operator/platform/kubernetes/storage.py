@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from lakebase_operator.api.cluster import ObjectStorage, SecretReference
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.objects import texts_of
+from lakebase_operator.platform.kubernetes.watch_cache import texts_of
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.object_storage import AUTHORITY_KEY, variables
 

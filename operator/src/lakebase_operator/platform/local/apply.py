@@ -37,16 +37,16 @@ from lakebase_operator.platform.database import Declaration, declare
 from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.backup_store import member_variables
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, MemberNote
-from lakebase_operator.platform.local.documents import write_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.pooler import as_pooler
 from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.store import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
-from lakebase_operator.resources.manifest import STOP_SECONDS, Manifest
+from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest
 from lakebase_operator.resources.site import Port, Role
 
 # At a shutdown, each role stops before the roles that it depends on.

@@ -6,11 +6,11 @@ from pathlib import Path
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.platform.local.directory import Directory, is_copy
-from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.resources.backup import KEYS_PREFIX
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 
 
 def check_places(root: Path, object_storage_url: str, spec: ClusterSpec) -> None:

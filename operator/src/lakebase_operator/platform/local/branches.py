@@ -27,7 +27,6 @@ from lakebase_operator.platform.local.branch_homes import (
     operator_wake,
 )
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
-from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import (
     FileDamaged,
@@ -37,6 +36,7 @@ from lakebase_operator.platform.local.files import (
     sync_directory,
     write_durably,
 )
+from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.wake import wake
 
 MANIFEST = "branch.json"

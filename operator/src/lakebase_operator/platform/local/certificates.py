@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from lakebase_operator.plan.model import Certificates
-from lakebase_operator.platform.lifetime import lifetime
+from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local.directory import LOOPBACK, Directory, Settings
 from lakebase_operator.platform.local.files import write_durably
 from lakebase_operator.platform.programs import ProgramFailed, run

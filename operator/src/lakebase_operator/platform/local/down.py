@@ -14,11 +14,11 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.directory import Directory, is_copy
-from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import clear
 from lakebase_operator.platform.local.interrupts import held
 from lakebase_operator.platform.local.running import left_behind
+from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor, stop_supervisor
 from lakebase_operator.platform.programs import ProgramFailed, run
 

@@ -18,8 +18,8 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import branch_names, is_deleted
 from lakebase_operator.platform.local.branches import MANIFEST, StoredBranch, read_branch
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_manifest, read_status
 from lakebase_operator.platform.local.files import FileDamaged, Reread
+from lakebase_operator.platform.local.state_files import read_manifest, read_status
 
 _log = logging.getLogger("lakebase.operator")
 

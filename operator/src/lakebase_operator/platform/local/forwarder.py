@@ -1,4 +1,4 @@
-"""The local endpoints: a door (`door/door.py`) that takes its route from a file.
+"""The local endpoints: a door (`door/proxy.py`) that takes its route from a file.
 
 The operator writes the targets to `targets.json`, and the forwarder confirms them in `forwarded.json`. It copies no bytes: each
 connection is handed over to a PostgreSQL. The forwarder keeps only a descriptor, to reset the connection, and a control
@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from lakebase_operator.api.door import Route, Target
-from lakebase_operator.door.door import Door, Port
 from lakebase_operator.door.handover import Offer
+from lakebase_operator.door.proxy import Door, Port
 from lakebase_operator.platform.local.files import adapter_of, publish, read_as, write_durably
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.local.waking import wait_for, waking

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.platform.local.state_files import read_status
 
 
 @asynccontextmanager

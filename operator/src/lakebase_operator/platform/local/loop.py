@@ -15,7 +15,6 @@ from prometheus_client import CollectorRegistry, start_http_server
 from lakebase_operator.door.tcp import naming
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.model import Event
-from lakebase_operator.platform.conversation import CommandFailed
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local.background import spawn_supervisor
@@ -30,9 +29,10 @@ from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.tasks import cancel
-from lakebase_operator.ui.document import document
 from lakebase_operator.ui.server import serve
+from lakebase_operator.ui.state_json import document
 
 _log = logging.getLogger("lakebase.operator")
 

@@ -7,8 +7,8 @@ from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster, ObjectStorage
 from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.state_files import read_manifest
 
 DEFAULT = """
 apiVersion: lakebase.dev/v1alpha1

@@ -17,13 +17,13 @@ from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.description import clusters_in, read_description
 from lakebase_operator.platform.local.directory import LOOPBACK, Directory, MemberNote
-from lakebase_operator.platform.local.documents import read_request, read_status
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
 from lakebase_operator.platform.local.forwarder import Targets
 from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.members import MemberState, WantedMember, boot_id, boot_seconds
 from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.platform.local.state_files import read_request, read_status
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe

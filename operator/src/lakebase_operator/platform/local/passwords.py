@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from lakebase_operator.platform.local.files import FileDamaged, read_json, write_durably
 from lakebase_operator.platform.login import Login, draw_password
-from lakebase_operator.platform.refusal import refusal
+from lakebase_operator.platform.password_check import refusal
 
 if TYPE_CHECKING:
     from lakebase_operator.api.cluster import ClusterSpec

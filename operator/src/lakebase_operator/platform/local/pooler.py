@@ -8,9 +8,9 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.door.program import VARIABLE, PgBouncerMissing, find_pgbouncer
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.members import WantedMember
+from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.resources.site import Port, Role
 
 

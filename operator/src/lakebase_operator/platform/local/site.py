@@ -9,6 +9,7 @@ from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server, pooler, safekeeper
@@ -17,11 +18,10 @@ from lakebase_operator.platform.local.backup_store import backup_directories
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, owner_of
-from lakebase_operator.platform.local.documents import read_manifest
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
+from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.resources.site import Place, Port, Role
-from lakebase_operator.storage_api import Credentials
 
 # The environment variables with the credentials of object storage begin like this.
 _STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")

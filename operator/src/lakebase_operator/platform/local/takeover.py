@@ -15,9 +15,9 @@ from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.shards import TAKEOVER_STEP
 from lakebase_operator.platform.local.branch_homes import all_branches
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.documents import read_status, write_status
 from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.family import Family
+from lakebase_operator.platform.local.state_files import read_status, write_status
 from lakebase_operator.platform.programs import ProgramFailed, run
 
 

@@ -9,7 +9,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import PORTS
-from lakebase_operator.resources.manifest import Manifest
+from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import PORTS_OF, Role
 
 KIND_OF: Mapping[Role, str] = {

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 
 Object = dict[str, object]
 """A Kubernetes object."""

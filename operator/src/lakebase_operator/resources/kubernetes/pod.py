@@ -16,7 +16,7 @@ from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata,
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import overlaid, with_shortest_quantities
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
-from lakebase_operator.resources.manifest import STOP_SECONDS, Manifest, digest
+from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest, digest
 from lakebase_operator.resources.site import DOOR_ROLES, PORTS_OF, Port, Role
 
 USER = 10001

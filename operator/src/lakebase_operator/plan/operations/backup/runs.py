@@ -11,7 +11,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from lakebase_operator.api.backup import DAY_MS, Backup, parse_keep_hours
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof, Run, Runs
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.from_backup import reads_backup

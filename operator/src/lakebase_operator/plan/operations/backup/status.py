@@ -2,7 +2,7 @@
 
 from lakebase_operator.api.backup import Prove
 from lakebase_operator.api.backup_status import BackupStatus, Runs
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log

@@ -14,7 +14,6 @@ from lakebase_operator.plan.branch.terms import (
 )
 from lakebase_operator.plan.core.computes import (
     REPLICA_SILENT_MS_MAX,
-    candidates,
     cannot_start,
     fails_to_start,
     grant_of,
@@ -23,11 +22,9 @@ from lakebase_operator.plan.core.computes import (
     is_lost,
     is_primary,
     next_compute,
-    replicas,
-    successors,
-    would_return,
 )
 from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.promotion_candidates import candidates, replicas, successors, would_return
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, postpone, refuse
 from lakebase_operator.plan.model import RequestKind

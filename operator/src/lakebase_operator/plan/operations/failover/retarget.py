@@ -5,16 +5,9 @@ from dataclasses import dataclass
 
 from lakebase_operator.api.status import ComputeGrant, FailoverCause, FailoverState, Signal, Topic
 from lakebase_operator.plan.branch.terms import record
-from lakebase_operator.plan.core.computes import (
-    REPLICA_SILENT_MS_MAX,
-    candidates,
-    fails_to_start,
-    grant_of,
-    is_lost,
-    replicas,
-    silent_ms,
-)
+from lakebase_operator.plan.core.computes import REPLICA_SILENT_MS_MAX, fails_to_start, grant_of, is_lost, silent_ms
 from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.promotion_candidates import candidates, replicas
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import Result
 from lakebase_operator.plan.operations.failover.decision import make_spare

@@ -29,7 +29,7 @@ from lakebase_operator.plan.branch.shards import (
     next_map_version,
 )
 from lakebase_operator.plan.cluster.branch_list import metadata_server
-from lakebase_operator.plan.cluster.branching import even_shards
+from lakebase_operator.plan.cluster.branch_point import even_shards
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log, registered_generations

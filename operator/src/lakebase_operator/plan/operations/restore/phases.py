@@ -12,16 +12,16 @@ from lakebase_operator.plan.branch.pause import pause_poolers
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_server, newest_main
-from lakebase_operator.plan.cluster.branching import Impossible, even_shards, make
+from lakebase_operator.plan.cluster.branch_point import Impossible, even_shards, make
 from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.cluster.membership import has_lenders_members
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.operations.restore.records import are_saved, as_record, keep_records
 from lakebase_operator.plan.operations.restore.reopening import await_clients
 from lakebase_operator.plan.operations.restore.requests import new_successor, take_up_request
+from lakebase_operator.plan.operations.restore.saved_restores import are_saved, as_record, keep_records
 from lakebase_operator.plan.operations.restore.steps import SetMain
 from lakebase_operator.plan.reports import ComputeReport, ShardRange
 

@@ -7,7 +7,7 @@ that succeeds is not enough.
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS
 from lakebase_operator.plan.core.computes import has_primary
 from lakebase_operator.plan.core.draft import Draft
-from lakebase_operator.plan.operations.restore.records import are_saved
+from lakebase_operator.plan.operations.restore.saved_restores import are_saved
 
 REOPENING_MS_MAX = 60_000
 """After this long the wait ends, and the condition `Available` says what is wrong."""

@@ -1,13 +1,13 @@
 """Answers requests for a preview, a restore or an undo. One write begins a restore or an undo; `phases.py` goes on."""
 
 from lakebase_operator.api.branch_status import RestoreAnswer, RestoreKind
-from lakebase_operator.api.moments import format_time, parse_moment
+from lakebase_operator.api.point_in_time import format_time, parse_moment
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Bootstrap, Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import shard_of
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import FoundMoment
-from lakebase_operator.plan.cluster.branching import Impossible, NotYet, find_moment, obstacle, time_of
+from lakebase_operator.plan.cluster.branch_point import Impossible, NotYet, find_moment, obstacle, time_of
 from lakebase_operator.plan.cluster.membership import lent_safekeepers
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import next_compute
@@ -16,7 +16,7 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX, refuse
 from lakebase_operator.plan.model import RESTORE_REQUESTS, Request, RequestKind
 from lakebase_operator.plan.operations.restore.kept import log_of
-from lakebase_operator.plan.operations.restore.records import last_left_ms
+from lakebase_operator.plan.operations.restore.saved_restores import last_left_ms
 from lakebase_operator.resources.site import Role
 
 KEPT_MAX = 50
@@ -47,7 +47,7 @@ def new_successor(draft: Draft, branch: str) -> Grants:
 
 
 def _answer_skipped(draft: Draft, request: Request) -> None:
-    """Answers a request that was skipped when the status was rebuilt (`adopt.py`): the requester still waits."""
+    """Answers a request that was skipped when the status was rebuilt (`rebuild_status.py`): the requester still waits."""
     stored = draft.stored
     if all(
         known is None or known.request != request.id

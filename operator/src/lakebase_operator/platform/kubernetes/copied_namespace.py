@@ -6,8 +6,8 @@ restored object gets a new UID. So a mismatch shows that the Secret, and the res
 
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.objects import annotations, metadata
 from lakebase_operator.platform.kubernetes.ownership import is_kept
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 
 

@@ -1,4 +1,4 @@
-"""Reads a moment as people type it, and turns it into the form of manifests and requests (`api/moments.py`).
+"""Reads a moment as people type it, and turns it into the form of manifests and requests (`api/point_in_time.py`).
 
 Knows no clock. A text that could mean two times is refused, with the ways to say which one.
 """

@@ -18,7 +18,7 @@ from pydantic import BaseModel, Field, RootModel, ValidationError
 from pydantic_core import from_json
 
 from lakebase_operator.api import door as wire
-from lakebase_operator.api.moments import Moment, Time
+from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn
 from lakebase_operator.api.status import Configuration, Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch

@@ -1,6 +1,6 @@
 """Keeps a copy of `status.restores` in the database, and reads it back after the loss of a status.
 
-The records say at which times clients saw another state (`branching.py`). A state gets them before it becomes the main one.
+The records say at which times clients saw another state (`branch_point.py`). A state gets them before it becomes the main one.
 """
 
 from collections.abc import Iterable

@@ -1,6 +1,6 @@
 """What commands and the operator's page share: the error for people, and how times and sizes are written."""
 
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 
 
 class CommandFailed(Exception):

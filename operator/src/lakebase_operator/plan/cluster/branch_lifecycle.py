@@ -1,14 +1,14 @@
 """Keeps `status.branches` and object storage in line with the declared branches.
 
 A branch's parent makes it. The lakebase, which is the host of all its branches, removes those that are deleted or have expired,
-and lists them all for people. What a branch's own planner does: `branch/lifecycle.py`.
+and lists them all for people. What a branch's own planner does: `branch/start_stop.py`.
 """
 
 from collections.abc import Iterable, Iterator
 
 from lakebase_operator.api.branch import BRANCHES_MAX
 from lakebase_operator.api.branch_status import BranchEntry, BranchState
-from lakebase_operator.api.moments import Time, format_time, parse_moment
+from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.plan.branch_model import BranchList, DeclaredBranch, ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import (
@@ -19,7 +19,7 @@ from lakebase_operator.plan.cluster.branch_list import (
     remove_data,
     remove_remains,
 )
-from lakebase_operator.plan.cluster.branching import (
+from lakebase_operator.plan.cluster.branch_point import (
     Impossible,
     NotYet,
     committed_now,

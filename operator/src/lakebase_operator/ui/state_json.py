@@ -6,7 +6,7 @@ from dataclasses import asdict
 
 from pydantic import BaseModel
 
-from lakebase_operator.moment import Snapshot, from_observed
+from lakebase_operator.view_model import Snapshot, from_observed
 
 
 def document(snapshots: Mapping[str, Snapshot], chosen: str, now_ms: int, leader: str = "") -> str:

@@ -11,7 +11,7 @@ import psycopg
 from psycopg import errors, sql
 from psycopg.pq import TransactionStatus
 
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 
 POST_INIT_FIELD = "spec.bootstrap.initdb.postInitSQL"
 ON_CREATE_FIELD = "spec.onCreateSQL"

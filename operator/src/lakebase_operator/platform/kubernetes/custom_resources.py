@@ -19,9 +19,9 @@ from lakebase_operator.plan.branch_model import DeclaredBranch
 from lakebase_operator.plan.conditions import manifest_refused
 from lakebase_operator.plan.model import Event, Request, RequestKind, Stored
 from lakebase_operator.platform import StatusUnreadable
-from lakebase_operator.platform.kubernetes.objects import annotations, cluster_of, conditions, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, cluster_of, conditions, metadata
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, Owner
-from lakebase_operator.resources.manifest import digest
+from lakebase_operator.resources.member_manifest import digest
 
 _READ = ("name", "namespace", "generation", "uid")
 _SPEC_BYTES_MAX = 256 << 10

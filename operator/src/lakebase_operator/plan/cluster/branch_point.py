@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 from lakebase_operator.api.branch_status import FirstError
-from lakebase_operator.api.moments import Moment, Time, format_time
+from lakebase_operator.api.point_in_time import Moment, Time, format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch_model import (

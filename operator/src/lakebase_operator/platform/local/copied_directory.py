@@ -26,12 +26,12 @@ from lakebase_operator.platform.local.directory import (
     is_free,
     original_of,
 )
-from lakebase_operator.platform.local.documents import read_status
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import clear, remove
 from lakebase_operator.platform.local.members import MARK, MemberFiles
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.running import left_behind
+from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.takeover import grant_shards, is_older
 

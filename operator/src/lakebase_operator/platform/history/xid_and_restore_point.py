@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable
 
-from lakebase_operator.platform.conversation import CommandFailed, time_text
 from lakebase_operator.platform.history.catalog import DATCONNLIMIT, OID, PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.servers import (
     RECORD_ALIGNMENT,
@@ -15,7 +14,8 @@ from lakebase_operator.platform.history.servers import (
     Unanswered,
     written,
 )
-from lakebase_operator.platform.typed_moment import TypedMoment
+from lakebase_operator.platform.point_in_time_parser import TypedMoment
+from lakebase_operator.platform.user_messages import CommandFailed, time_text
 
 _XIDS = 1 << 32
 _INVALID_DATABASE = (1 << 32) - 2

@@ -2,7 +2,7 @@
 
 Like a Kubernetes Service, with two more promises: connections to a member that is no longer a target are reset at once, and a
 connection without a target waits for the next primary. On one machine a connection is handed over to PostgreSQL
-(`handover.py`); in a pod its bytes are copied (`relay.py`).
+(`handover.py`); in a pod its bytes are copied (`byte_copy.py`).
 """
 
 import asyncio

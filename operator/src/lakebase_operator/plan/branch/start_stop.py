@@ -1,13 +1,13 @@
 """The beginning and the end of a branch, in the branch's own plan. In between it is planned like any lakebase.
 
-The branch's parent makes it in object storage, and the host removes its data (`branches.py`).
+The branch's parent makes it in object storage, and the host removes its data (`cluster/branch_lifecycle.py`).
 """
 
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, Origin
-from lakebase_operator.api.moments import format_time
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import format_size
 from lakebase_operator.api.status import Bootstrap, Condition, Identity, MemberCounts
-from lakebase_operator.plan.branch.adopt import computes_of, request_to_skip
+from lakebase_operator.plan.branch.rebuild_status import computes_of, request_to_skip
 from lakebase_operator.plan.branch_model import Host
 from lakebase_operator.plan.cluster.membership import lent_safekeepers
 from lakebase_operator.plan.core.draft import Draft
