@@ -3,6 +3,7 @@
 import json
 from dataclasses import asdict
 
+from pydantic import BaseModel
 from rich.console import Console
 
 from control_plane import observations
@@ -82,7 +83,7 @@ def test_view_contains_no_identities_addresses_or_paths() -> None:
     """The web page has no login, so it must not reveal anything that helps to call the members."""
 
     def text(observed: Observed) -> str:
-        return json.dumps(asdict(from_observed(observed)))
+        return json.dumps(asdict(from_observed(observed)), default=BaseModel.model_dump)
 
     observed = look(ready())
     assert observed.stored is not None
