@@ -7,7 +7,7 @@ import pytest
 import yaml
 
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.credentials import find_access
+from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_testing.examples import branch_examples, example_manifest
 from lakebase_testing.kubernetes import CommandFailed, Namespace
 

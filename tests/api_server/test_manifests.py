@@ -10,8 +10,8 @@ import yaml
 from lakebase_operator.api.manifest import ManifestError, parse_cluster, read_cluster
 from lakebase_operator.cli.kubernetes.render import ENGINE_IMAGE, objects_of
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.credentials import find_access
 from lakebase_operator.platform.kubernetes.custom_resources import owner_of, read_manifest
+from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata

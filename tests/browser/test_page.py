@@ -11,8 +11,8 @@ from playwright.sync_api import Browser, Locator, Page, expect
 
 from control_plane import observations
 from lakebase_operator.plan.model import Observed
-from lakebase_operator.ui.answers import PATH
-from lakebase_operator.ui.server import Server
+from lakebase_operator.ui.loopback_listener import Server
+from lakebase_operator.ui.routes_and_headers import PATH
 from lakebase_operator.ui.state_json import document
 from lakebase_operator.view_model import Snapshot, TimedEvent
 from lakebase_testing.waiting import PATIENCE_SECONDS

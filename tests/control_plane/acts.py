@@ -16,7 +16,7 @@ from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.branch.shards import QUICK_ENDS_MAX
+from lakebase_operator.plan.branch.lost_page_servers import QUICK_ENDS_MAX
 from lakebase_operator.plan.core.quorum import is_majority
 from lakebase_operator.plan.model import JobState, RequestKind
 

@@ -12,7 +12,7 @@ from control_plane.storage import Storage
 from control_plane.violation import Violation
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import Configuration
-from lakebase_operator.plan.branch.shards import QUICK_ENDS_MAX
+from lakebase_operator.plan.branch.lost_page_servers import QUICK_ENDS_MAX
 from lakebase_operator.plan.model import EnsureMember, ObservedMember
 from lakebase_operator.plan.reports import ComputeRole, PageServerReport
 from lakebase_operator.resources.member_manifest import Manifest

@@ -22,7 +22,7 @@ from lakebase_operator.plan.model import EnsureMember, Result
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.certificates import Authority, next_change
-from lakebase_operator.platform.kubernetes.signer import lifetime
+from lakebase_operator.platform.kubernetes.cross_signing import lifetime
 from lakebase_operator.platform.kubernetes.watch_cache import Objects
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_operator.resources.kubernetes.pod import certificate

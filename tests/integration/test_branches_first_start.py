@@ -3,7 +3,7 @@
 import psycopg
 import pytest
 
-from lakebase_operator.platform.database import Declaration, DeclarationFailed, declare
+from lakebase_operator.platform.bootstrap_database import Declaration, DeclarationFailed, declare
 from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, number, value

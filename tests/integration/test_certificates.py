@@ -14,7 +14,7 @@ from typing import cast
 
 import pytest
 
-from lakebase_operator.platform.kubernetes.signer import sign
+from lakebase_operator.platform.kubernetes.cross_signing import sign
 from lakebase_testing.admin import AdminClient, Json
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.cluster import LocalCluster, Writer

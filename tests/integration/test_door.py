@@ -29,7 +29,7 @@ from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
 from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.platform.declared_roles import ensure_pooler
-from lakebase_operator.resources import access
+from lakebase_operator.resources import pg_hba
 from lakebase_operator.resources import pooler_config as rendering
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
@@ -78,9 +78,9 @@ class Scene(PodSite):
         files = {"ssl_ca_file": own["sslrootcert"], "ssl_cert_file": own["sslcert"], "ssl_key_file": own["sslkey"]}
         self.server = StockServer.create(directory, base_backup(), settings={"ssl": "on", **files})
         # The tests' superuser. The pooler always uses TLS, so the line is not for it.
-        rules = "hostnossl all postgres all trust\n" + access.hba(declared(), self)
+        rules = "hostnossl all postgres all trust\n" + pg_hba.hba(declared(), self)
         (self.server.data / "pg_hba.conf").write_text(rules)
-        (self.server.data / "pg_ident.conf").write_text(access.ident(self, declared()))
+        (self.server.data / "pg_ident.conf").write_text(pg_hba.ident(self, declared()))
         self.route = Route(Target("demo-0", "127.0.0.1", self.server.port))
 
     def place(self, name: str, role: Role) -> Place:

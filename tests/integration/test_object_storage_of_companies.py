@@ -16,9 +16,9 @@ from aiohttp import web
 
 from lakebase_operator.api.cluster import ObjectStorage, SecretReference
 from lakebase_operator.plan.model import StoreAnswer
-from lakebase_operator.platform.description import read_description
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.storage import environment as environment_for
+from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.kubernetes.meta import Owner
 from lakebase_testing.api_in_memory import ApiInMemory, served
 from lakebase_testing.environment import environment

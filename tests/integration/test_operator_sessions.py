@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from lakebase_operator.platform.database import Declaration, DeclarationFailed, declare
+from lakebase_operator.platform.bootstrap_database import Declaration, DeclarationFailed, declare
 from lakebase_operator.platform.login import Login
 from lakebase_operator.resources.member_manifest import digest
 from lakebase_testing.environment import scratch

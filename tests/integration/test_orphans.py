@@ -7,7 +7,7 @@ from collections.abc import Generator
 
 import pytest
 
-from lakebase_operator.platform.database import DeclarationFailed, ask
+from lakebase_operator.platform.bootstrap_database import DeclarationFailed, ask
 from lakebase_operator.platform.orphans import Orphan, orphans
 from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalLakebase, time_of_first_write

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
-from lakebase_operator.platform.database import Declaration, declare
+from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.login import Login
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup, value

@@ -2,7 +2,7 @@
 
 import psycopg
 
-from lakebase_operator.platform.database import ask
+from lakebase_operator.platform.bootstrap_database import ask
 from lakebase_operator.platform.sort_order import sorted_otherwise
 from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalLakebase

@@ -19,7 +19,7 @@ import pytest
 from aiohttp import web
 from kubernetes.aio.client import Configuration
 
-from lakebase_operator.platform.kubernetes.credentials import Access
+from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.waiting import PATIENCE_SECONDS

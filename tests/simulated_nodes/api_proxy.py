@@ -14,7 +14,7 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from lakebase_operator.platform.kubernetes.credentials import Access
+from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_testing.kubernetes_operator import NAME, NAMESPACE
 
 LOST = 0

@@ -20,7 +20,7 @@ from typing import Self, cast
 from aiohttp import web
 
 from control_plane.acceptor import Refused
-from lakebase_operator.platform.kubernetes.credentials import find_access
+from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
 from lakebase_operator.resources.site import Port

@@ -9,9 +9,9 @@ from aiohttp import web
 from kubernetes.aio.client import Configuration
 
 from lakebase_operator.platform.kubernetes import api as api_module
-from lakebase_operator.platform.kubernetes import credentials
+from lakebase_operator.platform.kubernetes import kubeconfig
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.credentials import Access
+from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_operator.platform.kubernetes.watch_cache import KINDS, METADATA_KINDS
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
@@ -95,7 +95,7 @@ def test_a_write_whose_answer_was_lost_is_not_sent_again() -> None:
 def test_dead_connections_cost_only_one_request(monkeypatch: pytest.MonkeyPatch) -> None:
     """An API server that vanishes silently leaves dozens of dead pooled connections. Each could cost a ten-second timeout."""
     monkeypatch.setattr(api_module, "REQUEST_SECONDS", 1.0)
-    monkeypatch.setattr(credentials, "_IDLE_SECONDS", 0.5)
+    monkeypatch.setattr(kubeconfig, "_IDLE_SECONDS", 0.5)
     store, gone = ApiInMemory(), set[object]()
     used: set[object] = set()
 

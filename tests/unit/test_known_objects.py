@@ -11,7 +11,7 @@ from kubernetes.aio.client import Configuration
 
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api
-from lakebase_operator.platform.kubernetes.credentials import Access
+from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_operator.platform.kubernetes.watch_cache import METADATA_KINDS, Objects, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, served

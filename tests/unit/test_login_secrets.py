@@ -12,7 +12,7 @@ from lakebase_operator.plan.model import (
     DeclareDatabase,
     Result,
 )
-from lakebase_operator.platform.database import Declaration
+from lakebase_operator.platform.bootstrap_database import Declaration
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.platform.login import Login

@@ -8,7 +8,7 @@ import sys
 BEGINS = """
 import resource
 from lakebase_operator.handlers import run
-from lakebase_operator.platform.kubernetes.credentials import NoApiServer
+from lakebase_operator.platform.kubernetes.kubeconfig import NoApiServer
 
 _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, most))

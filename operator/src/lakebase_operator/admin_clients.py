@@ -40,7 +40,7 @@ from lakebase_operator.plan.reports import (
 from lakebase_operator.platform import CallFailed, CallRefused
 from lakebase_operator.platform import admin_replies as replies
 from lakebase_operator.platform.admin_replies import Reply
-from lakebase_operator.platform.description import stored_shard_map
+from lakebase_operator.platform.stored_description import stored_shard_map
 
 # Timeout of a call, including the handshake. A status takes a millisecond; the rest is room for busy machines.
 CALL_SECONDS = 2.0

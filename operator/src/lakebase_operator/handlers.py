@@ -25,9 +25,9 @@ from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.branch_reconciler import BranchReconciler
-from lakebase_operator.platform.kubernetes.credentials import Access, find_access
 from lakebase_operator.platform.kubernetes.custom_resources import OVER, owner_of
 from lakebase_operator.platform.kubernetes.family import Family
+from lakebase_operator.platform.kubernetes.kubeconfig import Access, find_access
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
@@ -40,7 +40,7 @@ from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import TimeShare
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
-from lakebase_operator.ui.server import serve
+from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.state_json import document
 from lakebase_operator.view_model import Snapshot
 

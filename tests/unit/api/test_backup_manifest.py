@@ -3,7 +3,7 @@
 import pytest
 
 from control_plane.clusters import demo
-from lakebase_operator.api.changes import check_change
+from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.manifest import ManifestError
 from lakebase_operator.resources.backup import create_arguments
 

@@ -4,8 +4,8 @@ import re
 
 import pytest
 
+from lakebase_operator.api.allowed_changes import check_branch_change
 from lakebase_operator.api.branch import BranchSpec
-from lakebase_operator.api.changes import check_branch_change
 from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
 
 CLUSTER = "{apiVersion: lakebase.dev/v1alpha1, kind: LakebaseCluster, metadata: {name: demo}, spec: {}}\n"

@@ -7,7 +7,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from lakebase_operator.api.changes import check_change
+from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.manifest import ManifestError, parse_cluster, read_cluster
 from lakebase_operator.api.quantities import (

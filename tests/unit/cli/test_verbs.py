@@ -33,7 +33,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform import database
+from lakebase_operator.platform import bootstrap_database
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.kubernetes.watch_cache import labels
 from lakebase_operator.platform.local.branch_homes import all_branches, is_deleted
@@ -422,7 +422,7 @@ def play_orphans(scene: Scene) -> None:
     def ask(_: str, __: str, statements: str) -> str:
         return found if "lakebase_orphans" in statements else '["app"]'
 
-    scene.monkeypatch.setattr(database, "ask", ask)
+    scene.monkeypatch.setattr(bootstrap_database, "ask", ask)
 
 
 def play_history(scene: Scene) -> None:

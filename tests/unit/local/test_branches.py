@@ -19,6 +19,7 @@ from lakebase_operator.cli.local.branches import check_branches
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.platform.local import branches, takeover
 from lakebase_operator.platform.local.branch_homes import is_deleted
+from lakebase_operator.platform.local.branch_removal import remove_strays, tear_down
 from lakebase_operator.platform.local.branches import MANIFEST, change_branch, create_branch, delete_branch
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, is_free, owner_of
 from lakebase_operator.platform.local.endpoints import BranchEndpoints
@@ -27,7 +28,6 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.members import WantedMember
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import write_status
-from lakebase_operator.platform.local.teardown import remove_strays, tear_down
 from lakebase_operator.resources.site import Role
 from lakebase_testing.waiting import wait_for
 

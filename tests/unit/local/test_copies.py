@@ -14,7 +14,7 @@ import pytest
 
 from control_plane.clusters import demo
 from lakebase_operator.cli.local.directories import existing
-from lakebase_operator.platform.local import marks
+from lakebase_operator.platform.local import directory_fingerprint
 from lakebase_operator.platform.local.backup_store import check_copy
 from lakebase_operator.platform.local.copied_directory import settle
 from lakebase_operator.platform.local.directory import (
@@ -162,7 +162,7 @@ def snapshot(original: Directory, at: Path) -> Directory:
     """A copy whose mark equals that of the original, as in a copy of a whole file system."""
     found = Directory(shutil.copytree(original.root, at))
     settings = json.loads(found.settings_file.read_text())
-    found.settings_file.write_text(json.dumps({**settings, "mark": marks.mark_of(found.root)}))
+    found.settings_file.write_text(json.dumps({**settings, "mark": directory_fingerprint.mark_of(found.root)}))
     return found
 
 
@@ -273,7 +273,7 @@ def test_marks_are_compared_by_the_most_reliable_property_of_both(before: str, n
     """A restarted lakebase was once mistaken for a copy, because a mount had changed the inode, or a new kernel started to report
     the birth time.
     """
-    assert marks.is_same(before, now) == is_same
+    assert directory_fingerprint.is_same(before, now) == is_same
 
 
 def test_a_copy_has_another_change_time_in_its_mark(tmp_path: Path) -> None:
@@ -283,7 +283,7 @@ def test_a_copy_has_another_change_time_in_its_mark(tmp_path: Path) -> None:
     subprocess.run(["cp", "-a", first.root, copy], check=True)
 
     def changed(root: Path) -> str:
-        return marks.mark_of(root).rpartition(" changed ")[2]
+        return directory_fingerprint.mark_of(root).rpartition(" changed ")[2]
 
     assert changed(first.root).isdecimal()
     assert changed(copy) != changed(first.root)

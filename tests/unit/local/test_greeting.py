@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from lakebase_operator.door.greeting import cancel_request, unanswered
+from lakebase_operator.door.refuse_client import cancel_request, unanswered
 
 SSL = struct.pack("!II", 8, 80877103)
 GSS = struct.pack("!II", 8, 80877104)

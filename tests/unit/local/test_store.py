@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from lakebase_operator.platform.local.store import Store, Stored, StoreDamaged, VersionConflict
+from lakebase_operator.platform.local.status_file import Store, Stored, StoreDamaged, VersionConflict
 
 
 def test_a_status_nobody_has_written_is_version_0(tmp_path: Path) -> None:
@@ -48,7 +48,7 @@ def test_a_damaged_file_is_an_error_and_is_kept(tmp_path: Path, text: str) -> No
 
 ADD_ONES = """
 import pathlib, sys
-from lakebase_operator.platform.local.store import Store, VersionConflict
+from lakebase_operator.platform.local.status_file import Store, VersionConflict
 store, done = Store(pathlib.Path(sys.argv[1])), 0
 while done < 25:
     seen = store.read()

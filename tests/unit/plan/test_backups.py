@@ -26,6 +26,12 @@ from lakebase_operator.plan.model import (
     Step,
     Stored,
 )
+from lakebase_operator.plan.operations.backup.due_times import (
+    BACKUP_GRACE_MS,
+    BACKUP_RETRY_MS_MAX,
+    PROOF_RETRY_MS,
+    RUN_MS_MIN,
+)
 from lakebase_operator.plan.operations.backup.runs import (
     EVICTIONS_MAX,
     FLUSH_MS_MAX,
@@ -35,12 +41,6 @@ from lakebase_operator.plan.operations.backup.runs import (
     VANISHED_WARNING_MS,
 )
 from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
-from lakebase_operator.plan.operations.backup.times import (
-    BACKUP_GRACE_MS,
-    BACKUP_RETRY_MS_MAX,
-    PROOF_RETRY_MS,
-    RUN_MS_MIN,
-)
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted

@@ -9,7 +9,7 @@ import pytest
 from control_plane.scenes import acts, cluster, conditions, look, ready, status_of, with_status
 from control_plane.world import World
 from lakebase_operator.api.status import ClusterStatus, SafekeeperGrant
-from lakebase_operator.plan.cluster.disks import ANSWER_MS_MAX, TRIAL_MS
+from lakebase_operator.plan.cluster.failing_safekeeper_disks import ANSWER_MS_MAX, TRIAL_MS
 from lakebase_operator.plan.model import EnsureMember, Observed
 from lakebase_operator.plan.planner import plan
 

@@ -41,7 +41,7 @@ from lakebase_operator.plan.operations.failover import decision as writer
 from lakebase_operator.plan.operations.failover import detection
 from lakebase_operator.plan.operations.failover import phases as failover
 from lakebase_operator.plan.operations.reshard import phases as resharding
-from lakebase_operator.plan.operations.restore import kept
+from lakebase_operator.plan.operations.restore import kept_states
 from lakebase_operator.plan.operations.restore import requests as restore_requests
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import StoredShardMap
@@ -266,9 +266,9 @@ def opens_before_the_fence(patch: pytest.MonkeyPatch) -> None:
     """Takes the old log for fenced."""
 
     def take_for_fenced(draft: Draft, state: KeptState, _: BranchList | None) -> KeptState:
-        return state.model_copy(update={"end_of_log": format_lsn(kept.log_of(draft, state.branch).commit_lsn)})
+        return state.model_copy(update={"end_of_log": format_lsn(kept_states.log_of(draft, state.branch).commit_lsn)})
 
-    patch.setattr(kept, "_fence", take_for_fenced)
+    patch.setattr(kept_states, "_fence", take_for_fenced)
 
 
 def branches_behind_the_last_commit(patch: pytest.MonkeyPatch) -> None:
@@ -307,7 +307,7 @@ def takes_kept_states_for_leftovers(patch: pytest.MonkeyPatch) -> None:
         found = branch_list.current_list(draft)
         return found and replace(found, branches=tuple(replace(it, expires_ms=0) for it in found.branches))
 
-    patch.setattr(kept, "current_list", without_times)
+    patch.setattr(kept_states, "current_list", without_times)
 
 
 def reuses_shard_numbers(patch: pytest.MonkeyPatch) -> None:

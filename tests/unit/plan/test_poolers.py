@@ -11,7 +11,7 @@ from control_plane.steps import Answer, Steps
 from control_plane.world import World
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import RestorePhase
-from lakebase_operator.plan.branch.pause import PAUSE_MS_MAX, WAIT_MS_MAX
+from lakebase_operator.plan.branch.pooler_pause import PAUSE_MS_MAX, WAIT_MS_MAX
 from lakebase_operator.plan.model import (
     EnsureMember,
     Request,

@@ -10,7 +10,7 @@ from control_plane.scenes import acts, cluster, conditions, look, ready, silent,
 from control_plane.world import World
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, ReshardPhase
-from lakebase_operator.plan.branch.shards import TAKEOVER_STEP
+from lakebase_operator.plan.branch.lost_page_servers import TAKEOVER_STEP
 from lakebase_operator.plan.model import HASHES, Applied, Observed, Outcome, Plan, PushShardMap, Result
 from lakebase_operator.plan.operations.reshard import phases as resharding
 from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, MapStep

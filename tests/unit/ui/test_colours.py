@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-import lakebase_operator.ui.answers
+import lakebase_operator.ui.routes_and_headers
 
-STYLE = Path(lakebase_operator.ui.answers.__file__).with_name("page.css").read_text()
+STYLE = Path(lakebase_operator.ui.routes_and_headers.__file__).with_name("page.css").read_text()
 # The limits of level AA for text, and for parts of graphics.
 TEXT, PICTURE = 4.5, 3.0
 LIGHT, DARK = (

@@ -67,6 +67,6 @@ def rules(*expressions: tuple[str, str]) -> JsonDict:
     """Returns validation rules for the API server, to attach to a field or a model.
 
     Each rule is an expression in CEL (`self` is the new value, `oldSelf` the previous one) and the message for when it is
-    false. The local platform makes the same checks in `changes.py`.
+    false. The local platform makes the same checks in `allowed_changes.py`.
     """
     return {"x-kubernetes-validations": [{"rule": rule, "message": message} for rule, message in expressions]}

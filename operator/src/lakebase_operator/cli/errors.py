@@ -7,11 +7,11 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.interrupts import unwrapped
-from lakebase_operator.platform.local.store import StoreDamaged
+from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.supervisor import AlreadyRunning
 from lakebase_operator.platform.programs import ProgramFailed
+from lakebase_operator.platform.scram_verifiers import NoPassword
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.platform.verifiers import NoPassword
 
 _EXPECTED = (
     CommandFailed,

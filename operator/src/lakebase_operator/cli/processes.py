@@ -34,7 +34,7 @@ def run_background(verb: str, root: Path, *, ui: bool = False) -> None:
 def operate() -> int:
     """Runs the operator for Kubernetes."""
     from lakebase_operator import handlers
-    from lakebase_operator.platform.kubernetes.credentials import NoApiServer
+    from lakebase_operator.platform.kubernetes.kubeconfig import NoApiServer
     from lakebase_operator.platform.kubernetes.settings import SettingMissing
 
     try:
@@ -48,7 +48,7 @@ def run_door(config: Path, *, reconnects: bool = False) -> None:
     from lakebase_operator.door import agent
     from lakebase_operator.door.config import ConfigInvalid, read_config
     from lakebase_operator.door.console import ConsoleError, reconnect
-    from lakebase_operator.door.program import PgBouncerMissing
+    from lakebase_operator.door.find_pgbouncer import PgBouncerMissing
     from lakebase_operator.platform.open_files import raise_open_files_limit
 
     raise_open_files_limit()

@@ -18,8 +18,8 @@ from lakebase_operator.api.door import PAUSE_ANSWER_MS, PAUSE_LEASE_MS, PoolerRe
 from lakebase_operator.api.pooler import CONSOLE
 from lakebase_operator.door.config import Config, PoolerConfig
 from lakebase_operator.door.console import Console, ConsoleError, Row
-from lakebase_operator.door.program import find_pgbouncer
-from lakebase_operator.door.sessions import with_sessions
+from lakebase_operator.door.find_pgbouncer import find_pgbouncer
+from lakebase_operator.door.session_settings import with_sessions
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.tasks import wait_until
 

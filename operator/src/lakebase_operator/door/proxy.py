@@ -19,8 +19,8 @@ from typing import Protocol
 
 from lakebase_operator.api.door import Route, Target
 from lakebase_operator.door import tcp
-from lakebase_operator.door.greeting import begins_login, cancel_request, refuse, unanswered
 from lakebase_operator.door.handover import EARLIER_BYTES_MAX
+from lakebase_operator.door.refuse_client import begins_login, cancel_request, refuse, unanswered
 from lakebase_operator.door.startup_packet import PROBE
 
 _log = logging.getLogger("lakebase.door")

@@ -14,25 +14,25 @@ from lakebase_operator.plan.branch.doors import POOLERS, keep_doors
 from lakebase_operator.plan.branch.endpoints import keep_endpoints
 from lakebase_operator.plan.branch.fence import keep_fenced
 from lakebase_operator.plan.branch.from_backup import note_borrowing
+from lakebase_operator.plan.branch.lost_page_servers import push_shard_map, reconcile_shards
 from lakebase_operator.plan.branch.preparation import note_prepared
 from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.roles import ROLES, keep_roles
 from lakebase_operator.plan.branch.rollout import roll_out, scale_computes
 from lakebase_operator.plan.branch.shard_maps import adopt_stored_map
-from lakebase_operator.plan.branch.shards import push_shard_map, reconcile_shards
 from lakebase_operator.plan.branch.start_stop import begin_branch, end_branch, note_origin
 from lakebase_operator.plan.checks import check, check_branch
 from lakebase_operator.plan.cluster.addresses import keep_addresses
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED, keep_branches
 from lakebase_operator.plan.cluster.certificates import renew_authority
-from lakebase_operator.plan.cluster.disks import judge_disks
+from lakebase_operator.plan.cluster.failing_safekeeper_disks import judge_disks
 from lakebase_operator.plan.cluster.membership import MEMBERSHIP, reconcile_membership
 from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log, observe_log
 from lakebase_operator.plan.core.requests import pending_request, refuse
-from lakebase_operator.plan.core.sizes import note_history
+from lakebase_operator.plan.core.storage_costs import note_history
 from lakebase_operator.plan.model import Observed, Plan, RemoveMember, RequestKind
 from lakebase_operator.plan.operations.backup.runs import keep_backups
 from lakebase_operator.plan.operations.backup.status import BACKUP
@@ -41,7 +41,7 @@ from lakebase_operator.plan.operations.failover.phases import drive_failover
 from lakebase_operator.plan.operations.failover.status import FAILOVER
 from lakebase_operator.plan.operations.reshard.phases import note_declared_shards, reshard
 from lakebase_operator.plan.operations.reshard.status import RESHARD
-from lakebase_operator.plan.operations.restore.kept import keep_states
+from lakebase_operator.plan.operations.restore.kept_states import keep_states
 from lakebase_operator.plan.operations.restore.phases import drive_restore, drop_outdated_restore, has_name_conflict
 from lakebase_operator.plan.operations.restore.status import RESTORE
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep

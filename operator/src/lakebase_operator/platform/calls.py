@@ -1,6 +1,7 @@
 """Carries out the steps that are calls to a member, and turns any step's errors into an outcome. Platform-neutral."""
 
 from collections.abc import Awaitable
+from typing import assert_never
 
 import psycopg
 
@@ -22,8 +23,8 @@ from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, Forg
 from lakebase_operator.plan.operations.restore.steps import ReadRestores, SaveRestores, SetMain
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
+from lakebase_operator.platform.bootstrap_database import DeclarationFailed
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.database import DeclarationFailed
 from lakebase_operator.platform.doors import set_route
 from lakebase_operator.platform.init_sql import StatementFailed
 from lakebase_operator.platform.programs import ProgramFailed
@@ -93,6 +94,8 @@ async def call(clients: Clients, step: Call) -> Answer:
             await clients.door(member).resume()
         case SaveRestores(member) | ReadRestores(member):
             return await keep_restores(clients.address_book.superuser_at(member), step)
+        case _:
+            assert_never(step)
     return None
 
 

@@ -15,9 +15,9 @@ from lakebase_operator.api.pooler import LOOKUP_DATABASE
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.plan.roles_model import Entry, PoolerRole, RolesReply, RotatedRole, label, secret_of
 from lakebase_operator.platform import declared_databases, declared_roles
-from lakebase_operator.platform.database import DeclarationFailed, session
+from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
 from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.verifiers import NoPassword
+from lakebase_operator.platform.scram_verifiers import NoPassword
 
 ReadPassword = Callable[[str, str], Awaitable[str | None]]
 """Takes the names of a Secret and of its role. Returns None if the role needs no password here. Raises: NoPassword."""

@@ -9,7 +9,7 @@ from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION
 from lakebase_operator.api.roles import DeclaredRole
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.platform.init_sql import Connection
-from lakebase_operator.platform.verifiers import set_password
+from lakebase_operator.platform.scram_verifiers import set_password
 
 _MEMBERSHIPS = """
 SELECT pg_get_userbyid(roleid), pg_get_userbyid(member), pg_get_userbyid(grantor)

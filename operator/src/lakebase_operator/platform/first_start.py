@@ -1,7 +1,7 @@
 """Prepares a database that has started from the pages of another one, before clients may connect to it.
 
 A copy must not act for its original: its subscriptions would take changes away from the original's replication slots, and its
-scheduled jobs would run twice. Connections come from `database.py`.
+scheduled jobs would run twice. Connections come from `bootstrap_database.py`.
 """
 
 import uuid

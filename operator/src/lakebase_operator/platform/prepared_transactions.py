@@ -1,4 +1,4 @@
-"""The prepared transactions that a branch or a restored state has inherited. Connections come from `database.py`."""
+"""The prepared transactions that a branch or a restored state has inherited. Connections come from `bootstrap_database.py`."""
 
 from collections.abc import Callable
 from typing import cast

@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.database import DATABASES, Ask, DeclarationFailed, ask
+from lakebase_operator.platform.bootstrap_database import DATABASES, Ask, DeclarationFailed, ask
 from lakebase_operator.tasks import Background
 
 # After a mismatch or a failed check, the check repeats at this interval, to follow the user's repairs.

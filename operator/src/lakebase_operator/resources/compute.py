@@ -8,8 +8,8 @@ from lakebase_operator.api.members import Compute, ComputeSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
-from lakebase_operator.resources.access import hba, ident
 from lakebase_operator.resources.member_manifest import Manifest, Value, digest, listen, table, tables, tls
+from lakebase_operator.resources.pg_hba import hba, ident
 from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
 from lakebase_operator.resources.wal_limits import backpressure, settings

@@ -12,4 +12,4 @@ OPTIONS = (
     "--auth-local=peer",
     "--auth-host=scram-sha-256",
 )
-"""The authentication options matter only until the files of `access.py` replace those of `initdb`."""
+"""The authentication options matter only until the files of `pg_hba.py` replace those of `initdb`."""

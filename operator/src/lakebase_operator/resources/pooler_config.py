@@ -7,8 +7,8 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pooler import AT_START, INSTANCES_MAX, LOOKUP_DATABASE, LOOKUP_FUNCTION, Pooler, PoolMode
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import POOLER_ROLE
-from lakebase_operator.resources.access import pooler_hba
 from lakebase_operator.resources.member_manifest import Manifest, digest, table, tls
+from lakebase_operator.resources.pg_hba import pooler_hba
 from lakebase_operator.resources.site import Place, Port, Role, Site
 
 INNER_DOOR = "127.0.0.1:6432"

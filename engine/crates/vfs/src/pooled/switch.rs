@@ -10,7 +10,7 @@ use std::{ffi::CString, hash::DefaultHasher};
 pub const SEARCH_PATH: &CStr = c"search_path";
 pub const SESSION_USER: &CStr = c"session_authorization";
 /// Settings that follow a client, and whose changes PostgreSQL reports itself. Both lists are also in the operator's
-/// `door/sessions.py`.
+/// `door/session_settings.py`.
 pub const REPORTED: [&CStr; 8] = [
     c"application_name",
     c"client_encoding",

@@ -7,8 +7,8 @@ from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.platform.login import Login
+from lakebase_operator.platform.scram_verifiers import read_password
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.platform.verifiers import read_password
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import Port
 

@@ -23,7 +23,7 @@ from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.target import Target, living
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform.database import shield
+from lakebase_operator.platform.bootstrap_database import shield
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import (

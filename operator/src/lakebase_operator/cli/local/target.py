@@ -110,7 +110,7 @@ class LocalTarget(Target):
     def superuser(self) -> Generator[Ask]:
         from psycopg.conninfo import make_conninfo
 
-        from lakebase_operator.platform.database import DeclarationFailed, ask
+        from lakebase_operator.platform.bootstrap_database import DeclarationFailed, ask
 
         try:
             with self.primary_socket() as (host, port):

@@ -15,7 +15,7 @@ from shlex import quote
 
 from rich.console import Console
 
-from lakebase_operator.api.changes import check_change
+from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
@@ -57,7 +57,7 @@ from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.password_check import is_serving
 from lakebase_operator.resources.site import Role
-from lakebase_operator.ui.answers import PATH
+from lakebase_operator.ui.routes_and_headers import PATH
 
 _UI_OPTION = "--ui"
 _POLL_SECONDS = 0.05

@@ -10,9 +10,9 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.plan.cluster.left_moments import why_time_is_left
-from lakebase_operator.platform.history.deeds import LARGE_ROWS
 from lakebase_operator.platform.history.listing import Entry, list_history
 from lakebase_operator.platform.history.servers import Connect, Servers
+from lakebase_operator.platform.history.transaction_text import LARGE_ROWS
 from lakebase_operator.platform.history.xid_and_restore_point import before_transaction, restore_point
 from lakebase_operator.platform.user_messages import CommandFailed
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 
 from lakebase_operator.api.status import Condition, Configuration, SafekeeperGrant
 from lakebase_operator.naming import page_server
+from lakebase_operator.plan.branch.lost_page_servers import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 from lakebase_operator.plan.branch.preparation import first_start
 from lakebase_operator.plan.branch.shard_maps import grant_map, newest_map
-from lakebase_operator.plan.branch.shards import PAGE_SERVER_SILENT_MS_MAX, is_attaching
 from lakebase_operator.plan.branch_model import DatabaseReply
 from lakebase_operator.plan.cluster.membership import as_member, lent_safekeepers
 from lakebase_operator.plan.core.admission import Work, held_by

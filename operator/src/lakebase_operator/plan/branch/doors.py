@@ -9,7 +9,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.door import PoolerState
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.branch.endpoints import is_closed_for_sleep, why_no_primary
-from lakebase_operator.plan.branch.pause import keep_pause
+from lakebase_operator.plan.branch.pooler_pause import keep_pause
 from lakebase_operator.plan.branch.roles import has_pooler_role
 from lakebase_operator.plan.branch.rollout import confined, keep_member
 from lakebase_operator.plan.client_model import DoorReport, Route, SetRoute

@@ -4,7 +4,7 @@ from lakebase_operator.api.backup_status import Borrowing
 from lakebase_operator.plan.cluster.branch_list import metadata_server
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.core.sizes import PROGRESS_MS
+from lakebase_operator.plan.core.storage_costs import PROGRESS_MS
 
 
 def note_borrowing(draft: Draft, _log: Log) -> None:

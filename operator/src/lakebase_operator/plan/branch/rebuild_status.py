@@ -15,7 +15,7 @@ from lakebase_operator.api.status import (
     ShardGrant,
 )
 from lakebase_operator.naming import authority, compute, page_server, safekeeper
-from lakebase_operator.plan.branch.shards import next_map_version
+from lakebase_operator.plan.branch.lost_page_servers import next_map_version
 from lakebase_operator.plan.cluster.branch_list import newest_main
 from lakebase_operator.plan.cluster.membership import ordinal_of
 from lakebase_operator.plan.core.computes import UNKNOWN_PREDECESSOR, next_compute

@@ -14,8 +14,8 @@ from lakebase_operator.api.status import (
     ReshardState,
     ShardGrant,
 )
+from lakebase_operator.plan.branch.lost_page_servers import first_generation, next_map_version
 from lakebase_operator.plan.branch.rebuild_status import owner_of
-from lakebase_operator.plan.branch.shards import first_generation, next_map_version
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, registered_generations
 from lakebase_operator.plan.reports import ShardRange, StoredShardMap

@@ -33,7 +33,7 @@ from lakebase_operator.plan.cluster.left_moments import done
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
-from lakebase_operator.plan.core.sizes import steady_size
+from lakebase_operator.plan.core.storage_costs import steady_size
 
 ENDED = (BranchState.REFUSED, BranchState.EXPIRED)
 

@@ -18,7 +18,7 @@ from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.api.status import Condition, Configuration, ConfigurationMember, Grants, SafekeeperGrant
 from lakebase_operator.naming import safekeeper
 from lakebase_operator.plan.cluster.branch_list import is_removed
-from lakebase_operator.plan.cluster.disks import is_given_up
+from lakebase_operator.plan.cluster.failing_safekeeper_disks import is_given_up
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority, registered_generations

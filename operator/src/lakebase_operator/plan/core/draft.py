@@ -75,7 +75,7 @@ class Draft:
         self.corrects_addresses = False
         """The log has wrong addresses of its safekeepers (`addresses.py`)."""
         self.wants_pause = False
-        """A recipe needs the poolers paused (`pause.py`)."""
+        """A recipe needs the poolers paused (`pooler_pause.py`)."""
 
     @property
     def identity(self) -> Identity:

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 
 from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
-from lakebase_operator.platform.history.deeds import LARGE_ROWS, UNKNOWN, named_deeds, numbered_deeds
 from lakebase_operator.platform.history.servers import (
     End,
     Kind,
@@ -20,6 +19,7 @@ from lakebase_operator.platform.history.servers import (
     Unanswered,
     written,
 )
+from lakebase_operator.platform.history.transaction_text import LARGE_ROWS, UNKNOWN, named_deeds, numbered_deeds
 from lakebase_operator.platform.user_messages import time_text
 
 ENTRIES = 50

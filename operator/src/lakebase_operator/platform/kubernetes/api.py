@@ -20,7 +20,7 @@ from kubernetes.aio.client import ApiClient
 
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.clock import Clock
-from lakebase_operator.platform.kubernetes.credentials import Access
+from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_operator.resources.kubernetes.meta import KINDS, Object
 
 REQUEST_SECONDS = 10.0

@@ -30,8 +30,8 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import CallRefused, StatusUnreadable, VersionConflict
+from lakebase_operator.platform.bootstrap_database import Declaration, admit, declare
 from lakebase_operator.platform.calls import call, outcome_of
-from lakebase_operator.platform.database import Declaration, admit, declare
 from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoints
@@ -48,13 +48,13 @@ from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pods import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
-from lakebase_operator.resources.access import FIRST_DATABASE
 from lakebase_operator.resources.kubernetes.doors import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import template
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
+from lakebase_operator.resources.pg_hba import FIRST_DATABASE
 from lakebase_operator.resources.site import Role
 
 

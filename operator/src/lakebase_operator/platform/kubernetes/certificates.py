@@ -25,8 +25,8 @@ from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.kubernetes import copied_namespace
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
+from lakebase_operator.platform.kubernetes.cross_signing import Signer, certificates_in, lifetime, sign
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, name_taken
-from lakebase_operator.platform.kubernetes.signer import Signer, certificates_in, lifetime, sign
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.platform.programs import run
 from lakebase_operator.resources.kubernetes.member import secret

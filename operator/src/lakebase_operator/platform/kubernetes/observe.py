@@ -15,10 +15,10 @@ from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Observed, ObservedMember, StoreAnswer
 from lakebase_operator.plan.reports import CallProblem, StorageTrouble
 from lakebase_operator.platform import CallFailed, StatusUnreadable
-from lakebase_operator.platform.description import read_description
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
 from lakebase_operator.platform.kubernetes.custom_resources import read_request, read_status
+from lakebase_operator.platform.kubernetes.endpoint_slices import read_endpoints
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced, own, retains
@@ -36,12 +36,12 @@ from lakebase_operator.platform.kubernetes.pods import (
     waits_for_dead_node,
 )
 from lakebase_operator.platform.kubernetes.resize import is_as_declared, resize_of
-from lakebase_operator.platform.kubernetes.slices import read_endpoints
 from lakebase_operator.platform.kubernetes.storage import environment
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
+from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, hashed

@@ -19,7 +19,7 @@ import aiohttp
 
 from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed, key_of
-from lakebase_operator.resources.kubernetes.applied import is_as_applied
+from lakebase_operator.resources.kubernetes.drift import is_as_applied
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object, owner_key
 
 _log = logging.getLogger("lakebase.operator")

@@ -31,9 +31,9 @@ from lakebase_operator.plan.model import (
 )
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.roles_model import DeclareRoles
+from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.database import Declaration, declare
 from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.backup_store import member_variables
 from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, MemberNote
@@ -44,7 +44,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase, WantedM
 from lakebase_operator.platform.local.pooler import as_pooler
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import write_status
-from lakebase_operator.platform.local.store import StoreDamaged
+from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest
 from lakebase_operator.resources.site import Port, Role

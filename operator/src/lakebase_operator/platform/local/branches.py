@@ -1,7 +1,7 @@
 """The branches that are declared in a lakebase's directory: the counterpart of Branch resources on Kubernetes.
 
     branches/NAME/branch.json   the manifest, and when it was first declared
-    branches/NAME/deleted       the user has deleted the branch; the operator removes the directory (`teardown.py`)
+    branches/NAME/deleted       the user has deleted the branch; the operator removes the directory (`branch_removal.py`)
     branches/NAME/...           status, passwords, endpoints, members and events, as in the lakebase's own directory
 
 The planner removes the data of a branch that is not declared any more. So a branch is declared for as long as its directory
@@ -14,8 +14,8 @@ import time
 import uuid
 from dataclasses import dataclass
 
+from lakebase_operator.api.allowed_changes import check_branch_change
 from lakebase_operator.api.branch import BRANCHES_MAX, Branch
-from lakebase_operator.api.changes import check_branch_change
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.naming import pooler_service
 from lakebase_operator.platform import StatusUnreadable

@@ -1,7 +1,7 @@
 """The layout of a local lakebase's directory, and what is chosen once for it: its programs and ports.
 
 settings.json         programs, object storage, and which directory this is
-mark                  distinguishes the directory from copies (`marks.py`)
+mark                  distinguishes the directory from copies (`directory_fingerprint.py`)
 places.json           members that live elsewhere than on loopback, if there are any
 ports.json            every port, chosen once
 manifest.json         the manifest with its generation
@@ -32,11 +32,11 @@ from typing import TYPE_CHECKING, Any
 
 from lakebase_operator.naming import MEMBER_ENDS, compute
 from lakebase_operator.platform.local import invocation
+from lakebase_operator.platform.local.directory_fingerprint import is_same, make_mark, mark_of
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.files import adapter_of, locked, make_way, read_as, read_json, write_durably
-from lakebase_operator.platform.local.marks import is_same, make_mark, mark_of
 from lakebase_operator.platform.local.members import MemberFiles
-from lakebase_operator.platform.local.store import Store
+from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
 
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ class Settings:
     root: str = ""
     """The directory's path when the lakebase was last started."""
     mark: str = ""
-    """The directory's fingerprint (`marks.py`), which differs in a copy."""
+    """The directory's fingerprint (`directory_fingerprint.py`), which differs in a copy."""
     pgbouncer: str = ""
     """The path of the program; empty without a pooler."""
 

@@ -11,12 +11,12 @@ from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, StoreAnswer
 from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
-from lakebase_operator.platform.description import read_description
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.job import Job
 from lakebase_operator.platform.programs import DENIED, ProgramFailed, run
+from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.backup import (
     BACKUP_JOB,
     PROOF_JOB,

@@ -19,19 +19,19 @@ from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.branch_homes import operator_wake
+from lakebase_operator.platform.local.branch_removal import remove_strays, tear_down
 from lakebase_operator.platform.local.directory import LOOPBACK, METRICS, UI, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.supervisor import running_supervisor
-from lakebase_operator.platform.local.teardown import remove_strays, tear_down
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.tasks import cancel
-from lakebase_operator.ui.server import serve
+from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.state_json import document
 
 _log = logging.getLogger("lakebase.operator")

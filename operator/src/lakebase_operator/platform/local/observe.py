@@ -15,7 +15,6 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.description import clusters_in, read_description
 from lakebase_operator.platform.local.directory import LOOPBACK, Directory, MemberNote
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
@@ -27,6 +26,7 @@ from lakebase_operator.platform.local.state_files import read_request, read_stat
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
 from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
+from lakebase_operator.platform.stored_description import clusters_in, read_description
 from lakebase_operator.resources.site import Role
 
 _STORE_SECONDS = 1.0

@@ -10,7 +10,7 @@ from lakebase_operator.platform import StatusUnreadable, VersionConflict
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged, adapter_of, read_json
-from lakebase_operator.platform.local.store import StoreDamaged
+from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
 
 _ADVICE = "; it can be removed: what it says is found out again from the safekeepers and object storage"

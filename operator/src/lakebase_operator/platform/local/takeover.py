@@ -12,7 +12,7 @@ from pydantic import TypeAdapter
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus, ShardGrant
 from lakebase_operator.naming import page_server
-from lakebase_operator.plan.branch.shards import TAKEOVER_STEP
+from lakebase_operator.plan.branch.lost_page_servers import TAKEOVER_STEP
 from lakebase_operator.platform.local.branch_homes import all_branches
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady, find_engine

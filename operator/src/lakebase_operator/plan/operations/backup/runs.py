@@ -2,7 +2,7 @@
 
 A run is first stored in the status, then gets its job, and ends when that job's result is recorded. A job without a run is
 removed. The engine allows any number of jobs at once, so a lost or stale status costs only work. Nothing here grants anything or
-counts as waiting, so neither a failover nor a command waits for a backup. When runs are due: `times.py`.
+counts as waiting, so neither a failover nor a command waits for a backup. When runs are due: `due_times.py`.
 """
 
 from typing import TypeVar
@@ -20,10 +20,10 @@ from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import pending_request, refuse
-from lakebase_operator.plan.core.sizes import PROGRESS_MS
+from lakebase_operator.plan.core.storage_costs import PROGRESS_MS
 from lakebase_operator.plan.model import BACKUP_REQUESTS, JobState, ObservedJob, RemoveJob, RequestKind, Result
+from lakebase_operator.plan.operations.backup.due_times import next_part, time_limit_ms, with_times
 from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
-from lakebase_operator.plan.operations.backup.times import next_part, time_limit_ms, with_times
 from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
 
 FLUSH_MS_MAX = 30_000

@@ -4,7 +4,7 @@
 """
 
 from lakebase_operator.api.status import ComputeGrant, FailoverCause, Signal, Topic
-from lakebase_operator.plan.branch.pause import pause_poolers
+from lakebase_operator.plan.branch.pooler_pause import pause_poolers
 from lakebase_operator.plan.branch.terms import (
     PLANNED_CAUSES,
     SWITCHOVER_LAG_MAX_BYTES,

@@ -21,13 +21,13 @@ from lakebase_operator.api.status import (
     ShardGrant,
 )
 from lakebase_operator.naming import page_server, shard_of
-from lakebase_operator.plan.branch.shard_maps import is_retired, newest_map, next_free_shard, record_end, wanted_count
-from lakebase_operator.plan.branch.shards import (
+from lakebase_operator.plan.branch.lost_page_servers import (
     ATTACH_MS_MAX,
     PAGE_SERVER_SILENT_MS_MAX,
     first_generation,
     next_map_version,
 )
+from lakebase_operator.plan.branch.shard_maps import is_retired, newest_map, next_free_shard, record_end, wanted_count
 from lakebase_operator.plan.cluster.branch_list import metadata_server
 from lakebase_operator.plan.cluster.branch_point import even_shards
 from lakebase_operator.plan.core.admission import Work, held_by

@@ -8,7 +8,7 @@ from lakebase_operator.api.branch_status import KeptState, Reopening, RestoreKin
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import page_server
-from lakebase_operator.plan.branch.pause import pause_poolers
+from lakebase_operator.plan.branch.pooler_pause import pause_poolers
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import ListedBranch, MakeBranch
 from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_server, newest_main
@@ -207,7 +207,7 @@ def _parting_position(draft: Draft, restore: RestoreState) -> str:
 
 
 def _fail(draft: Draft, restore: RestoreState, why: str) -> None:
-    """Gives the successor up. `kept.py` then removes it if the list says that it has never served, and else fences it again."""
+    """Gives the successor up. `kept_states.py` removes it if the list says that it has never served, and else fences it again."""
     _record(draft, as_record(restore, draft.observed.now_ms).but(problem=why[:REASON_CHARACTERS]))
     draft.grant(restore=None)
     draft.event(f"{restore.kind.value}Failed", f"{why[:REASON_CHARACTERS]}; the database is as it was", warning=True)

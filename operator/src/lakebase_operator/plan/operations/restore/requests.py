@@ -15,7 +15,7 @@ from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.requests import REQUEST_MS_MAX, refuse
 from lakebase_operator.plan.model import RESTORE_REQUESTS, Request, RequestKind
-from lakebase_operator.plan.operations.restore.kept import log_of
+from lakebase_operator.plan.operations.restore.kept_states import log_of
 from lakebase_operator.plan.operations.restore.saved_restores import last_left_ms
 from lakebase_operator.resources.site import Role
 

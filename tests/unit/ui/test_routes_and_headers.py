@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-import lakebase_operator.ui.answers
+import lakebase_operator.ui.routes_and_headers
 from control_plane import observations
-from lakebase_operator.ui.answers import PATH, Answer, answer
-from lakebase_operator.ui.server import Server, serve
+from lakebase_operator.ui.loopback_listener import Server, serve
+from lakebase_operator.ui.routes_and_headers import PATH, Answer, answer
 from lakebase_operator.ui.state_json import document
 from lakebase_operator.view_model import Snapshot, TimedEvent
 
-FILES = Path(lakebase_operator.ui.answers.__file__).parent
+FILES = Path(lakebase_operator.ui.routes_and_headers.__file__).parent
 
 
 def ask(target: str, host: str = "localhost:8081") -> Answer:
@@ -56,7 +56,9 @@ def test_what_a_port_forward_prints_leads_to_the_page() -> None:
     assert (found.status, found.headers["Location"]) == (HTTPStatus.FOUND, PATH)
 
 
-@pytest.mark.parametrize("target", ["/metrics", f"{PATH}/answers.py", f"{PATH}/../server.py", f"{PATH}/..%2fserver.py"])
+@pytest.mark.parametrize(
+    "target", ["/metrics", f"{PATH}/state_json.py", f"{PATH}/../naming.py", f"{PATH}/..%2fnaming.py"]
+)
 def test_the_server_has_no_files_but_those_of_the_page(target: str) -> None:
     """Other paths are not found, also not by way of `..`."""
     assert ask(target).status is HTTPStatus.NOT_FOUND

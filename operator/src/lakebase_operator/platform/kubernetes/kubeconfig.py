@@ -26,7 +26,7 @@ from kubernetes.aio.client.rest import RESTClientObject
 from kubernetes.aio.config import ConfigException
 from kubernetes.aio.config.incluster_config import InClusterConfigLoader
 
-from lakebase_operator.platform.kubernetes.proxy import proxy_for
+from lakebase_operator.platform.kubernetes.https_proxy import proxy_for
 
 _ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 # Tokens are refreshed this long before they expire, so that they are still valid on arrival.

@@ -6,7 +6,7 @@ from http.server import BaseHTTPRequestHandler
 from typing import cast
 
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
-from lakebase_operator.ui.answers import answer
+from lakebase_operator.ui.routes_and_headers import answer
 
 _log = logging.getLogger("lakebase.operator")
 

@@ -6,7 +6,7 @@ from lakebase_operator.plan.branch_model import BranchList
 from lakebase_operator.plan.cluster.branch_list import current_list
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log, observe_log
-from lakebase_operator.plan.core.sizes import steady_size
+from lakebase_operator.plan.core.storage_costs import steady_size
 from lakebase_operator.plan.model import Fence
 
 

@@ -17,10 +17,10 @@ from multidict import CIMultiDictProxy
 
 from lakebase_operator.handlers import log_in
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
-from lakebase_operator.platform.kubernetes.credentials import Access, NoApiServer, find_access
+from lakebase_operator.platform.kubernetes.kubeconfig import Access, NoApiServer, find_access
 from lakebase_testing.api_in_memory import served
 
-MODULE = "lakebase_operator.platform.kubernetes.credentials"
+MODULE = "lakebase_operator.platform.kubernetes.kubeconfig"
 NAME = "api.example.org"
 PROXY = "http://127.0.0.1:3128"
 TRUSTED: Mapping[str, object] = {"certificate-authority": "ca.crt"}
