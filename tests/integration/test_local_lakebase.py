@@ -484,14 +484,15 @@ def test_a_directory_that_is_no_database_is_refused_at_once(tmp_path: Path) -> N
 
 
 def test_who_may_connect_changes_without_a_restart(shared: LocalLakebase) -> None:
-    """`spec.postgres.hba` of a running lakebase: open sessions continue, and new ones follow the new rules. Then the test
-    restores the old rules.
+    """`spec.postgres.hba` of a running lakebase: open sessions continue, and new ones follow the new rules once `up` has
+    returned. Then the test restores the old rules.
     """
     with shared.connect() as connection:
         for hba, is_let_in in ((["host all app all reject"], False), ([], True)):
             shared.change(postgres={"hba": hba})
-            shared.up()
-            wait_for(f"{hba} to be in force", lambda is_let_in=is_let_in: _is_let_in(shared) is is_let_in)
+            said = shared.up().stdout
+            assert _is_let_in(shared) is is_let_in
+            assert ("See spec.postgres.hba" not in said) is is_let_in
             connection.execute("select 1")
 
 

@@ -69,6 +69,8 @@ class Passwords:
         """
         login = self.application()
         words = refusal(login.at(port), psql) if login and psql else ""
+        if "pg_hba.conf" in words:
+            return f"refused: {words}. See spec.postgres.hba"
         advice = (
             f'write the new one as "password" in {self.application_file}, or remove that file, and another one is made'
         )
