@@ -48,6 +48,8 @@ def test_a_wrong_setting_stops_neither_a_start_nor_the_others() -> None:
             writer.change_settings({"work_mem": "11MB"})
 
             wait_shown(connection, "work_mem", "11MB")
+            # The status follows the reload.
+            wait_for("the settings in the status", lambda: writer.status()["followed_settings"] == {"work_mem": "11MB"})
             assert writer.status()["refused_settings"] == {}
 
 
