@@ -3,6 +3,9 @@
 //! A process that inserts much WAL waits until the allowance has reached the insert position ([`Area::pause_us`]). It does so
 //! outside PostgreSQL's WAL locks, so no commit waits with it. Not every such process can be made to wait, so the writes of WAL
 //! may be at most [`SLACK_BYTES`] ahead of the allowance ([`Area::take_turn`]). A wait there delays every commit.
+//!
+//! Without any rate, a bulk writer still inserts faster than the safekeepers store, and each commit waits for all WAL before its
+//! own. So beside small commits it gives way to the flush that is under way ([`Area::flush_to_wait_for`]).
 
 use core::sync::atomic::Ordering::Relaxed;
 
@@ -13,6 +16,10 @@ use crate::{Area, FLUSH_DELAY_US_MAX, WAL_PAGE_BYTES};
 pub const SLACK_BYTES: u64 = 4 << 20;
 /// Most unused allowance that is saved up, so that a writer below the rate does not wait at each of its steps.
 const SAVED_BYTES_MAX: u64 = 1 << 20;
+/// Most WAL that a bulk writer queues for the next flush while there are small commits: 4 ms of a volume of 125 MiB/s.
+const QUEUED_BYTES_MAX: u64 = 512 << 10;
+/// Bulk writers give way for this much WAL after a small commit.
+const GIVE_WAY_BYTES: u64 = 64 << 20;
 const WAIT_NS_MAX: u64 = FLUSH_DELAY_US_MAX as u64 * 1000;
 
 /// When a WAL write may begin, and how much it may write.
@@ -50,6 +57,23 @@ impl Area {
         let reached_lsn = (limit_lsn + waited_for) / WAL_PAGE_BYTES * WAL_PAGE_BYTES;
         let turn_end_lsn = if limit_lsn + waited_for >= end_lsn { end_lsn } else { reached_lsn };
         Turn { wait_us: wait_us(turn_end_lsn.saturating_sub(limit_lsn), page_time_ns), bytes: turn_end_lsn - begin_lsn }
+    }
+
+    /// Notes that a small transaction has committed at `lsn`.
+    pub fn note_small_commit(&self, lsn: u64) {
+        // Most commits only read the word, so its cache line does not travel between cores.
+        if lsn > self.small_commit_lsn.load(Relaxed) + GIVE_WAY_BYTES / 64 {
+            self.small_commit_lsn.store(lsn, Relaxed);
+        }
+    }
+
+    /// The number of writes that must be settled before a bulk writer inserts more behind `end_lsn`; `None` if it may go on.
+    pub fn flush_to_wait_for(&self, end_lsn: u64) -> Option<u64> {
+        let small_commit_lsn = self.small_commit_lsn.load(Relaxed);
+        let has_small_commits = small_commit_lsn != 0 && end_lsn < small_commit_lsn + GIVE_WAY_BYTES;
+        let is_queue_full = end_lsn > self.written_lsn.load(Relaxed) + QUEUED_BYTES_MAX;
+        let target = self.flush_target();
+        (has_small_commits && is_queue_full && !self.is_settled(target)).then_some(target)
     }
 
     fn page_time_ns(&self) -> Option<u64> {
@@ -147,6 +171,20 @@ mod tests {
             let now_ns = START_NS + commit * 100_000;
             assert_eq!(now_ns, write(&area, START_LSN + begin, START_LSN + end, now_ns), "{commit}");
         }
+    }
+
+    #[test]
+    fn bulk_writer_gives_way_only_beside_small_commits_and_during_a_flush() {
+        let area = braked(0);
+        assert_eq!(None, area.flush_to_wait_for(START_LSN + 8 * MIB), "alone, it keeps the safekeepers busy");
+
+        area.note_small_commit(START_LSN);
+        assert_eq!(None, area.flush_to_wait_for(START_LSN + QUEUED_BYTES_MAX));
+        assert_eq!(Some(1), area.flush_to_wait_for(START_LSN + QUEUED_BYTES_MAX + 1));
+        assert_eq!(None, area.flush_to_wait_for(START_LSN + GIVE_WAY_BYTES), "the small commits have ended");
+
+        let _has_waiters = area.settle(1);
+        assert_eq!(None, area.flush_to_wait_for(START_LSN + 8 * MIB), "no flush would end the wait");
     }
 
     /// An hour without WAL must not let the next load through at full speed.

@@ -148,7 +148,9 @@ pub struct Area {
     pub wal_flushes: AtomicU64,
     /// For the agent's metrics: sends that found the lease expired.
     pub lease_waits: AtomicU64,
-    reserved_counters: [u64; 6],
+    /// The end of a recent commit of a small transaction ([`brake`]); 0 before the first. Set by the library.
+    small_commit_lsn: AtomicU64,
+    reserved_counters: [u64; 5],
     /// Raised before and after each change of `failure`, so it is odd during a change. 0: no read has failed yet.
     failure_sequence: AtomicU64,
     /// Why the last failed read of a relation failed: ASCII, padded with zeros. Set by the agent.
@@ -348,7 +350,8 @@ mod tests {
             reserved_lease: [0; 6],
             wal_flushes: AtomicU64::new(0),
             lease_waits: AtomicU64::new(0),
-            reserved_counters: [0; 6],
+            small_commit_lsn: AtomicU64::new(0),
+            reserved_counters: [0; 5],
             failure_sequence: AtomicU64::new(0),
             failure: [const { AtomicU8::new(0) }; FAILURE_BYTES_MAX],
             answers: answers::Answers::default(),
@@ -386,6 +389,7 @@ mod tests {
             (204, offset_of!(Area, lease_waiters)),
             (256, offset_of!(Area, wal_flushes)),
             (264, offset_of!(Area, lease_waits)),
+            (272, offset_of!(Area, small_commit_lsn)),
             (320, offset_of!(Area, failure_sequence)),
             (328, offset_of!(Area, failure)),
             (1352, offset_of!(Area, answers)),

@@ -688,3 +688,34 @@ fn backpressure_delays_bulk_loads_per_page() {
     assert!(elapsed < PATIENCE, "{elapsed:?}");
     assert_eq!("16000", client.value("SELECT count(*) FROM t"));
 }
+
+/// Regression: while a commit waited for the safekeepers, a load inserted megabytes of WAL, for which the next commit had to wait.
+#[test]
+fn load_queues_little_wal_while_a_small_commit_waits() {
+    let mut first = Cluster::new("give-way", ROLE_WRITER).set("shared_buffers=64MB").set("wal_buffers=64MB").start();
+    first.connect().query("CREATE TABLE t (note text)");
+    first.stop();
+    let _pages = Pages::attach(&mut first.cluster, Options::default());
+    let server = first.restart();
+    let (mut small, mut bulk, mut watcher) = (server.connect(), server.connect(), server.connect());
+    let area = server.agent().area;
+    let mut inserted = || watcher.value("SELECT pg_current_wal_insert_lsn() - '0/0'").parse::<u64>().unwrap();
+    small.query("INSERT INTO t VALUES ('')");
+    inserted();
+    server.agent().let_settle(false);
+    small.send("INSERT INTO t VALUES ('')");
+    assert!(within(PATIENCE, || !area.is_settled(area.flush_target())));
+    let before = inserted();
+
+    bulk.send("INSERT INTO t SELECT repeat('x', 1000) FROM generate_series(1, 30000)");
+
+    assert!(within(PATIENCE, || inserted() > before + (512 << 10)));
+    let began = std::time::Instant::now();
+    std::thread::sleep(Duration::from_millis(500));
+    // The load goes on for 64 KiB after each 100 ms.
+    let queued = inserted() - before;
+    assert!(queued < (2 << 20) + began.elapsed().as_millis() as u64 * 1024, "{queued}");
+    server.agent().let_settle(true);
+    assert!(small.answer().is_ok() && bulk.answer().is_ok());
+    assert_eq!("30002", small.value("SELECT count(*) FROM t"));
+}
