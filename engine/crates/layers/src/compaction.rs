@@ -106,7 +106,7 @@ pub struct MergeTask {
     pub worn_tiles: Vec<KeyRange>,
 }
 
-/// Decides what to compact next. The answer stays the same until the map is edited: ask again after each edit.
+/// Decides what to compact next. Ask again after each edit of the map.
 ///
 /// Merging the bands of a tile comes before level 0. So at most [`Limits::bands_max`] + 1 bands lie between two images, even
 /// after a backlog and for reads at old positions.

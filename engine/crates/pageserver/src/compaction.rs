@@ -50,7 +50,10 @@ pub const INDEX_SHARE_OF_COMPACTION: u64 = 4;
 const KEYS_AT_A_TIME: usize = 1024;
 
 /// Layers of a row that are uploaded at once. A merge of level 0 makes a small layer for each tile, and each waits for a round trip.
-const UPLOADS_MAX: usize = 4;
+/// One of the store's four transfers stays free for ingest and reads.
+const UPLOADS_MAX: u64 = 3;
+/// Most bytes of layers that are uploaded at once, unless it is a single one. Stores that take no parts get a file from memory.
+const UPLOADS_BYTES_MAX: u64 = 32 << 20;
 
 /// Names of the steps of an edit at which a test can kill the process: the edit is in the manifest, and the objects that it
 /// replaced are removed.
@@ -281,7 +284,9 @@ impl Owner {
         }
         let upload = async |layer: LayerDescription| self.storage.upload_layer(layer).await.then_some(layer);
         let row: Vec<LayerDescription> = made.layers.iter().map(|(layer, _)| *layer).collect();
-        let mut uploads = futures_util::stream::iter(row.clone()).map(upload).buffer_unordered(UPLOADS_MAX);
+        let largest = row.iter().map(|layer| layer.file_bytes).fold(1, u64::max);
+        let at_once = (UPLOADS_BYTES_MAX / largest).clamp(1, UPLOADS_MAX) as usize;
+        let mut uploads = futures_util::stream::iter(row.clone()).map(upload).buffer_unordered(at_once);
         while let Some(uploaded) = uploads.next().await {
             let Some(layer) = uploaded else { return false };
             self.files.set_uploaded(layer.id);

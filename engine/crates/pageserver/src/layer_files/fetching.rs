@@ -107,7 +107,8 @@ impl LayerFiles {
             _ => return,
         };
         let may_begin = bytes <= limit && (bytes <= SMALL_BYTES || !is_put_off) && self.fetches.get() < FETCHES_MAX;
-        if !may_begin || !(self.has_room(bytes) || self.admit_to_full_cache(layer, bytes)) {
+        let has_room = may_begin && self.has_room(bytes);
+        if !may_begin || !(has_room || self.admit_to_full_cache(layer, bytes)) {
             return;
         }
         self.entries.borrow_mut().entry(layer).and_modify(|entry| entry.is_fetched = true);
@@ -117,6 +118,10 @@ impl LayerFiles {
             // Reads that need the file report the error; this task only logs it.
             if let Err(fault) = files.fetch(layer).await {
                 tracing::debug!(%fault, "layer file was not fetched");
+                if !has_room {
+                    // Otherwise an outage would use up the advance, and delay all fetches after it.
+                    files.pay_for_fetches(bytes);
+                }
             }
             files.fetches.update(|count| count - 1);
         });
