@@ -135,7 +135,7 @@ fuzz: ## Fuzz every decoder: FUZZ_SECONDS for each target
 
 bench: export LAKEBASE_SETUP_SUITES := bench $(if $(filter rig%,$(ONLY))$(LAKEBASE_BENCH_LARGE),bench-rig)
 bench: setup ## Benchmark against reference systems; prints a table and writes build/bench/ (ONLY="P2 P3" for some)
-	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p append-load -p page-load"
+	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p page-load"
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
 soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64)

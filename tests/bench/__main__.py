@@ -1,4 +1,4 @@
-"""`python -m bench [P1 P2 ...]`: measures the rows named, or all but those of `LONG`; prints a table, writes build/bench/."""
+"""`python -m bench [J P2 ...]`: measures the rows named, or all but those of `LONG`; prints a table, writes build/bench/."""
 
 import os
 import subprocess
@@ -11,7 +11,6 @@ from functools import partial
 from pathlib import Path
 
 from bench import (
-    append,
     backups,
     branches,
     bulk_load,
@@ -34,6 +33,7 @@ from bench import (
     sharded_ingest,
     sleep,
     virtual_disk,
+    warm_again,
     writer_changes,
 )
 from bench.report import RESULTS, Row, draw, forget, table
@@ -45,11 +45,9 @@ from lakebase_testing.postgres import remove_templates
 # Which rows a part measures, or the prefixes of their ids. The rows of one part share servers, so a part always runs whole.
 PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "ordinary": (("J", "J-spare"), ordinary.measure),
-    "append": (("P1", "P1-tls"), append.measure),
     "commits": (("P2", "P3-16", "P3-64", "C-16"), commits.measure),
     "idle": (("M-1", "M-1000", "D-1000"), idle.measure),
-    "memory": (("P6", "P6-tls", "P8", "P8-tls", "P8-wall", "P8-wall-tls"), pages.measure_memory),
-    "disk": (("P7", "P7-values"), pages.measure_disk),
+    "disk": (("P7", "P7-values"), pages.measure),
     "redo": (("P9",), recovery.measure_redo),
     "ingest": (("P10",), recovery.measure_ingest),
     "sharded_ingest": (("P10-shards",), sharded_ingest.measure),
@@ -59,7 +57,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
         cold_start.measure,
     ),
     "cold_start_large": (("P12-5GB",), cold_start.measure_large),
-    "replicas": (("R-start", "R-lag-p50", "R-lag-p99", "R-replay", "R-select"), replicas.measure),
+    "replicas": (("R-start", "R-lag-p50", "R-lag-p99", "R-replay"), replicas.measure),
     "reshard": (("R-reshard-read", "R-reshard-commit", "R-reshard-500MB"), reshard.measure),
     "reshard_large": (("R-reshard-5GB",), reshard.measure_large),
     "branch": (("R-branch-500MB",), branches.measure),
@@ -73,6 +71,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure),
     "pooler": (("W-pooler-planned", "W-pooler-kill", "W-pooler-tpcb"), pooler.measure),
     "sleep": (("W-wake",), sleep.measure),
+    "warm_again": (("warm-failover", "warm-wake"), warm_again.measure),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
     "scale": (("scale",), scale.measure),
     "writer_changes": (("P13", "P13-max", "P13-planned", "P13-planned-max"), writer_changes.measure),

@@ -8,11 +8,11 @@ from contextlib import contextmanager
 
 import psycopg
 
-from bench.append import compiled
 from bench.databases import Database, pgbench_database
 from bench.pages import Toy
 from bench.report import Row, compare, fact
 from bench.servers import ending, pgbench, warm_up
+from bench.toy import compiled
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import scratch
 from lakebase_testing.page_service import PageServiceSettings
@@ -150,7 +150,7 @@ def _select_rate(port: int) -> float:
 def _cold_reads(cluster: LocalCluster, database: Database) -> list[Row]:
     """Measures a scan of a table, and random reads, each by a compute with an empty disk."""
     parameters = {"autovacuum": "off", "jit": "off", "max_parallel_workers_per_gather": "0", "shared_buffers": "128MB"}
-    toy = Toy(compiled("toy_pages"))
+    toy = Toy(compiled())
     scans: list[tuple[float, float]] = []
     selects: list[tuple[float, float]] = []
     try:

@@ -5,10 +5,10 @@ import shutil
 import statistics
 from contextlib import ExitStack
 
-from bench.append import cpu_seconds
 from bench.flames import recorded
 from bench.report import Row, compare, fact
 from bench.servers import Stock, lakebase, pgbench
+from bench.usage import cpu_seconds
 from lakebase_testing.environment import scratch
 
 # The latency of a shared disk drifts within seconds, so short rounds in turn compare better than long ones.

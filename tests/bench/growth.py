@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean, median
 
-from bench.append import cpu_seconds
 from bench.cold_start import FIRST_ROW, LEASE_SECONDS, start_ours
 from bench.databases import Database, pgbench_database
 from bench.flames import recorded
@@ -16,6 +15,7 @@ from bench.pages import page_load, pageserver_cluster
 from bench.reads import Reads
 from bench.report import Row, compare, fact
 from bench.servers import pgbench, warm_up
+from bench.usage import cpu_seconds
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServer, PageServiceSettings
 from lakebase_testing.waiting import hold, wait_for

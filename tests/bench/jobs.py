@@ -3,6 +3,7 @@
 Knows nothing about which system it is. `comparison.py` adds the time for catching up, and counts what the members used.
 """
 
+import os
 import re
 import signal
 import statistics
@@ -38,6 +39,9 @@ select count(*) from held;
 drop table held;
 """
 _SMALL_COMMITS_PER_SECOND = 100
+_RESTING_CLIENTS = """
+select count(*) from pg_stat_activity where application_name = 'pgbench' and state = 'idle' and now() - state_change > '50ms'
+"""
 
 
 @dataclass(frozen=True)
@@ -131,12 +135,14 @@ def _repeated(*options: str, script: str = "") -> Callable[[System, Size], Done]
 
 def _beside_load(system: System, size: Size) -> Done:
     """The commits come at a fixed rate, and their times count from when they were due: a stall delays all that fall into it."""
-    options = ("--protocol=prepared", "--client=4", f"--rate={_SMALL_COMMITS_PER_SECOND}")
+    options = ("--protocol=prepared", "--client=16", f"--rate={_SMALL_COMMITS_PER_SECOND}")
     with psycopg.connect(system.dsn, autocommit=True) as connection:
         connection.execute("create schema bulk; create table small (id bigint)")
         with _pgbench(system.dsn, JOB_SECONDS_MAX, options, "insert into small values (1)") as clients:
             wait_for("small commits", lambda: number(connection, "select count(*) from small"))
             seconds = _initialise(make_conninfo(system.dsn, options="-c search_path=bulk"), size, "tg")
+            # Commits that are due but have not begun would be missing from the log.
+            wait_for("the end of the backlog", lambda: number(connection, _RESTING_CLIENTS), JOB_SECONDS_MAX)
             # pgbench takes this signal for the end of its time.
             clients.process.send_signal(signal.SIGALRM)
             return Done(size.scale * _SCALE_MB, seconds, clients.done().p99_ms)
@@ -207,7 +213,9 @@ def _pgbench(dsn: str, seconds: int, options: Sequence[str], script: str = "") -
 @contextmanager
 def client(command: Sequence[str | Path]) -> Generator[subprocess.Popen[str]]:
     """Starts a program, and kills it if it outlives the block."""
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+    # sysbench takes no connection string, and would use TLS with the peer only.
+    plain = os.environ | {"PGSSLMODE": "disable"}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=plain) as process:
         try:
             yield process
         finally:

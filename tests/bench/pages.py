@@ -1,29 +1,25 @@
-"""P6, P7, P8: GetPage of one page server against `toy_pages`, each measured by its own client program."""
+"""P7: GetPage of one page server against `toy_pages`, each measured by its own client program."""
 
 import json
 import os
 import shutil
 import subprocess
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.append import CLIENT_CORE, SERVER_CORE, compiled, pin, wait_listening
 from bench.databases import Database, Relation, pgbench_database
-from bench.flames import recorded
 from bench.reads import Reads
 from bench.report import Row, compare, fact
+from bench.toy import CLIENT_CORE, SERVER_CORE, compiled, pin, wait_listening
 from lakebase_testing.cluster import LocalCluster
 from lakebase_testing.environment import environment
 from lakebase_testing.page_service import PageServer, PageServiceSettings
 from lakebase_testing.ports import free_port
 from lakebase_testing.waiting import wait_for
 
-ROUNDS = 3
 SECONDS = 2
-# 32 MiB: half of a page server's block cache.
-PAGES_IN_MEMORY = 4096
 # The table is so large that most reads miss the page server's block cache. The kernel caches the layers within a second or two,
 # since they are compressed: so the runs on disk are shorter than that, and there are more of them.
 SCALE_ON_DISK = 40
@@ -120,46 +116,6 @@ def forget_cached_files(directory: Path) -> None:
                 os.close(descriptor)
 
 
-def per_core(loads: Sequence[tuple[Load, Load]]) -> list[tuple[float, float]]:
-    """Pages per second of the server's CPU time."""
-    return [(1e6 / ours.server_cpu_us, 1e6 / toy.server_cpu_us) for ours, toy in loads]
-
-
-def from_memory(toy: Toy) -> list[Row]:
-    """P6 and P8: pages that the server has in memory, with and without TLS."""
-    single: dict[bool, list[tuple[Load, Load]]] = {False: [], True: []}
-    deep: dict[bool, list[tuple[Load, Load]]] = {False: [], True: []}
-    with ExitStack() as stack:
-        database = stack.enter_context(pgbench_database(5))
-        clusters = {tls: stack.enter_context(pageserver_cluster(database, tls=tls)) for tls in (False, True)}
-        server = stack.enter_context(toy.serve(PAGES_IN_MEMORY, on_disk=False))
-        for number in range(ROUNDS):
-            for tls, cluster in clusters.items():
-                for row_id, depth, pairs in (("P6", 1, single[tls]), ("P8", 32, deep[tls])):
-                    reference = toy.run(server, PAGES_IN_MEMORY, depth)
-                    with recorded(f"{row_id}-tls" if tls else row_id):
-                        ours = page_load(
-                            cluster, cluster.page_servers[0], database.accounts, "--warm-up",
-                            blocks=PAGES_IN_MEMORY, depth=depth,
-                        )  # fmt: skip
-                    pairs.append((ours, reference))
-                    _show(number, f"memory, depth {depth}{', TLS' if tls else ''}", ours, reference)
-    rows: list[Row] = []
-    for tls, suffix, words in ((False, "", ""), (True, "-tls", ", mTLS")):
-        p50 = [(ours.p50_us, reference.p50_us) for ours, reference in single[tls]]
-        rates = [(ours.pages_per_second, reference.pages_per_second) for ours, reference in deep[tls]]
-        goals = (1.1, 0.9) if not tls else (None, 0.5)
-        rows += [
-            compare(f"P6{suffix}", f"GetPage p50, 1 outstanding, in memory{words} ÷ `toy_pages`", "us", p50, goals[0], "lower"),
-            compare(
-                f"P8{suffix}", f"GetPage/s per core, 32 outstanding{words} ÷ `toy_pages`", "1/s", per_core(deep[tls]), goals[1],
-                "higher",
-            ),
-            compare(f"P8-wall{suffix}", f"GetPage/s, 32 outstanding{words} ÷ `toy_pages`", "1/s", rates, None, "higher"),
-        ]  # fmt: skip
-    return rows
-
-
 def _is_local(page_server: PageServer) -> bool:
     status = page_server.status()
     layers = sum(int(str(status[f"{kind}_layers"])) for kind in ("image", "level0", "level1"))
@@ -212,19 +168,10 @@ def _show(number: int, what: str, ours: Load, reference: Load) -> None:
     )
 
 
-def measure_memory() -> list[Row]:
-    """P6 and P8."""
-    return _with_toy(from_memory)
-
-
-def measure_disk() -> list[Row]:
+def measure() -> list[Row]:
     """P7."""
-    return _with_toy(from_disk)
-
-
-def _with_toy(part: Callable[[Toy], list[Row]]) -> list[Row]:
-    toy = Toy(compiled("toy_pages"))
+    toy = Toy(compiled())
     try:
-        return part(toy)
+        return from_disk(toy)
     finally:
         shutil.rmtree(toy.directory)

@@ -10,12 +10,12 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.append import cpu_seconds
 from bench.databases import QUIET, Database, pgbench_database
 from bench.flames import recorded
 from bench.pages import pageserver_cluster
 from bench.report import Row, compare
 from bench.servers import ending, pgbench, warm_up
+from bench.usage import cpu_seconds
 from lakebase_testing import procfs
 from lakebase_testing.cluster import lsn_of
 from lakebase_testing.environment import environment, scratch

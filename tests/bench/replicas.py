@@ -35,7 +35,6 @@ TRANSACTIONS = 15_000
 # For both kinds of replicas. The query for the replay position may conflict with the replay, and for WAL that was held back the
 # usual delay has already passed: so the replay never cancels queries.
 REPLICA = {**QUIET, "max_standby_streaming_delay": "-1"}
-SELECT_SECONDS = 4
 
 
 def _lags(primary: Connection, replica: Connection) -> list[float]:
@@ -88,11 +87,6 @@ def _replay(primary: int, replica: int, row_id: str | None = None) -> float:
                 time.sleep(INTERVAL_SECONDS)
             seconds = time.perf_counter() - begun
         return CLIENTS * TRANSACTIONS / seconds
-
-
-def _selects(port: int) -> float:
-    arguments = ["--select-only", "--no-vacuum", "--protocol=prepared", "--client=4", "--jobs=2"]
-    return pgbench(port, *arguments, f"--time={SELECT_SECONDS}").tps
 
 
 def _dsn(port: int) -> str:
@@ -178,9 +172,6 @@ def _compared(cluster: LocalCluster, writer: Writer, primary: StockServer, stand
         # Unflushed files are written first: the stock servers wait for the disk.
         os.sync()
         lags = [(_lags(ours, reader), _lags(theirs, stock_reader)) for _ in range(ROUNDS)]
-    for port in (replica.port, standby.port):
-        _selects(port)
-    selects = [(_selects(replica.port), _selects(standby.port)) for _ in range(ROUNDS)]
     rows: list[Row] = []
     for percent in (50, 99):
         milliseconds = [(1e3 * _percentile(a, percent), 1e3 * _percentile(b, percent)) for a, b in lags]
@@ -188,7 +179,6 @@ def _compared(cluster: LocalCluster, writer: Writer, primary: StockServer, stand
         rows.append(compare(f"R-lag-p{percent}", what, "ms", milliseconds, 1.5, "lower"))
     what = "TPC-B transactions replayed per second, no table cached ÷ stock standby with everything cached"
     rows.append(compare("R-replay", what, "tps", replays, 0.5, "higher"))
-    rows.append(compare("R-select", "pgbench -S on a replica ÷ stock standby", "tps", selects, None, "higher"))
     return rows
 
 

@@ -3,27 +3,37 @@
 import os
 import shutil
 import statistics
+import subprocess
 import tempfile
+import threading
 import time
-from collections.abc import Callable
+import urllib.request
+from collections import Counter
+from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 
 from bench.idle import resident_kib
-from bench.report import Row, compare
+from bench.report import Row, compare, fact
 from bench.servers import pgbench
 from bench.settling import wait_idle_page_server
 from lakebase_operator import naming
+from lakebase_testing import metrics
 from lakebase_testing.environment import Unavailable
 from lakebase_testing.local import NAME, LocalLakebase, time_of_first_write
 from lakebase_testing.postgres import number, run_as_postgres
 from lakebase_testing.waiting import hold
 
-GB = 50
+GB = 20
 TIMES = 10
 SCALE_PER_GB = 64
 ROWS_PER_SCALE = 100_000
-# Object storage with its history and its archive of WAL, the page server's copies, both computes' caches, and the sort of a key.
-ROOM_PER_GB = 3
+# Caches in MiB for each GB. A compute's holds a tenth of the database, the page server's about a quarter of the layers.
+COMPUTE_CACHE_PER_GB, PAGE_SERVER_CACHE_PER_GB = 100, 50
+# Object storage with its history and its archive of WAL, the caches, and the sort of a key.
+ROOM_PER_GB = 2
 # WAL on three safekeepers, and layers on their way.
 ROOM_BESIDES_GB = 16
 KILLS = 3
@@ -43,6 +53,12 @@ class Figures:
     scan_per_gb: float
     page_server_memory: float
     safekeeper_memory: float
+    disks: Counter[str]
+    """The peak in MiB of the fullest volume of each role; of computes, their relations only."""
+    fetched_share: float
+    """The bytes that the page server fetched from object storage ÷ those that it served, during TPC-B."""
+    cached_share: float
+    """The page server's cache ÷ the layers in object storage."""
 
 
 def measure() -> list[Row]:
@@ -59,10 +75,23 @@ def measure() -> list[Row]:
         ("page-server", "peak memory of the page server", "MiB", large.page_server_memory, small.page_server_memory, None),
         ("safekeeper", "peak memory of a safekeeper", "MiB", large.safekeeper_memory, small.safekeeper_memory, None),
     )  # fmt: skip
+    caches = (
+        ("compute", "a compute's relations", _cache_mib(gb, COMPUTE_CACHE_PER_GB)),
+        ("page-server", "the page server's volume", _cache_mib(gb, PAGE_SERVER_CACHE_PER_GB)),
+    )
+    fetched = f"bytes from object storage for each byte served, TPC-B, {large.cached_share:.0%} of the layers cached"
     return [
-        compare(f"scale-{name}", f"{what}, {gb} GB ÷ {gb / TIMES:g} GB", unit, [(ours, reference)], goal, "lower")
-        for name, what, unit, ours, reference, goal in rows
-    ]
+        *(
+            compare(f"scale-{name}", f"{what}, {gb} GB ÷ {gb / TIMES:g} GB", unit, [(ours, reference)], goal, "lower")
+            for name, what, unit, ours, reference, goal in rows
+        ),
+        *(
+            compare(f"scale-disk-{role}", f"peak of {what}, {gb} GB ÷ its limit", "MiB", [(large.disks[role], limit)], 1, "lower")
+            for role, what, limit in caches
+        ),
+        fact("scale-disk-safekeeper", f"peak of a safekeeper's volume, {gb} GB", "MiB", large.disks["safekeeper"]),
+        fact("scale-fetched", fetched, "B", large.fetched_share, 4),
+    ]  # fmt: skip
 
 
 def larger_size(wanted: str, free_bytes: int) -> int:
@@ -77,12 +106,19 @@ def larger_size(wanted: str, free_bytes: int) -> int:
     return gb
 
 
+def _cache_mib(gb: float, per_gb: int) -> int:
+    return max(64, round(gb * per_gb))
+
+
 def _figures(gb: float) -> Figures:
     scale = round(gb * SCALE_PER_GB)
-    with LocalLakebase(replicas=1, shards=1, up=False) as lakebase:
-        # The same share of both databases fits into a compute's cache.
-        lakebase.change_compute(cache={"size": f"{max(64, round(gb * 250))}Mi"})
+    page_server, cache_mib = naming.page_server(NAME, 0), _cache_mib(gb, PAGE_SERVER_CACHE_PER_GB)
+    with LocalLakebase(replicas=1, shards=1, up=False) as lakebase, ExitStack() as stack:
+        # The same share of both databases fits into the caches.
+        lakebase.change_compute(cache={"size": f"{_cache_mib(gb, COMPUTE_CACHE_PER_GB)}Mi"})
+        lakebase.change(pageServers={"shards": 1, "cache": {"size": f"{cache_mib}Mi"}})
         lakebase.up()
+        disks = stack.enter_context(_peak_disks(lakebase))
         dsn = lakebase.dsn()
 
         def initialise(steps: str) -> float:
@@ -97,17 +133,66 @@ def _figures(gb: float) -> Figures:
                 assert number(connection, "select count(abalance) from pgbench_accounts") == scale * ROWS_PER_SCALE
 
         load, keys = initialise("dtgv"), initialise("p")
+        layers_mib = sum(_mib(path) for path in (lakebase.directory.root / "objects").glob("*/*/shards"))
+        before = _fetched_and_served(lakebase)
         rate = pgbench(dsn, "--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2", "--time=20").tps
+        fetched, served = (now - then for now, then in zip(_fetched_and_served(lakebase), before, strict=True))
         failover = statistics.median(_kill(lakebase, replicas=1) for _ in range(KILLS))
         lakebase.change_compute(replicas=0)
         lakebase.up()
         cold_start = statistics.median(_kill(lakebase, replicas=0) for _ in range(KILLS))
         scanned = _seconds(scan)
-        members = [naming.page_server(NAME, 0), *(grant.name for grant in lakebase.status().safekeepers)]
+        members = [page_server, *(grant.name for grant in lakebase.status().safekeepers)]
         peaks = [resident_kib(lakebase.process(name).pid, peak=True) / 1024 for name in members]
-    figures = Figures(load / gb, keys / gb, 1 / rate, failover, cold_start, scanned / gb, peaks[0], max(peaks[1:]))
+    figures = Figures(
+        load / gb, keys / gb, 1 / rate, failover, cold_start, scanned / gb, peaks[0], max(peaks[1:]),
+        disks, fetched / served, cache_mib / layers_mib,
+    )  # fmt: skip
     print(f"  {gb:g} GB: {figures}", flush=True)
     return figures
+
+
+def _fetched_and_served(lakebase: LocalLakebase) -> tuple[float, float]:
+    """Returns the bytes that the page server has read from object storage, and those of the pages that it has sent."""
+    port = lakebase.metrics_port(naming.page_server(NAME, 0))
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics", timeout=60) as response:
+        text = response.read().decode()
+    calls = metrics.samples(text, "lakebase_pageserver_storage_bytes_total")
+    fetched = sum(sample.value for sample in calls if sample.labels["operation"] in ("get", "download"))
+    return fetched, 8192 * metrics.total(text, "lakebase_pageserver_pages_total")
+
+
+@contextmanager
+def _peak_disks(lakebase: LocalLakebase) -> Generator[Counter[str]]:
+    """Measures the volumes every five seconds during the block; see `Figures.disks`."""
+    volume = lakebase.directory.volume
+    places = [
+        ("page-server", volume(naming.page_server(NAME, 0))),
+        *(("safekeeper", volume(grant.name)) for grant in lakebase.status().safekeepers),
+        *(("compute", volume(name) / "data" / "pgdata" / "base") for name in lakebase.computes()),
+    ]
+    peaks, ended = Counter[str](), threading.Event()
+
+    def watch() -> None:
+        while not ended.wait(5):
+            for role, path in places:
+                peaks[role] = max(peaks[role], _mib(path))
+
+    with ThreadPoolExecutor(1) as pool:
+        watching = pool.submit(watch)
+        try:
+            yield peaks
+        finally:
+            ended.set()
+        watching.result()
+    assert all(peaks[role] for role, _ in places), f"a volume was not found: {peaks}"
+
+
+def _mib(directory: Path) -> int:
+    """Returns the disk space of a directory without the temporary files of queries; 0 if it does not exist."""
+    # Files come and go meanwhile, which `du` reports as errors.
+    said = subprocess.run(["du", "-sm", "--exclude=pgsql_tmp", directory], capture_output=True, text=True, check=False)
+    return int(said.stdout.split()[0]) if said.stdout else 0
 
 
 def _kill(lakebase: LocalLakebase, replicas: int) -> float:

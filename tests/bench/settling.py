@@ -1,6 +1,6 @@
 """Waits for the work that a load leaves behind, so that it does not slow the next measurement."""
 
-from bench.append import cpu_seconds
+from bench.usage import cpu_seconds
 from lakebase_operator import naming
 from lakebase_testing.local import NAME, LocalLakebase
 from lakebase_testing.waiting import hold, wait_for

@@ -5,10 +5,10 @@ import time
 from contextlib import ExitStack
 from dataclasses import dataclass
 
-from bench.append import SERVER_CORE, pin
 from bench.databases import Database, pgbench_database
 from bench.report import Row, compare, fact
 from bench.servers import pgbench, warm_up
+from bench.toy import SERVER_CORE, pin
 from lakebase_testing import procfs
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServer, PageServiceSettings

@@ -66,8 +66,8 @@ _FIRST_COMPUTE = naming.compute(NAME, 0)
 _ZONES = {name(NAME, zone): zone for name in (naming.compute, naming.safekeeper) for zone in range(3)}
 _ZONES[naming.page_server(NAME, 0)] = 1
 _SEGMENT_BYTES = 16 << 20
-# More WAL than the peer writes between two checkpoints: for a load with its indexes, and for the transactions after it.
-_WAL_BYTES_PER_MB, _WAL_BYTES_OF_TRANSACTIONS = 1_300_000, 128 << 20
+# More WAL than the peer writes between two checkpoints: for a load with its indexes and page images, and for transactions.
+_WAL_BYTES_PER_MB, _WAL_BYTES_OF_TRANSACTIONS = 2_500_000, 128 << 20
 # Safekeepers look for full segments once a second. The time of a job does not wait for the last second's worth, on either side.
 _UNARCHIVED_SEGMENTS_MAX = 4
 # A member works while it uses more than this in a slice of time: three ticks of the kernel, since an idle one may get two. It has
@@ -197,6 +197,11 @@ class Lakebase(System):
         status = lakebase.wait_ready()
         self._primary_name = status.primary
         self.dsn = make_conninfo(lakebase.dsn(), sslmode="disable")
+        if rig:
+            # The endpoint would hand a loopback connection over, which is cheaper than the way that the peer's clients take.
+            self.dsn = make_conninfo(
+                lakebase.direct(_FIRST_COMPUTE), host=rig.address(_FIRST_COMPUTE), sslmode="disable"
+            )
 
         def connect(compute: str) -> Connection:
             return stack.enter_context(psycopg.connect(superuser_dsn(lakebase.directory, compute), autocommit=True))
@@ -304,7 +309,7 @@ class Peer(System):
         self.replicas = [start(one, conninfo | {"application_name": one}, primary_slot_name=one) for one in _STANDBYS]
         for statement in (
             "create role app login password 'app'",
-            "create database app owner app",
+            "create database app owner app template template0 locale 'C.UTF-8'",
             f"alter system set synchronous_standby_names = 'ANY 1 ({','.join(_STANDBYS)})'",
             "select pg_reload_conf()",
         ):

@@ -3,6 +3,7 @@
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import astuple, dataclass
+from pathlib import Path
 
 from lakebase_testing import procfs
 
@@ -45,6 +46,12 @@ def of_processes(pids: Iterable[int]) -> Usage:
             written = counts["write_bytes"] - counts["cancelled_write_bytes"]
             total += Usage(ticks / os.sysconf("SC_CLK_TCK"), counts["read_bytes"], written)
     return total
+
+
+def cpu_seconds(pid: int) -> float:
+    """User and system time of a process in seconds, ended threads included."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def table(members: Mapping[str, Usage]) -> list[str]:

@@ -369,6 +369,10 @@ class LocalLakebase:
         port, host = self.directory.ports.all()[f"{member} {Port.ADMIN}"], self.directory.where(member).host
         return AdminClient(port, Credentials(OPERATOR, *files), host=host)
 
+    def metrics_port(self, member: str) -> int:
+        """The port on which a member serves its metrics."""
+        return self.directory.ports.all()[f"{member} {Port.METRICS}"]
+
     def wait_page_server(self, shard: int, after_generation: int, timeout_seconds: float = PATIENCE_SECONDS) -> None:
         """Waits until a later generation of a shard serves pages, up to the current end of the committed log.
 

@@ -168,8 +168,8 @@ def test_longest_transaction_is_compared_over_equal_times() -> None:
 
 def test_scale_is_refused_without_room_and_names_a_size_that_fits() -> None:
     """A full disk would end the run only after an hour."""
-    with pytest.raises(Unavailable, match=r"50 GB need 166 GB of disk, and 54 GB are free: .*LAKEBASE_BENCH_GB=12$"):
+    with pytest.raises(Unavailable, match=r"50 GB need 116 GB of disk, and 54 GB are free: .*LAKEBASE_BENCH_GB=19$"):
         scale.larger_size("50", 54 * 10**9)
     with pytest.raises(Unavailable, match="write a whole number"):
         scale.larger_size("10GB", 54 * 10**9)
-    assert scale.larger_size("12", 54 * 10**9) == 12
+    assert scale.larger_size("19", 54 * 10**9) == 19

@@ -1,4 +1,4 @@
-//! `page-load`: reads pages without PostgreSQL, to measure one page server (benchmarks P6, P7, P8, P14).
+//! `page-load`: reads pages without PostgreSQL, to measure one page server (benchmarks P7, P14).
 //!
 //! Requests random blocks of one relation over one connection, with a fixed number of requests in flight. Checks every page that
 //! arrives, and prints one line of JSON. Uses one thread and blocking calls, like the client of the yardstick, so that the client
