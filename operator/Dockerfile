@@ -1,6 +1,6 @@
 # The operator: Debian's Python, what uv.lock names, the engine's program for certificates and object storage, openssl, by which
 # one authority signs another, and PgBouncer for poolers. `make images` builds it; the context has the wheel, the list of
-# dependencies with their hashes, the program, and scripts/pgbouncer.
+# dependencies with their hashes, the program, scripts/pgbouncer, and the library that PgBouncer loads.
 ARG BASE=debian:trixie-slim
 FROM $BASE AS system
 # Without SOURCE_DATE_EPOCH the user would have the day of the build as that of its password. The libraries are PgBouncer's.
@@ -34,8 +34,10 @@ COPY --from=pgbouncer /opt/pgbouncer /opt/pgbouncer
 RUN cat /opt/pgbouncer/package >> /var/lib/dpkg/status && touch /var/lib/dpkg/info/pgbouncer.list
 COPY --from=packages /opt/lakebase /opt/lakebase
 COPY lakebase /usr/bin/lakebase
+COPY liblakebase_pgbouncer.so /usr/lib/liblakebase_pgbouncer.so
 COPY doc /usr/share/doc/lakebase
 ENV PATH=/opt/lakebase/bin:/opt/pgbouncer/bin:/usr/bin:/bin PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1
+ENV LAKEBASE_PGBOUNCER_PRELOAD=/usr/lib/liblakebase_pgbouncer.so
 USER 10001:10001
 ENTRYPOINT ["lakebase-operator"]
 CMD ["run"]

@@ -70,6 +70,7 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "backup_restores": (("K-restore",), backups.measure_restores),
     "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure),
     "pooler": (("W-pooler-planned", "W-pooler-kill", "W-pooler-tpcb"), pooler.measure),
+    "pooler_in_pod": (("W-pooler-reads",), pooler.measure_in_pod),
     "sleep": (("W-wake",), sleep.measure),
     "warm_again": (("warm-failover", "warm-wake"), warm_again.measure),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),

@@ -6,9 +6,14 @@ from collections.abc import Generator
 
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
+from lakebase_operator.resources.site import Role
 from lakebase_testing.local import LocalLakebase
+from lakebase_testing.pgbouncer import PgBouncer
+from lakebase_testing.pod_doors import Member, Scene
 from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
+from lakebase_testing.postgres import run_as_postgres
 from lakebase_testing.tellers import Tellers
+from lakebase_testing.waiting import wait_for
 
 # The number of switchovers, and of kills.
 CHANGES = 20
@@ -25,6 +30,32 @@ def measure() -> Generator[Row]:
         yield from _switchovers(lakebase)
         yield from _kills(lakebase)
         yield _throughput(lakebase)
+
+
+def measure_in_pod() -> Generator[Row]:
+    """Compares a pooler as it runs in a pod with a plain PgBouncer: both with TLS on both sides, and without a reset query."""
+    with Scene().running() as scene:
+        run_as_postgres("pgbench", "--initialize", "--quiet", scene.server.dsn())
+        with scene.server.connect() as connection:
+            connection.execute("grant pg_read_all_data to app")
+        pooler, place = Member(scene, "demo-pooler-0", Role.POOLER), scene.place("demo-pooler-0", Role.POOLER)
+        pooler.declare(server_reset_query_always="0")
+        plain = PgBouncer(
+            f"{pooler.dsn()} port={scene.server.port}",
+            pool_mode="transaction",
+            client_tls_sslmode="require",
+            client_tls_cert_file=place.certificate,
+            client_tls_key_file=place.key,
+            server_tls_sslmode="require",
+            log_connections="0",
+            log_disconnections="0",
+        )
+        with plain, pooler.running():
+            pooler.route(scene.route)
+            wait_for("the pooler to be ready", lambda: pooler.page("/readyz") == "ok\n")
+            rates = _rates((pooler.dsn(), plain.dsn), "--select-only")
+    what = f"reads by key, {CLIENTS} clients, TLS, no session reset: through the pooler of a pod ÷ a plain PgBouncer"
+    yield compare("W-pooler-reads", what, "tps", rates, 0.95, "higher", statistics.fmean)
 
 
 def _switchovers(lakebase: LocalLakebase) -> list[Row]:
@@ -69,11 +100,17 @@ def _rows(name: str, what: str, seconds: list[float], goal: float) -> list[Row]:
 
 def _throughput(lakebase: LocalLakebase) -> Row:
     wait_replica(lakebase)
-    addresses = (lakebase.dsn(pooler=True), lakebase.dsn())
-    arguments = ["--no-vacuum", "--protocol=prepared", f"--client={CLIENTS}", "--jobs=2", f"--time={SECONDS}"]
     # The last primary began with an empty disk.
     with lakebase.connect() as connection:
         connection.execute("select sum(abalance) from pgbench_accounts")
+    rates = _rates((lakebase.dsn(pooler=True), lakebase.dsn()), "--protocol=prepared")
+    what = f"TPC-B, {CLIENTS} clients, through the pooler ÷ by the address that `dsn` has"
+    return compare("W-pooler-tpcb", what, "tps", rates, None, "higher", statistics.fmean)
+
+
+def _rates(addresses: tuple[str, str], option: str) -> list[tuple[float, float]]:
+    """Returns the transactions per second at both addresses, for each round. option: one more for pgbench."""
+    arguments = ["--no-vacuum", option, f"--client={CLIENTS}", "--jobs=2", f"--time={SECONDS}"]
     for address in addresses:
         pgbench(address, *arguments)
     rates: list[tuple[float, float]] = []
@@ -83,5 +120,4 @@ def _throughput(lakebase: LocalLakebase) -> Row:
         found = {address: pgbench(address, *arguments).tps for address in order}
         rates.append((found[addresses[0]], found[addresses[1]]))
         print(f"  round {number + 1}: {rates[-1][0]:.0f} / {rates[-1][1]:.0f} tps", flush=True)
-    what = f"TPC-B, {CLIENTS} clients, through the pooler ÷ by the address that `dsn` has"
-    return compare("W-pooler-tpcb", what, "tps", rates, None, "higher", statistics.fmean)
+    return rates

@@ -7,6 +7,8 @@ from contextlib import contextmanager
 
 import pytest
 
+from lakebase_operator.resources.kubernetes.site import PORTS
+from lakebase_operator.resources.site import Port
 from lakebase_testing.examples import example_field
 from lakebase_testing.helm import USUAL, install
 from lakebase_testing.kubernetes import (
@@ -77,6 +79,18 @@ def unnoticed(lakebase: Lakebase, client: Client) -> Generator[None]:
     assert re.findall(r"(?im)^.*(?:error|fatal|failed transactions: [^0]).*$", log) == []
     assert committed() - before == acknowledged
     assert lakebase.pods("pooler") == poolers
+
+
+def test_proxies_copy_no_queries(lakebase: Lakebase, client: Client) -> None:
+    """If the image's PgBouncer did not load its library, all would work, but more slowly."""
+    url = f"http://127.0.0.1:{PORTS[Port.METRICS]}/metrics"
+    fetch = f"import urllib.request; print(urllib.request.urlopen('{url}').read().decode())"
+
+    assert int(client("""psql -AtXc "SELECT repeat('x', 1000000)" | wc -c""")) > 1_000_000
+
+    pages = [lakebase.namespace.kubectl("exec", name, "--", "python3", "-c", fetch) for name in lakebase.pods("pooler")]
+    copied = re.findall(r"(?m)^lakebase_door_copied_bytes_total (\d+)$", "\n".join(pages))
+    assert 0 < sum(map(int, copied)) < 100_000
 
 
 def test_switchovers_fail_no_client(lakebase: Lakebase, client: Client) -> None:

@@ -1,206 +1,48 @@
 """A pooler and a door as they run in pods, with the rendered files, the real PgBouncer and a stock PostgreSQL."""
 
 import asyncio
-import http.client
-import json
 import os
 import shutil
 import signal
 import socket
-import sys
+import struct
 import threading
 import uuid
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import asdict
+from pathlib import Path
 
 import psycopg
 import pytest
-from pydantic import TypeAdapter
 
-from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.api.door import DoorReport, PoolerReport, PoolerState, Route, Target
+from lakebase_operator.api.door import DoorReport, PoolerState, Route
 from lakebase_operator.api.pooler import PARAMETERS
-from lakebase_operator.api.status import Identity
 from lakebase_operator.door import console
 from lakebase_operator.door.config import read_config
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
-from lakebase_operator.door.startup_packet import PROBE
+from lakebase_operator.door.startup_packet import PROBE, startup_packet
 from lakebase_operator.naming import POOLER_ROLE
-from lakebase_operator.platform.declared_roles import ensure_pooler
-from lakebase_operator.resources import pg_hba
-from lakebase_operator.resources import pooler_config as rendering
-from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
-from lakebase_testing.certificates import Authority, Credentials
-from lakebase_testing.environment import postgres_owner, scratch
-from lakebase_testing.ports import free_port
-from lakebase_testing.postgres import Connection, StockServer, base_backup, value
-from lakebase_testing.process import Process
-from lakebase_testing.waiting import hold, wait_for
+from lakebase_operator.resources.site import Port, Role
+from lakebase_testing.certificates import Authority
+from lakebase_testing.pod_doors import IDENTITY, Member, Scene, succeeds
+from lakebase_testing.postgres import value
+from lakebase_testing.process import freeze_all, thaw_all
+from lakebase_testing.waiting import PATIENCE_SECONDS, hold, wait_for
 
-IDENTITY = Identity(cluster=str(uuid.uuid4()), branch=str(uuid.uuid4()))
-HBA = [
-    'host all nobody, "far" 127.0.0.0 255.0.0.0 reject',
-    "hostnossl all app all reject",
-    "hostssl all certified all scram-sha-256 clientcert=verify-ca",
-    "host all trusted all trust",
-]
-
-
-def declared(**parameters: str) -> LakebaseCluster:
-    """Returns a lakebase whose pooler has these parameters."""
-    spec = {
-        "objectStorage": {"url": "s3://bucket/demo"},
-        "postgres": {"hba": HBA},
-        "pooler": {"parameters": parameters},
-    }
-    return LakebaseCluster.model_validate(
-        {"apiVersion": "lakebase.dev/v1alpha1", "kind": "LakebaseCluster", "metadata": {"name": "demo"}, "spec": spec}
-    )
-
-
-class Scene(PodSite):
-    """The site of pods, moved to loopback, with a PostgreSQL that has a compute's access rules."""
-
-    def __init__(self) -> None:
-        super().__init__("")
-        self.postgres_user = postgres_owner().pw_name
-        self.root = scratch("door")
-        self.authority = Authority(self.root / "ca", IDENTITY.cluster)
-        self.authority.directory.chmod(0o755)
-        self.operator = self.authority.issue("operator", "operator")
-        self._places: dict[str, Place] = {}
-        own = self.authority.issue_for_postgres("compute", "demo-0").libpq()
-        directory = self.root / "postgres"
-        directory.mkdir()
-        files = {"ssl_ca_file": own["sslrootcert"], "ssl_cert_file": own["sslcert"], "ssl_key_file": own["sslkey"]}
-        self.server = StockServer.create(directory, base_backup(), settings={"ssl": "on", **files})
-        # The tests' superuser. The pooler always uses TLS, so the line is not for it.
-        rules = "hostnossl all postgres all trust\n" + pg_hba.hba(declared(), self)
-        (self.server.data / "pg_hba.conf").write_text(rules)
-        (self.server.data / "pg_ident.conf").write_text(pg_hba.ident(self, declared()))
-        self.route = Route(Target("demo-0", "127.0.0.1", self.server.port))
-
-    def place(self, name: str, role: Role) -> Place:
-        if name not in self._places:
-            own = self.authority.issue_for_postgres("client", name).libpq()
-            ports = {port: free_port() for port in PORTS_OF[role]}
-            files = own["sslcert"], own["sslkey"], own["sslrootcert"]
-            self._places[name] = Place("127.0.0.1", "127.0.0.1", ports, str(self.root / f"{name}.data"), *files)
-        return self._places[name]
-
-
-class Member:
-    """A process of `lakebase-operator door`."""
-
-    def __init__(self, scene: Scene, name: str, role: Role, wait_seconds: int = 30) -> None:
-        self._scene, self._name, self._role, self._wait_seconds = scene, name, role, wait_seconds
-        self._inner_door = f"127.0.0.1:{free_port()}"
-        self.ports = scene.place(name, role).ports
-        self.directory = scene.root / name
-        self.directory.mkdir()
-        self.declare()
-        command = [sys.executable, "-m", "lakebase_operator", "door", "--config", str(self.directory / "door.toml")]
-        self.process = Process(name, command, self.directory / "log")
-
-    def declare(self, **parameters: str) -> None:
-        """Writes the member's files."""
-        render = rendering.pooler if self._role is Role.POOLER else rendering.door
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(rendering, "INNER_DOOR", self._inner_door)
-            patch.setattr(rendering, "_WAIT_SECONDS", self._wait_seconds)
-            for name, text in render(declared(**parameters), IDENTITY, self._name, self._scene).files.items():
-                (self.directory / "new").write_text(text)
-                (self.directory / "new").replace(self.directory / name)
-
-    @contextmanager
-    def running(self) -> Generator["Member"]:
-        """Runs the process until the block ends."""
-        self.process.start()
-        try:
-            wait_for("the member to answer", succeeds(self.status))
-            yield self
-        finally:
-            if self.process.is_running:
-                os.kill(self.process.pid, signal.SIGINT)
-            status = self.process.wait_end()
-            print(self.process.log_text())
-        assert status == 0
-        assert "Traceback" not in self.process.log_text()
-
-    def call(self, method: str, path: str, body: object = None, caller: Credentials | None = None) -> DoorReport:
-        """Calls the admin port. Raises: OSError, also with the status of a refusal."""
-        context = (caller or self._scene.operator).client_context()
-        with closing(http.client.HTTPSConnection("127.0.0.1", self.ports[Port.ADMIN], context=context)) as connection:
-            connection.request(method, path, None if body is None else json.dumps(body))
-            answer = connection.getresponse()
-            content = answer.read()
-        if answer.status != 200:
-            raise OSError(answer.status, content)
-        return TypeAdapter(DoorReport).validate_json(content)
-
-    def status(self, wait_ms: int = 0) -> DoorReport:
-        return self.call("GET", f"/v1/status?wait_ms={wait_ms}")
-
-    def route(self, route: Route) -> None:
-        assert self.call("PUT", "/v1/route", asdict(route)).route == route
-
-    def pause(self, key: str) -> PoolerReport:
-        return self.call("POST", "/v1/pause", {"key": key}).pooler or PoolerReport()
-
-    def pgbouncer(self) -> PoolerReport:
-        return self.status().pooler or PoolerReport()
-
-    def page(self, path: str) -> str:
-        """Returns a page of the metrics port."""
-        with closing(http.client.HTTPConnection("127.0.0.1", self.ports[Port.METRICS])) as connection:
-            connection.request("GET", path)
-            return connection.getresponse().read().decode()
-
-    def dsn(self) -> str:
-        return (
-            f"host=127.0.0.1 port={self.ports[Port.POSTGRES]} user=app password=secret dbname=postgres sslmode=require"
-        )
-
-    def connect(self, options: str = "") -> Connection:
-        return psycopg.connect(f"{self.dsn()} {options}", autocommit=True)
-
-    def ask(self, statement: str = "select 1", options: str = "") -> object:
-        """Returns a statement's value, from a session of its own."""
-        with self.connect(options) as connection:
-            return value(connection, statement)
-
-
-def succeeds(action: Callable[[], object]) -> Callable[[], bool]:
-    """Returns a condition for `wait_for`."""
-
-    def condition() -> bool:
-        try:
-            action()
-        except (OSError, psycopg.OperationalError):
-            return False
-        return True
-
-    return condition
+COPIED = "lakebase_door_copied_bytes_total"
+TLS_REQUEST = struct.pack("!II", 8, 80877103)
 
 
 @pytest.fixture(scope="module")
 def scene() -> Iterator[Scene]:
     """The PostgreSQL of all tests. Each user's password is `secret`."""
-    made = Scene()
-    made.server.start()
-    try:
+    with Scene().running() as made:
         with made.server.connect() as connection:
-            ensure_pooler({}, connection)
-            for user in ("app", "certified", "far", "trusted", "expired valid until '2020-01-01'"):
+            for user in ("certified", "far", "trusted", "expired valid until '2020-01-01'"):
                 connection.execute(f"create user {user} password 'secret'".encode())
             connection.execute("alter user postgres password 'secret'; create table t (); grant all on t to app")
         yield made
-    finally:
-        made.server.stop()
-        shutil.rmtree(made.root)
 
 
 @pytest.fixture(scope="module")
@@ -302,6 +144,101 @@ def test_failover_fails_only_open_transactions(scene: Scene, pooler: Member) -> 
         assert pooler.status(wait_ms=60_000).waiting
         pooler.route(scene.route)
         assert answer.result() == 1
+
+
+def test_door_copies_no_bytes_of_pooled_queries(pooler: Member) -> None:
+    """Not even on a connection that has waited for a primary. Copying in Python cost as much CPU time as PgBouncer itself."""
+    route = pooler.status().route
+    assert route is not None
+    with ThreadPoolExecutor() as threads, pooler.connect() as connection:
+        pooler.route(Route())
+        before = pooler.metric(COPIED)
+        answer = threads.submit(value, connection, "select 1")
+        assert pooler.status(wait_ms=60_000).waiting
+        pooler.route(route)
+        assert answer.result() == 1
+        for _ in range(100):
+            assert value(connection, "select repeat('x', 10000)") == "x" * 10000
+        assert pooler.metric(COPIED) - before == (len(TLS_REQUEST) + len(b"S")) * pooler.status().connections > 0
+
+        pooler.process.freeze()
+        try:
+            assert threads.submit(value, connection, "select 2").result(PATIENCE_SECONDS) == 2
+        finally:
+            pooler.process.thaw()
+
+
+@pytest.mark.parametrize("request_bytes", [1, 16 << 20])
+def test_failover_ends_statements_at_a_frozen_primary(scene: Scene, pooler: Member, request_bytes: int) -> None:
+    """PgBouncer waits for the answer, or for room to send. Only the door's descriptor of the same socket can end that."""
+    with ThreadPoolExecutor() as threads, closing(pooler.connect()) as busy:
+        busy.execute("begin")
+        backend = int(str(value(busy, "select pg_backend_pid()")))
+        frozen = freeze_all(lambda: [backend])
+        try:
+            statement = threads.submit(busy.execute, "select length(%b)", [bytes(request_bytes)])
+            hold(0.3)
+            assert not statement.done()
+            pooler.route(Route())
+            assert isinstance(statement.exception(PATIENCE_SECONDS), psycopg.OperationalError)
+        finally:
+            thaw_all(frozen)
+            pooler.route(scene.route)
+    assert pooler.ask() == 1
+
+
+def test_clients_wait_for_a_dead_primary_that_the_route_still_names(scene: Scene, pooler: Member) -> None:
+    """A PgBouncer that connected to the primary itself would be refused once, and then fail each client."""
+    with ThreadPoolExecutor() as threads, pooler.connect() as first, pooler.connect() as second:
+        assert value(first, "select 1") == 1
+        scene.server.stop()
+        try:
+            wait_for("PgBouncer to close its connections", lambda: not pooler.status().connections)
+            answers = [threads.submit(value, first, "select 1")]
+            wait_for("PgBouncer's login", lambda: pooler.status().connections)
+            answers.append(threads.submit(value, second, "select 1"))
+            hold(0.3)
+        finally:
+            scene.server.start()
+        assert [answer.result() for answer in answers] == [1, 1]
+
+
+def test_handed_over_connections_leave_no_socket_behind(scene: Scene, pooler: Member) -> None:
+    """The door has each of PgBouncer's sockets too, and a socket that it kept would keep the lakebase awake."""
+
+    def sockets_when_paused() -> int:
+        wait_for("the pause", lambda: pooler.pause("empty").state is PoolerState.PAUSED)
+        wait_for("the door to let go", lambda: not pooler.status().connections)
+        return sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in pooler.process.tree())
+
+    before = sockets_when_paused()
+    pooler.call("POST", "/v1/resume")
+    with ExitStack() as stack:
+        for _ in range(10):
+            stack.enter_context(stack.enter_context(pooler.connect()).transaction())
+        assert pooler.status().connections > 10
+    wait_for("the descriptors to be closed", lambda: sockets_when_paused() <= before)
+    pooler.call("POST", "/v1/resume")
+    with scene.server.connect() as direct:
+        wait_for("the sessions to end", lambda: not value(direct, "select count(*) from pg_stat_ssl where ssl"))
+
+
+@pytest.mark.parametrize("has_mailbox", [False, True])
+def test_door_copies_for_a_pgbouncer_that_takes_no_socket(scene: Scene, pooler: Member, has_mailbox: bool) -> None:
+    """As without the library, or without a free descriptor."""
+    with (
+        socket.create_connection(("127.0.0.1", pooler.inner_door_port), PATIENCE_SECONDS) as client,
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as mailbox,
+    ):
+        if has_mailbox:
+            mailbox.bind(f"\0lakebase/door/{pooler.inner_door_port}/{client.getsockname()[1]}")
+        client.sendall(TLS_REQUEST)
+        assert client.recv(1) == b"S"
+        if has_mailbox:
+            assert mailbox.recv(1, socket.MSG_DONTWAIT) == b"S"
+        with scene.operator.client_context().wrap_socket(client, server_hostname="127.0.0.1") as session:
+            session.sendall(startup_packet("app", "postgres"))
+            assert session.recv(1) == b"R", "PostgreSQL asks for the password"
 
 
 @pytest.mark.parametrize(

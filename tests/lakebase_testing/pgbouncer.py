@@ -1,4 +1,4 @@
-"""PgBouncer with its package's defaults: only the database, the listening port and the user are configured."""
+"""PgBouncer with its package's defaults: only the database, the listening port, the user and given settings differ."""
 
 import shutil
 from types import TracebackType
@@ -17,7 +17,7 @@ from lakebase_testing.waiting import wait_for
 class PgBouncer:
     """A PgBouncer in front of the database of a connection string."""
 
-    def __init__(self, dsn: str) -> None:
+    def __init__(self, dsn: str, **settings: str) -> None:
         """Raises: PgBouncerMissing; `make setup` provides the program."""
         program = str(find_pgbouncer())
         target, port = conninfo_to_dict(dsn), free_port()
@@ -29,6 +29,7 @@ class PgBouncer:
         configuration.write_text(
             f"[databases]\n{database} = host={target['host']} port={target['port']}\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_file = {users}\n"
+            + "".join(f"{name} = {text}\n" for name, text in settings.items())
         )
         give_to_postgres(self._directory)
         # PgBouncer refuses to run as root.

@@ -24,18 +24,19 @@ case $1 in
 esac
 """
 STRIP = 'cp "$3" "$2"'
+CC = 'while [ "$1" != -o ]; do shift; done; touch "$2"'
 
 
 @pytest.fixture
 def tree(tmp_path: Path) -> Path:
     """A minimal source tree with the script and fakes of the programs that the script calls."""
-    for file in ("scripts/images", "scripts/pgbouncer", "LICENSE"):
+    for file in ("scripts/images", "scripts/pgbouncer", "scripts/pgbouncer-preload", "LICENSE"):
         (tmp_path / file).parent.mkdir(exist_ok=True)
         shutil.copy(TOP / file, tmp_path / file)
     programs = tmp_path / "programs"
     for directory in (tmp_path / "build", tmp_path / "operator", programs):
         directory.mkdir()
-    for name, text in {"docker": DOCKER, "strip": STRIP, "uv": "", "lakebase": ""}.items():
+    for name, text in {"docker": DOCKER, "strip": STRIP, "cc": CC, "uv": "", "lakebase": ""}.items():
         (programs / name).write_text(f"#!/bin/sh\n{text}\n")
         (programs / name).chmod(0o755)
     (programs / "known").touch()

@@ -81,5 +81,5 @@ class DoorReport:
     waiting: int = 0
     """Clients that have begun to log in, and for whose port the route has no target."""
     connections: int = 0
-    """Connections that are relayed, or about to be."""
+    """Connections that are relayed or handed over, or about to be."""
     pooler: PoolerReport | None = None

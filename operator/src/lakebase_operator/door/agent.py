@@ -1,6 +1,6 @@
 """`lakebase-operator door`: the process of a door or a pooler.
 
-A door member is a `Door` that relays. A pooler is PgBouncer, and in a pod also a `Door` between PgBouncer and the primary.
+A door member is a `Door` that relays. A pooler is PgBouncer, and in a pod also a `Door` that connects PgBouncer to the primary.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ from lakebase_operator.door.byte_copy import Relays
 from lakebase_operator.door.config import read_config
 from lakebase_operator.door.console import Console
 from lakebase_operator.door.metrics import door_metrics, pooler_metrics
+from lakebase_operator.door.pgbouncer_handover import PgBouncerHandover
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
 from lakebase_operator.door.proxy import Door, Port
 from lakebase_operator.tasks import wait_until
@@ -55,9 +56,11 @@ class Agent:
         self.pooler = PgBouncer(config, config.pooler, path.parent) if config.pooler else None
         self._certificates = config.tls.contents()
         self.admin_tls = config.tls.context(is_mutual=True)
-        self._door = Door(config.title, Relays().open, config.wait_seconds, self._on_waiting)
+        address = config.listen.read_write
+        self._relays = Relays(PgBouncerHandover(address[1]) if address and config.pooler else None)
+        self._door = Door(config.title, self._relays.open, config.wait_seconds, self._on_waiting)
         self._door.tls = config.tls.context(is_mutual=False)
-        self._has_door = config.listen.read_write is not None
+        self._has_door = address is not None
         self._route: Route | None = None
         # Lets a restarted container serve without the operator.
         self._route_file = config.data_dir / "route.json"
@@ -166,7 +169,7 @@ class Agent:
         pooler = self.report().pooler
         state = pooler.state if pooler else PoolerState.SERVING
         if path == "/metrics":
-            return 200, (door_metrics(self._door) if self._has_door else "") + (
+            return 200, (door_metrics(self._door, self._relays) if self._has_door else "") + (
                 pooler_metrics(self.pooler) if self.pooler else ""
             )
         if path not in ("/healthz", "/readyz"):

@@ -1,4 +1,7 @@
-"""Copies the bytes between a client and a PostgreSQL on another machine. TLS and passwords pass unread."""
+"""Copies the bytes between a client and a PostgreSQL on another machine. TLS and passwords pass unread.
+
+The PgBouncer of a pod gets the server's socket as soon as the server has agreed to TLS, and nothing more is copied.
+"""
 
 import asyncio
 import contextlib
@@ -8,6 +11,7 @@ from collections.abc import Callable
 
 from lakebase_operator.api.door import Target
 from lakebase_operator.door.handover import EARLIER_BYTES_MAX
+from lakebase_operator.door.pgbouncer_handover import PgBouncerHandover
 from lakebase_operator.door.startup_packet import PROBE
 
 # The most that is held for each direction: nothing more is read until the receiver has taken it.
@@ -22,14 +26,19 @@ _PROBE_SECONDS = 0.05
 _CANNOT_CONNECT_NOW = b"\0C57P03\0"
 # A server answers each of the two requests for encryption with one byte. With more, the login has begun.
 _NEGOTIATION_BYTES = 2
-# A peer that has vanished is given up after a minute. PostgreSQL's own keepalives reach only the relay.
+_TLS_AGREED = b"S"
+# A peer that has vanished is given up after a minute. PgBouncer's settings reach only its connection to the door.
 _KEEPALIVE = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
 
 
 class Relays:
     """Opens relays, each after a probe: a PostgreSQL that starts or stops refuses a client within TLS, too late for a retry."""
 
-    def __init__(self) -> None:
+    def __init__(self, handover: PgBouncerHandover | None) -> None:
+        """handover: None if the clients are not a PgBouncer of this pod."""
+        self.handover = handover
+        # In both directions, since the start.
+        self.copied_bytes = 0
         self._probes: dict[Target, tuple[float, asyncio.Task[bool]]] = {}
 
     def open(
@@ -40,7 +49,7 @@ class Relays:
         self._probes = {known: probe for known, probe in self._probes.items() if now < probe[0] + _PROBE_SECONDS}
         if target not in self._probes:
             self._probes[target] = now, asyncio.ensure_future(_takes_connections(target))
-        return Relay(client, earlier, target, self._probes[target][1], changed)
+        return Relay(self, client, earlier, target, self._probes[target][1], changed)
 
 
 class Relay:
@@ -48,6 +57,7 @@ class Relay:
 
     def __init__(
         self,
+        relays: Relays,
         client: socket.socket,
         earlier: bytes,
         target: Target,
@@ -57,10 +67,14 @@ class Relay:
         self.is_taken = False
         self.read = b""
         self.has_ended = False
+        self._relays = relays
+        self._client = client
         self._changed = changed
+        self._is_handed_over = False
         self._answered_bytes = 0
         self._server: socket.socket | None = None
-        self._pumps: tuple[_Pump, ...] = ()
+        self._requests: _Pump | None = None
+        self._answers: _Pump | None = None
         self._starting = asyncio.ensure_future(self._start(client, earlier, target, probe))
 
     def withdraw(self) -> bool:
@@ -69,12 +83,17 @@ class Relay:
         return not self.is_taken
 
     def close(self) -> None:
-        """Stops copying, and closes the connection to the server."""
+        """Stops copying, and ends the connection to the server, also for a PgBouncer that has it."""
         self._starting.cancel()
-        for pump in self._pumps:
+        for pump in filter(None, (self._requests, self._answers)):
             pump.stop()
-        if self._server is not None:
-            self._server.close()
+        if self._server is None:
+            return
+        if self._is_handed_over:
+            # PgBouncer reads the end at once, whether or not the server answers. The server may have ended the connection before.
+            with contextlib.suppress(OSError):
+                self._server.shutdown(socket.SHUT_RDWR)
+        self._server.close()
 
     async def _start(self, client: socket.socket, earlier: bytes, target: Target, probe: asyncio.Task[bool]) -> None:
         # The door tries again after a failure, and tells the client when its time is up.
@@ -85,24 +104,39 @@ class Relay:
         if self._server is None:
             self._end()
             return
-        self._pumps = (
-            _Pump(client, self._server, earlier, self._note_request, self._end_requests),
-            _Pump(self._server, client, b"", self._note_answer, self._end),
-        )
+        self._requests = _Pump(client, self._server, earlier, self._note_request, self._end_requests)
+        self._answers = _Pump(self._server, client, b"", self._note_answer, self._end)
         self.is_taken = True
         self._changed()
 
     def _note_request(self, data: bytes) -> None:
+        assert self._answers is not None, "both pumps start together"
+        self._relays.copied_bytes += len(data)
+        if self._is_handed_over:
+            # PgBouncer has not taken the socket, as when it has no free descriptor. The server has been silent meanwhile.
+            self._is_handed_over = False
+            self._answers.watch()
         if self._answered_bytes <= _NEGOTIATION_BYTES and len(self.read) <= EARLIER_BYTES_MAX:
             self.read += data
             self._changed()
 
     def _note_answer(self, data: bytes) -> None:
+        assert self._server is not None, "pumps run only with a server"
+        assert self._answers is not None, "this is its callback"
+        handover, is_first = self._relays.handover, not self._answered_bytes
+        self._relays.copied_bytes += len(data)
         self._answered_bytes += len(data)
+        # The socket is in the mailbox before this answer makes PgBouncer look there.
+        if handover is not None and is_first and data == _TLS_AGREED and handover.offer(self._client, self._server):
+            self._is_handed_over = True
+            self._answers.stop()
 
     def _end_requests(self) -> None:
         """Passes the client's end on. The server's last words still reach the client."""
         assert self._server is not None, "pumps run only with a server"
+        if self._is_handed_over:
+            self._end()
+            return
         with contextlib.suppress(OSError):
             # The server may have gone before, which the other pump notices.
             self._server.shutdown(socket.SHUT_WR)
@@ -126,13 +160,13 @@ class _Pump:
         self._loop = asyncio.get_running_loop()
         self._source, self._sink, self._saw, self._ended = source, sink, saw, ended
         self._unsent = first
-        self._watch()
+        self.watch()
 
     def stop(self) -> None:
         self._loop.remove_reader(self._source.fileno())
         self._loop.remove_writer(self._sink.fileno())
 
-    def _watch(self) -> None:
+    def watch(self) -> None:
         self.stop()
         if self._unsent:
             self._loop.add_writer(self._sink.fileno(), self._copy)
@@ -155,7 +189,7 @@ class _Pump:
             self._ended()
             return
         if bool(self._unsent) != was_blocked:
-            self._watch()
+            self.watch()
 
 
 async def _takes_connections(target: Target) -> bool:

@@ -3,16 +3,18 @@
 from collections.abc import Mapping
 
 from lakebase_operator.api.door import PoolerState
+from lakebase_operator.door.byte_copy import Relays
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer, total
 from lakebase_operator.door.proxy import Door
 
 
-def door_metrics(door: Door) -> str:
+def door_metrics(door: Door, relays: Relays) -> str:
     """Returns the metrics of a door, also of the one within a pooler."""
     return (
         _metric("lakebase_door_waiting_clients", "Clients that wait for a target.", door.waiting)
-        + _metric("lakebase_door_connections", "Connections that are relayed.", door.connections)
+        + _metric("lakebase_door_connections", "Connections that are relayed or handed over.", door.connections)
         + _metric("lakebase_door_refused_clients_total", "Clients that got an error instead.", door.refused)
+        + _metric("lakebase_door_copied_bytes_total", "Bytes that were relayed.", relays.copied_bytes)
     )
 
 

@@ -19,6 +19,7 @@ from lakebase_operator.api.pooler import CONSOLE
 from lakebase_operator.door.config import Config, PoolerConfig
 from lakebase_operator.door.console import Console, ConsoleError, Row
 from lakebase_operator.door.find_pgbouncer import find_pgbouncer
+from lakebase_operator.door.pgbouncer_handover import LIBRARY_VARIABLE
 from lakebase_operator.door.session_settings import with_sessions
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.tasks import wait_until
@@ -159,15 +160,18 @@ class PgBouncer:
             self._config.data_dir.chmod(0o711)
         self._loaded = None
         self._write_files()
+        # Not the keys to object storage. The supervisor of one machine finds leftover processes by a variable of its own.
+        variables = {
+            name: text for name, text in os.environ.items() if name.startswith(("LAKEBASE_", "LD_LIBRARY_PATH"))
+        }
+        if library := variables.get(LIBRARY_VARIABLE):
+            variables["LD_PRELOAD"] = library
         self._process = await asyncio.create_subprocess_exec(
             self._program,
             self._config.data_dir / "pgbouncer.ini",
             stdin=DEVNULL,
             cwd="/",
-            # Not the keys to object storage. The supervisor of one machine finds leftover processes by a variable of its own.
-            env={
-                name: value for name, value in os.environ.items() if name.startswith(("LAKEBASE_", "LD_LIBRARY_PATH"))
-            },
+            env=variables,
             user=user.pw_uid if user else None,
             group=user.pw_gid if user else None,
             extra_groups=[] if user else None,

@@ -2,7 +2,8 @@
 
 Like a Kubernetes Service, with two more promises: connections to a member that is no longer a target are reset at once, and a
 connection without a target waits for the next primary. On one machine a connection is handed over to PostgreSQL
-(`handover.py`); in a pod its bytes are copied (`byte_copy.py`).
+(`handover.py`); in a pod its bytes are copied (`byte_copy.py`), unless the client is the pod's PgBouncer
+(`pgbouncer_handover.py`).
 """
 
 import asyncio
@@ -156,7 +157,7 @@ class Door:
         asyncio.get_running_loop().add_reader(listener, self._accept, port, listener)
 
     def close(self) -> None:
-        """Closes the ports and all connections, except sessions that were handed over."""
+        """Closes the ports and all connections, except sessions that were handed over to PostgreSQL."""
         loop = asyncio.get_running_loop()
         for listener in self._listeners:
             loop.remove_reader(listener)
