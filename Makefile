@@ -86,10 +86,10 @@ test: setup build ## Set up, build and run all suites (ONLY="rust integration" f
 	$(BUILD_TESTS)
 	@scripts/test $(ONLY)
 
-images: build ## Build the images lakebase/engine:dev and lakebase/operator:dev (docker)
+images: build ## Build the images lakebase/engine:dev, lakebase/engine-postgis:dev and lakebase/operator:dev (docker)
 	@scripts/images
 
-images-twice: build ## Check that both images are reproducible (docker; minutes)
+images-twice: build ## Check that the images are reproducible (docker; minutes)
 	@tests/images.sh
 
 wheel: ## Build one wheel with operator, engine and library in build/wheel/ (docs/start/install.md)
@@ -138,7 +138,7 @@ bench: setup ## Benchmark against reference systems; prints a table and writes b
 	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p page-load"
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
-soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64)
+soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions)
 soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and shards, 1.5 GB imported and exported, consensus to its full bounds, ten minutes of chaos without and with page servers, 200 fenced reads, the pure crates on emulated arm64 (ONLY="soak-redo soak-chaos" for some)
 	@$(MAKE) build PROFILE=release
 	@scripts/test --soak $(ONLY)

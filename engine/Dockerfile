@@ -3,7 +3,7 @@
 ARG BASE=debian:trixie-slim
 FROM $BASE
 LABEL org.opencontainers.image.title="Lakebase engine" \
-      org.opencontainers.image.description="Safekeeper, page server and compute agent of Lakebase, with PostgreSQL 17" \
+      org.opencontainers.image.description="Safekeeper, page server and compute agent of Lakebase, with PostgreSQL 17, pgvector, pgaudit and pg_cron" \
       org.opencontainers.image.licenses="Apache-2.0"
 # Debian's packages would make a database, and a certificate, whose key everybody who has the image would know. LLVM, for compiling
 # long queries (jit), is two fifths of it all: PostgreSQL goes without, as in all our tests. Its packages stay registered, so that
@@ -18,6 +18,7 @@ RUN export SOURCE_DATE_EPOCH=0 \
  && echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.conf \
  && apt-get update \
  && apt-get install -y --no-install-recommends ca-certificates libnss-wrapper locales postgresql-17 \
+      postgresql-17-cron postgresql-17-pgaudit postgresql-17-pgvector \
  && localedef -c -i en_US -f UTF-8 en_US.UTF-8 \
  && groupadd --gid 10001 lakebase \
  && useradd --uid 10001 --gid 10001 --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin lakebase \

@@ -41,6 +41,7 @@ jobs:
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
           $(scripts/helm) registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
           docker push "$LAKEBASE_REGISTRY/engine:${GITHUB_REF_NAME#v}"
+          docker push "$LAKEBASE_REGISTRY/engine-postgis:${GITHUB_REF_NAME#v}"
           docker push "$LAKEBASE_REGISTRY/operator:${GITHUB_REF_NAME#v}"
           $(scripts/helm) push build/release/lakebase-operator-*.tgz "oci://$LAKEBASE_REGISTRY/charts"
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file build/release/changes.md build/release/*

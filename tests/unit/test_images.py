@@ -45,16 +45,21 @@ def tree(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def build(tree: Path, fails: str = "none") -> tuple[int, set[str]]:
+def build(tree: Path, *options: str, fails: str = "none") -> tuple[int, set[str]]:
     """Runs the script, and returns its exit status and the image tags. fails: the image whose build fails."""
     environment = {"PATH": "/usr/local/bin:/usr/bin:/bin", "FAILS": fails}
-    done = subprocess.run([tree / "scripts" / "images"], env=environment, capture_output=True, check=False)
+    done = subprocess.run([tree / "scripts" / "images", *options], env=environment, capture_output=True, check=False)
     return done.returncode, set((tree / "programs" / "known").read_text().split())
 
 
 def test_images_have_their_names_and_no_others(tree: Path) -> None:
     """Regression: with docker 29 both builds succeeded, and tagging then failed with "No such image"."""
-    assert build(tree) == (0, IMAGES)
+    assert build(tree) == (0, {*IMAGES, "lakebase/engine-postgis:dev"})
+
+
+def test_postgis_can_be_left_out(tree: Path) -> None:
+    """The scenarios on Kubernetes have no time for it."""
+    assert build(tree, "--no-postgis") == (0, IMAGES)
 
 
 def test_no_image_is_tagged_if_one_build_fails(tree: Path) -> None:

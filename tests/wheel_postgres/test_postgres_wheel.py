@@ -77,7 +77,7 @@ def test_each_library_has_its_licence_and_none_is_readline(bin_dir: Path) -> Non
     libraries = {path.name.rsplit("-", 1)[0] for path in site_packages.glob("lakebase_postgres.libs/*")}
     licences = {path.stem for path in site_packages.glob("lakebase_postgres-*.dist-info/licenses/licences/*")}
 
-    assert libraries | {"postgresql"} <= licences
+    assert libraries | {"postgresql", "pgvector"} <= licences
     assert "libedit" in libraries
     assert "libreadline" not in libraries
 
@@ -115,6 +115,13 @@ def test_psql_connects_with_verified_tls(psql: list[str | Path]) -> None:
             "create extension pgcrypto; select pgp_sym_decrypt(pgp_sym_encrypt('a', 'key'), 'key')", "a", id="pgcrypto"
         ),
         pytest.param("create extension pg_trgm; select similarity('word', 'word')", "1", id="pg_trgm"),
+        pytest.param(
+            "create extension vector; create table v as select array[i, 0]::vector(2) p from generate_series(1, 99) i;"
+            " create index on v using hnsw (p vector_l2_ops); set enable_seqscan = off;"
+            " select p from v order by p <-> '[7,1]' limit 1",
+            "[7,0]",
+            id="vector",
+        ),
         pytest.param(
             'create extension "uuid-ossp"; select uuid_extract_version(uuid_generate_v4())', "4", id="uuid-ossp"
         ),
