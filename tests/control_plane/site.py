@@ -22,6 +22,11 @@ class SimulatedSite:
     ends_with_term = False
     object_storage_url = "file:///objects"
 
+    def has_library(self, name: str) -> bool:
+        """Every library counts as installed."""
+        del name
+        return True
+
     def place(self, name: str, role: Role) -> Place:
         """The place of a member. Every member is a host of its own, so all of them have the same ports."""
         del role

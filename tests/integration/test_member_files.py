@@ -53,6 +53,11 @@ class Here:
         self.vfs_library = str(environment().vfs)
         self.postgres_user = postgres_owner().pw_name
 
+    def has_library(self, name: str) -> bool:
+        """Every library counts as installed."""
+        del name
+        return True
+
     def place(self, name: str, role: Role) -> Place:
         """A place with ports that no program uses, since the test starts no member."""
         del role

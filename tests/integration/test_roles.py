@@ -225,6 +225,18 @@ def test_schemas_and_extensions_follow_the_entry_and_take_no_data_along(scene: S
     assert scene.sql(query, "store") == []
 
 
+def test_an_extension_that_fails_stops_no_other(scene: Scene) -> None:
+    """Regression: after a wrong name, the remaining extensions were not created."""
+    extensions = [{"name": name} for name in ("earthdistance", "no'such", "citext")]
+
+    problem = scene.apply(role("gus"), database("mixed", owner="gus", extensions=extensions))["database mixed"]
+
+    assert problem.startswith('extension "earthdistance": required extension "cube" is not installed; ')
+    assert 'extension "no\'such" is not available; this PostgreSQL has ' in problem
+    assert ", citext, " in problem
+    assert scene.sql("SELECT extname FROM pg_extension ORDER BY 1", "mixed") == [("citext",), ("plpgsql",)]
+
+
 def test_only_the_pooler_gets_verifiers_and_only_of_roles_that_may_log_in(scene: Scene) -> None:
     """A user who has created a role of the pooler's name earlier keeps no hold on it."""
     scene.sql("CREATE ROLE early CREATEROLE; SET ROLE early; CREATE ROLE lakebase_pooler ROLE early")

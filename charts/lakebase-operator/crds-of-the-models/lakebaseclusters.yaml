@@ -398,7 +398,8 @@ spec:
                       - name
                       x-kubernetes-list-type: map
                     extensions:
-                      description: Created in this order, and dropped in the reverse order.
+                      description: Created in this order, and dropped in the reverse order. `pg_cron`, `pgaudit` and `pg_stat_statements`
+                        are also preloaded, which restarts the computes one by one.
                       items:
                         description: An extension that the computes' PostgreSQL has. It is dropped only if nothing depends on it.
                         properties:

@@ -4,6 +4,7 @@ from dataclasses import replace
 from hashlib import sha256
 
 from control_plane.scenes import cluster, conditions, look, ready, status_of, with_compute, with_status
+from control_plane.world import World
 from lakebase_operator.api.status import Condition, Volumes
 from lakebase_operator.plan.branch.differences import NOT_COMPARED
 from lakebase_operator.plan.model import EnsureMember, Observed, Stored
@@ -174,3 +175,16 @@ def test_a_primary_of_the_first_release_with_more_than_declared_is_a_difference(
     old = with_compute(look(ready()), "demo-0", raised_settings=RAISED, failed_starts=None)
 
     assert plan(cluster(), old).status.not_in_force == ("demo-0 has max_connections = 200, more than declared",)
+
+
+def test_no_status_of_a_first_start_hides_entries_that_are_yet_to_be_applied() -> None:
+    """Regression: for one round after the bootstrap all seemed in force, and `up` returned before an extension existed."""
+    world = World(cluster(roles=[{"name": "ann"}]))
+
+    def is_done() -> bool:
+        stored = world.host.stored
+        return stored is not None and stored.status.bootstrap.declared and stored.status.not_in_force == ()
+
+    world.until("all is in force", is_done)
+
+    assert status_of(world).holds("RolesApplied")

@@ -164,7 +164,9 @@ class DeclaredDatabase(_Entry):
     """Read only when the database is created."""
     schemas: Annotated[tuple[DeclaredSchema, ...], _LIST, AfterValidator(_distinct)] = ()
     extensions: Annotated[tuple[DeclaredExtension, ...], _LIST, AfterValidator(_distinct)] = ()
-    """Created in this order, and dropped in the reverse order."""
+    """Created in this order, and dropped in the reverse order. `pg_cron`, `pgaudit` and `pg_stat_statements` are also
+    preloaded, which restarts the computes one by one.
+    """
 
     @model_validator(mode="after")
     def _has_owner(self) -> Self:

@@ -1,11 +1,13 @@
 """The statements for a declared database with its schemas and extensions. Nothing is dropped with CASCADE or FORCE."""
 
 from collections.abc import Callable
+from difflib import get_close_matches
 
+import psycopg
 from psycopg.sql import SQL, Identifier
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
-from lakebase_operator.platform.declared_roles import refuse_if_administered
+from lakebase_operator.platform.declared_roles import error_text, refuse_if_administered
 from lakebase_operator.platform.init_sql import Connection
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
@@ -54,13 +56,37 @@ def _ensure_contents(connection: Connection, database: DeclaredDatabase, owner: 
                 refuse_if_administered(connection, schema.owner)
             statement = SQL("CREATE SCHEMA IF NOT EXISTS {0}; ALTER SCHEMA {0} OWNER TO {1}")
             connection.execute(statement.format(Identifier(schema.name), Identifier(schema.owner or owner)))
-    for extension in database.extensions:
-        if extension.ensure is Ensure.PRESENT:
-            _ensure_extension(connection, extension)
+    problems = _ensure_extensions(connection, [it for it in database.extensions if it.ensure is Ensure.PRESENT])
     for kind, entries in ((SQL("EXTENSION"), database.extensions), (SQL("SCHEMA"), database.schemas)):
         for entry in reversed(entries):
             if entry.ensure is Ensure.ABSENT:
                 connection.execute(SQL("DROP {} IF EXISTS {}").format(kind, Identifier(entry.name)))
+    if problems:
+        raise psycopg.ProgrammingError("; ".join(problems))
+
+
+def _ensure_extensions(connection: Connection, extensions: list[DeclaredExtension]) -> list[str]:
+    """Tries every extension, and returns the problems of those that fail."""
+    query = "SELECT name FROM pg_available_extensions ORDER BY name"
+    available = [str(name) for (name,) in connection.execute(query)]
+    problems: list[str] = []
+    is_one_unknown = False
+    for extension in extensions:
+        try:
+            _ensure_extension(connection, extension)
+        except psycopg.Error as error:
+            if connection.broken:
+                raise
+            if extension.name in available:
+                problems.append(f'extension "{extension.name}": {error_text(error)}')
+            else:
+                is_one_unknown = True
+                similar = "".join(
+                    f' (did you mean "{it}"?)' for it in get_close_matches(extension.name, available, 1, 0.8)
+                )
+                problems.append(f'extension "{extension.name}" is not available{similar}')
+    # The list is last, because a long message is cut off.
+    return [*problems, f"this PostgreSQL has {', '.join(available)}"] if is_one_unknown else problems
 
 
 def _ensure_extension(connection: Connection, extension: DeclaredExtension) -> None:

@@ -58,7 +58,7 @@ def _apply(where: str, entries: Sequence[Entry], passwords: Mapping[str, str | N
             try:
                 change(connection)
             except psycopg.Error as error:
-                problems.setdefault(label(entry), _text(error))
+                problems.setdefault(label(entry), declared_roles.error_text(error))
                 # Some errors end the session. If the whole server has gone, this raises, and the entry is not blamed.
                 connection.close()
                 connection = _connect(where)
@@ -95,10 +95,4 @@ def _connect(where: str) -> Connection:
     try:
         return session(where, LOOKUP_DATABASE)
     except psycopg.Error as error:
-        raise DeclarationFailed(_text(error)) from error
-
-
-def _text(error: psycopg.Error) -> str:
-    """PostgreSQL's message in one line, without the statement, which may have a verifier."""
-    message, detail = error.diag.message_primary or str(error), error.diag.message_detail
-    return " ".join((f"{message} ({', '.join(detail.splitlines())})" if detail else message).split())
+        raise DeclarationFailed(declared_roles.error_text(error)) from error

@@ -156,3 +156,9 @@ def _exists(connection: Connection, role: str) -> bool:
 def _revoke(connection: Connection, membership: tuple[object, ...]) -> None:
     names = (Identifier(str(name)) for name in membership)
     connection.execute(SQL("REVOKE {} FROM {} GRANTED BY {} CASCADE").format(*names))
+
+
+def error_text(error: psycopg.Error) -> str:
+    """PostgreSQL's message in one line, without the statement, which may have a verifier."""
+    message, detail = error.diag.message_primary or str(error), error.diag.message_detail
+    return " ".join((f"{message} ({', '.join(detail.splitlines())})" if detail else message).split())

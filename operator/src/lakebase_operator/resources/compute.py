@@ -10,6 +10,7 @@ from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.resources.member_manifest import Manifest, Value, digest, listen, table, tables, tls
 from lakebase_operator.resources.pg_hba import hba, ident
+from lakebase_operator.resources.preloads import CRON, LIBRARIES, libraries_of, preload_settings
 from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
 from lakebase_operator.resources.wal_limits import backpressure, settings
@@ -33,12 +34,14 @@ def compute(
     lacks_operator: bool = False,
     is_sealed: bool = False,
     holds_jobs: bool = False,
+    preloads: bool = True,
 ) -> Manifest:
     """Returns the manifest of a compute. It never names the primary: an agent is a replica or a spare until it has a term.
 
     lacks_operator: the database was imported, and may not have the operator's role yet.
     is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
     holds_jobs: a pg_cron that the database's own configuration files load starts no job. Unlike a seal, this ends by a reload.
+    preloads: the libraries of declared extensions are loaded.
 
     The shard map, the safekeepers' addresses and the limits derived from the safekeepers' disks are not part of the revision,
     so changing them restarts nothing. Neither are the access rules and the reloadable settings, which PostgreSQL reads again.
@@ -69,13 +72,19 @@ def compute(
     if site.ends_with_term:
         agent["end_with_term"] = True
     disk_size = spec.safekeepers.storage.size if site.has_volumes else None
-    parameters = {**spec.postgres.parameters, **site.postgres_parameters}
+    loaded = preload_settings(spec, site) if preloads else {}
+    parameters = {name: value for name, value in spec.postgres.parameters.items() if name.lower() not in loaded}
+    parameters |= {**loaded, **site.postgres_parameters}
     if is_sealed:
         parameters = {name: value for name, value in parameters.items() if name.lower() not in _SEALED} | _SEALED
     chosen = {name.lower() for name in parameters}
     derived = {name: value for name, value in settings(disk_size).items() if name not in chosen}
     fixed = {name: value for name, value in parameters.items() if needs_restart(name)}
     reloadable = reloadable_settings(spec, site)
+    at_start = _parameters(fixed)
+    if loaded:
+        # The agent checks only these settings: if a library is missing, it starts PostgreSQL without the list, and reports that.
+        reloadable[LIBRARIES] = fixed.pop(LIBRARIES)
     if holds_jobs and chosen.isdisjoint(_NO_JOBS):
         reloadable |= _NO_JOBS
     taken_over = [_parameters(reloadable, "[postgres.reloadable]")] if reloadable else []
@@ -113,7 +122,7 @@ def compute(
         ),
         files=files,
         labels={"branch": identity.branch, "writer": grant.writer, **({SPARE: "true"} if grant.is_spare else {})},
-        revision=digest(*before, _parameters(fixed), *behind, *restarting),
+        revision=digest(*before, at_start, *behind, *restarting),
         digest=digest(*files.values()),
     )
 
@@ -127,7 +136,8 @@ def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
 def has_scheduled_jobs(spec: ClusterSpec) -> bool:
     """Whether the manifest loads pg_cron, or has the setting for its jobs, which only a seal overrides."""
     parameters = {name.lower(): value for name, value in spec.postgres.parameters.items()}
-    return "pg_cron" in parameters.get("shared_preload_libraries", "") or not parameters.keys().isdisjoint(_NO_JOBS)
+    is_declared = any(CRON in libraries_of(database) for database in spec.databases)
+    return is_declared or CRON in parameters.get(LIBRARIES, "") or not parameters.keys().isdisjoint(_NO_JOBS)
 
 
 def _restarting(name: str, entries: Mapping[str, Value]) -> list[str]:

@@ -107,6 +107,10 @@ class Site(Protocol):
         """System users that may connect as the superuser through the local socket; if empty, every user that can open it."""
         ...
 
+    def has_library(self, name: str) -> bool:
+        """Whether the computes' PostgreSQL has this library; True if only a compute can tell."""
+        ...
+
     def place(self, name: str, role: Role) -> Place:
         """Returns the place of the member with this name, which need not exist yet. The place never changes."""
         ...

@@ -3,7 +3,7 @@
 Commands wait until the list is empty, and people read it. A line about a member begins with the member's name.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from lakebase_operator.api.quantities import format_size
 from lakebase_operator.api.status import ReshardCause, Volumes
@@ -13,6 +13,7 @@ from lakebase_operator.plan.core.computes import is_primary, is_replica, is_spar
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.resources.compute import reloadable_settings
 from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.preloads import LIBRARIES
 from lakebase_operator.resources.site import Role
 
 _DEFAULTS = {
@@ -35,6 +36,9 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
     found |= {name: f"{name} is yet to get the declared resources" for name in resized}
     if draft.stored.bootstrap.declared:
         found |= _missing(draft)
+    # Also during the bootstrap: the status that ends it must not let `up` return before the entries are applied.
+    if not draft.spec.fenced and pending_entries(draft):
+        found["roles"] = "declared roles or databases are yet to be applied"
     for grant in draft.stored.computes:
         # A spare reads its files when it takes over.
         if grant.name in found or (grant.name in draft.stored.spares and is_spare(draft, grant.name)):
@@ -56,11 +60,19 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
                 # A replica then restarts by itself, so commands can wait for it. A primary keeps the raised setting until a
                 # restart.
                 found[grant.name] = text
-        elif report is not None and report.followed_settings not in (None, reloadable_settings(draft.spec, draft.site)):
+        elif report is not None and _has_other_settings(draft, report.followed_settings):
             found[grant.name] = f"{grant.name} is yet to take over the changed settings"
         elif grant.name in draft.unwritten and _is_manifest_change(draft, grant.name):
             found[grant.name] = f"{grant.name} is yet to get its changed files"
     draft.differences = tuple(found[name] for name in sorted(found))
+
+
+def _has_other_settings(draft: Draft, followed: Mapping[str, str] | None) -> bool:
+    """Whether a compute reports other reloadable settings than declared. Its libraries change only with a restart."""
+    if followed is None:
+        return False
+    reloaded = {name: value for name, value in followed.items() if name != LIBRARIES}
+    return reloaded != reloadable_settings(draft.spec, draft.site)
 
 
 def _is_manifest_change(draft: Draft, name: str) -> bool:
@@ -104,8 +116,6 @@ def _missing(draft: Draft) -> dict[str, str]:
         found["page servers"] = f"{wanted} page servers are declared, and {present} serve"
     elif change is not None and change.cause is ReshardCause.DECLARED:
         found["page servers"] = "page servers that are not declared are yet to be removed"
-    if not draft.spec.fenced and pending_entries(draft):
-        found["roles"] = "declared roles or databases are yet to be applied"
     if draft.observed.lacks_login:
         found["users"] = "a declared user is yet to get its password"
     return found

@@ -7,10 +7,10 @@ again while there is a primary.
 
 from collections.abc import Mapping
 
-from lakebase_operator.api.roles import DeclaredRole, Ensure, EntryRecord
+from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure, EntryRecord
 from lakebase_operator.api.status import Condition, Identity
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.computes import is_primary
+from lakebase_operator.plan.core.computes import is_leaving, is_primary
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
@@ -24,11 +24,14 @@ from lakebase_operator.plan.roles_model import (
     secret_of,
 )
 from lakebase_operator.resources.member_manifest import digest
+from lakebase_operator.resources.preloads import LIBRARIES, libraries_of, preload_settings
 
 RETRY_MS = (2000, 10_000, 30_000, 60_000, 300_000)
 """The pauses after an entry's failures in a row; the last one repeats. Each attempt costs a write of the status."""
 _NAMED_MAX = 5
 """A message names this many entries. The status has the records of all."""
+_DATABASE_PROBLEM_CHARACTERS = 900
+"""Room for the list of available extensions, which has some 550 characters."""
 _POOLER = label(PoolerRole())
 
 
@@ -39,6 +42,8 @@ def keep_roles(draft: Draft, _log: Log) -> None:
         return
     _note_outcomes(draft)
     records, pending = _records(draft), pending_entries(draft)
+    waiting = _waiting_for_libraries(draft)
+    pending = [name for name in pending if name not in waiting]
     # A pending entry may be what a failed one lacks.
     again = [it.entry for it in records.values() if it.problem and (pending or _is_due(draft, it))]
     entries = tuple(
@@ -73,6 +78,25 @@ def pending_entries(draft: Draft) -> list[str]:
         )
 
     return [label(entry) for entry in _entries(draft) if not is_tried(entry)]
+
+
+def needs_libraries(draft: Draft) -> bool:
+    """Whether a pending entry has an extension whose library must be loaded at PostgreSQL's start."""
+    return not _with_libraries(draft).isdisjoint(pending_entries(draft))
+
+
+def _with_libraries(draft: Draft) -> set[str]:
+    return {label(it) for it in _entries(draft) if isinstance(it, DeclaredDatabase) and libraries_of(it)}
+
+
+def _waiting_for_libraries(draft: Draft) -> set[str]:
+    """The labels of the entries that would fail, because the primary is yet to restart with their libraries."""
+    wanted, report = preload_settings(draft.spec, draft.site).get(LIBRARIES), draft.compute(draft.stored.primary)
+    if wanted is None or report is None or report.followed_settings is None:
+        return set()
+    # An agent that is about to restart may have read its new file already.
+    is_loaded = report.followed_settings.get(LIBRARIES) == wanted and not is_leaving(draft, draft.stored.primary)
+    return set() if is_loaded else _with_libraries(draft)
 
 
 def has_pooler_role(draft: Draft) -> bool:
@@ -133,7 +157,8 @@ def _note_outcomes(draft: Draft) -> None:
         for entry in step.entries:
             name = label(entry)
             before = records.pop(name, EntryRecord(entry=name))
-            problem = reply.problems.get(name, "")[:MESSAGE_CHARACTERS]
+            limit = _DATABASE_PROBLEM_CHARACTERS if isinstance(entry, DeclaredDatabase) else MESSAGE_CHARACTERS
+            problem = reply.problems.get(name, "")[:limit]
             if problem and not before.problem:
                 draft.event("EntryFailed", f"{name}: {problem}", warning=True)
             has_attributes = not problem or isinstance(entry, RotatedRole)

@@ -4,6 +4,7 @@ One member restarts at a time: a safekeeper only if the others are a quorum with
 before it has caught up, and the primary last, by a switchover if there is a replica or a spare.
 """
 
+from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
 
@@ -15,6 +16,7 @@ from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_poolers
 from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
 from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
+from lakebase_operator.plan.branch.roles import needs_libraries
 from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
@@ -45,6 +47,7 @@ from lakebase_operator.plan.model import ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server as page_server_manifest
+from lakebase_operator.resources.preloads import preload_settings
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import Role
@@ -135,6 +138,22 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
         return []
     places = shard_map(draft.name, stored.shard_map_version, stored.stripe_blocks, stored.shards, draft.site)
     safekeepers = [grant for grant in stored.safekeepers if grant.disk]
+
+    def render(grant: ComputeGrant, preloads: bool) -> Manifest:
+        return compute(
+            draft.cluster,
+            draft.identity,
+            grant,
+            safekeepers,
+            places,
+            draft.site,
+            lacks_operator=lacks_operator(draft),
+            is_sealed=is_sealed(draft),
+            holds_jobs=holds_jobs(draft),
+            preloads=preloads,
+        )
+
+    preloads = _preloads(draft, render)
     outdated: list[Manifest] = []
     for grant in stored.computes:
         member = draft.observed.members.get(grant.name)
@@ -149,19 +168,26 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
         if has_ended and _is_failover_better(draft, log, grant.name):
             draft.wait(f"{grant.name}: restarts after another compute has taken over as the writer")
             continue
-        manifest = compute(
-            draft.cluster,
-            draft.identity,
-            grant,
-            safekeepers,
-            places,
-            draft.site,
-            lacks_operator=lacks_operator(draft),
-            is_sealed=is_sealed(draft),
-            holds_jobs=holds_jobs(draft),
-        )
-        outdated += keep_member(draft, confined(draft, manifest))
+        outdated += keep_member(draft, confined(draft, render(grant, preloads)))
     return outdated
+
+
+def _preloads(draft: Draft, render: Callable[[ComputeGrant, bool], Manifest]) -> bool:
+    """Whether the computes get the libraries of declared extensions.
+
+    Computes that run without them, as earlier releases started them, are not restarted for that alone unless an entry needs it.
+    Once one compute has the libraries, all get them.
+    """
+    if not preload_settings(draft.spec, draft.site) or needs_libraries(draft):
+        return True
+    members = draft.observed.members
+    started = [(grant, members[grant.name].revision) for grant in draft.stored.computes if grant.name in members]
+
+    def any_runs(preloads: bool) -> bool:
+        # Kubernetes appends to the revision of a pod whose image or resources are not as declared.
+        return any(revision.startswith(render(grant, preloads).revision) for grant, revision in started)
+
+    return any_runs(preloads=True) or not any_runs(preloads=False)
 
 
 def confined(draft: Draft, manifest: Manifest) -> Manifest:

@@ -25,6 +25,8 @@ from lakebase_operator.resources.site import Place, Port, Role
 
 # The environment variables with the credentials of object storage begin like this.
 _STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
+# Where builds of PostgreSQL keep the libraries of extensions, relative to the parent of their `bin`.
+_LIBRARY_DIRECTORIES = ("lib", "lib/postgresql", "lib64", "lib64/pgsql")
 
 
 class LocalSite:
@@ -67,6 +69,11 @@ class LocalSite:
     def read_write_port(self) -> int:
         """The port of the read-write endpoint. Read once: the file has the ports of all branches."""
         return self.directory.endpoint(READ_WRITE)
+
+    def has_library(self, name: str) -> bool:
+        """Whether PostgreSQL has this library now: a package may be installed while the lakebase runs."""
+        prefix = Path(self.postgres_bin_dir).resolve().parent
+        return any((prefix / directory / f"{name}.so").exists() for directory in _LIBRARY_DIRECTORIES)
 
     def place(self, name: str, role: Role) -> Place:
         """Returns a member's addresses and paths. Its ports are chosen on the first call."""

@@ -47,6 +47,10 @@ class PodSite:
             "ssl_key_file": f"{CERTIFICATES}/tls.key",
         }
 
+    def has_library(self, name: str) -> bool:
+        """Returns True: the operator cannot look into an image."""
+        return True
+
     def place(self, name: str, role: Role) -> Place:
         """Returns the member's Service as its place, which stays while pods change."""
         return Place(

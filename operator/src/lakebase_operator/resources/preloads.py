@@ -1,0 +1,39 @@
+"""The settings that load the libraries of declared extensions when PostgreSQL starts (`docs/guides/extensions.md`)."""
+
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.roles import DeclaredDatabase, Ensure
+from lakebase_operator.resources.site import Site
+
+LIBRARIES = "shared_preload_libraries"
+CRON = "pg_cron"
+_PRELOADED = ("pg_stat_statements", "pgaudit", CRON)
+"""The extensions that work only if their library, which has the same name, is loaded at the start."""
+
+
+def preload_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
+    """Returns `LIBRARIES` with the manifest's own libraries and those of declared extensions, and what pg_cron needs.
+
+    Empty if there is no library to add.
+    """
+    parameters = {name.lower(): value for name, value in spec.postgres.parameters.items()}
+    own = parameters.get(LIBRARIES, "").strip()
+    # An empty list is the remedy for a broken ALTER SYSTEM. An imported postgresql.conf has a list that is not known here.
+    if not own and (LIBRARIES in parameters or spec.bootstrap.import_ is not None):
+        return {}
+    listed = {entry.strip().strip('"').rpartition("/")[2].removesuffix(".so") for entry in own.split(",")}
+    declared = {name for database in spec.databases for name in libraries_of(database)}
+    added = [name for name in _PRELOADED if name in declared - listed and site.has_library(name)]
+    if not added:
+        return {}
+    found = {LIBRARIES: ",".join([own, *added] if own else added)}
+    if CRON in added:
+        found["cron.database_name"] = next(it.name for it in spec.databases if CRON in libraries_of(it))
+        # Otherwise a job connects over TCP without a password, and is refused.
+        found["cron.use_background_workers"] = "on"
+    return {name: value for name, value in found.items() if name == LIBRARIES or name not in parameters}
+
+
+def libraries_of(database: DeclaredDatabase) -> set[str]:
+    """Returns the libraries that the database's declared extensions need at the start."""
+    extensions = database.extensions if database.ensure is Ensure.PRESENT else ()
+    return {it.name for it in extensions if it.ensure is Ensure.PRESENT and it.name in _PRELOADED}
