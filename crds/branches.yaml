@@ -385,7 +385,8 @@ spec:
                       description: Identity of the disk, as reported by the safekeeper; empty until the first report.
                       type: string
                     restarts:
-                      description: How often the safekeeper was restarted because its disk had failed.
+                      description: How often the safekeeper was restarted because its disk had failed, or `apart` had changed before
+                        it had a node.
                       type: integer
                       format: int64
                     isOnTrial:
@@ -396,6 +397,26 @@ spec:
                       description: The safekeeper replaces an absent one that may come back, so it waits for a node without another
                         safekeeper.
                       type: boolean
+                    isMoving:
+                      description: The safekeeper takes the place of a healthy one that shares its node or zone with too many others.
+                      type: boolean
+                    apart:
+                      description: Applies until the safekeeper has a disk.
+                      properties:
+                        across:
+                          description: '`Node` or `Zone`.'
+                          type: string
+                        most:
+                          description: The most safekeepers in one of those, the new one included.
+                          type: integer
+                          format: int64
+                        among:
+                          description: 'The safekeepers that count; empty: all. A former member may stay for a day, for an undo.'
+                          items:
+                            type: string
+                          type: array
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
@@ -879,6 +900,35 @@ spec:
                   poolers:
                     type: string
                     description: Only with `spec.pooler`.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              survives:
+                description: What the lakebase would survive now; the condition `FaultTolerant` says why not more. Absent in a Branch.
+                type: string
+              spreads:
+                description: Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status
+                  was rebuilt.
+                type: boolean
+              moveAttempts:
+                description: The attempts to move a safekeeper since the last one that succeeded.
+                properties:
+                  count:
+                    type: integer
+                    format: int64
+                  across:
+                    description: Whether the last attempt looked for another node or another zone.
+                    type: string
+                  generation:
+                    description: The generation of the spec at the last attempt.
+                    type: integer
+                    format: int64
+                  startedMs:
+                    description: When the last attempt began, as Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                  problem:
+                    description: Why the last attempt was given up.
+                    type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               replicas:
@@ -1446,7 +1496,8 @@ spec:
                               description: Identity of the disk, as reported by the safekeeper; empty until the first report.
                               type: string
                             restarts:
-                              description: How often the safekeeper was restarted because its disk had failed.
+                              description: How often the safekeeper was restarted because its disk had failed, or `apart` had changed
+                                before it had a node.
                               type: integer
                               format: int64
                             isOnTrial:
@@ -1457,6 +1508,27 @@ spec:
                               description: The safekeeper replaces an absent one that may come back, so it waits for a node without
                                 another safekeeper.
                               type: boolean
+                            isMoving:
+                              description: The safekeeper takes the place of a healthy one that shares its node or zone with too many
+                                others.
+                              type: boolean
+                            apart:
+                              description: Applies until the safekeeper has a disk.
+                              properties:
+                                across:
+                                  description: '`Node` or `Zone`.'
+                                  type: string
+                                most:
+                                  description: The most safekeepers in one of those, the new one included.
+                                  type: integer
+                                  format: int64
+                                among:
+                                  description: 'The safekeepers that count; empty: all. A former member may stay for a day, for an undo.'
+                                  items:
+                                    type: string
+                                  type: array
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array

@@ -5,6 +5,7 @@ metadata:
   name: shop
   namespace: shop
 spec:
+  mustSurvive: Zone # waits for nodes in three zones; with fewer zones, write Node
   postgres:
     hba: ["hostnossl all all all reject"] # clients must use TLS
     parameters:

@@ -15,6 +15,9 @@ images:
 # both the namespaces and the CRDs must exist beforehand. A lakebase must not have two operators, so a release for all namespaces
 # must be the only release.
 namespaces: []
+# With `namespaces`: also lets the operator list nodes, by a ClusterRole. Without that it sees no zones and no cordons, and moves
+# no safekeeper to a better place.
+readNodes: false
 
 crds:
   # Whether the chart installs the CRDs (otherwise: kubectl apply -f crds/). Uninstalling the chart keeps the CRDs, and so every

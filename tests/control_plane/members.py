@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from control_plane.acceptor import Acceptor
 from control_plane.agent import Agent
 from control_plane.door import Door
+from control_plane.nodes import Nodes
 from control_plane.page_service import PageServer
 from control_plane.safekeeper import Safekeeper
 from control_plane.storage import Storage
@@ -46,6 +47,7 @@ class Members:
         """Members whose machines stay down: the platform does not start them."""
         self.broken: set[str] = set()
         """Branches whose computes never finish starting."""
+        self.nodes = Nodes()
         self._new_id = new_id
 
     @property
@@ -84,6 +86,8 @@ class Members:
 
     def run(self, now: int, draw: Callable[[], int]) -> Iterator[tuple[Agent, int]]:
         """Runs all members for one tick, and yields each acknowledged commit."""
+        for name, manifest in list(self.nodes.pending.items()):
+            self.ensure(self.owners[name], EnsureMember(manifest), now)
         for agent in self.computes:
             if agent.leaves_at_ms is not None and now >= agent.leaves_at_ms:
                 agent.kill(now)
@@ -115,7 +119,7 @@ class Members:
         if runs and is_outdated and not step.restarts:
             return
         self.manifests[name] = manifest
-        if name in self.held or (isinstance(present, Safekeeper) and present.lost):
+        if name in self.held or (isinstance(present, Safekeeper) and present.lost) or not self.nodes.schedule(manifest):
             return
         self.revisions[name], starts = manifest.revision, is_outdated or not runs
         match manifest.role:
@@ -141,6 +145,7 @@ class Members:
             agent.kill(now)
         if safekeeper is not None and safekeeper.lost:
             self.forgotten.append(safekeeper)
+        self.nodes.remove(name)
         for known in (self.page_servers, self.doors, self.manifests, self.owners):
             known.pop(name, None)
 
@@ -205,7 +210,9 @@ class Members:
 
     def seen(self, loop: str, now: int) -> dict[str, ObservedMember]:
         """What the platform knows of a loop's members without asking them."""
-        return {name: self._seen(name, it, now) for name, it in self.by_name.items() if self.owners[name] == loop}
+        found = {name: self._seen(name, it, now) for name, it in self.by_name.items()}
+        found |= {name: _pending(it) for name, it in self.nodes.pending.items()}
+        return {name: it for name, it in found.items() if self.owners[name] == loop}
 
     def page_server_said(self, name: str) -> PageServerReport | None:
         """The status of a page server, which ingests each commit at once."""
@@ -246,6 +253,8 @@ class Members:
             lost=agent is not None and agent.lost,
             leaving=agent is not None and agent.leaves_at_ms is not None,
             cordoned=agent is not None and agent.is_cordoned,
+            machine=self.nodes.location(name).node,
+            zone=self.nodes.location(name).zone,
             instance=str(instance),
             ended_ms=0 if running else now - process.since_ms,
             running_ms=now - process.since_ms if running else 0,
@@ -255,3 +264,17 @@ class Members:
             labels=manifest.labels if manifest else {},
             disk="" if isinstance(process, Door) else process.disk,
         )
+
+
+def _pending(manifest: Manifest) -> ObservedMember:
+    """A pod without a node."""
+    return ObservedMember(
+        name=manifest.name,
+        role=manifest.role,
+        running=True,
+        instance="0",
+        revision=manifest.revision,
+        digest=manifest.digest,
+        labels=manifest.labels,
+        start_problem="Unschedulable: no node has room",
+    )

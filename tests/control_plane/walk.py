@@ -109,14 +109,15 @@ def draw(mix: Mix, seed: int) -> list[Act]:
     return [(name, random.randrange(1 << 16), random.randrange(1 << 16)) for name in names]
 
 
-def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World.heal) -> None:
+def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World.heal, *, is_up: bool = False) -> None:
     """Brings the lakebase up, runs the acts and ends the faults. It then has to serve, and if declared, to sleep and wake.
 
-    Raises: Violation.
+    is_up: the acts begin at once, in whatever is under way. Raises: Violation.
     """
-    world.settle()
-    if world.cluster.spec.compute.sleep_after:
-        world.tick(100)
+    if not is_up:
+        world.settle()
+        if world.cluster.spec.compute.sleep_after:
+            world.tick(100)
     for name, first, second in acts:
         ACTS[name](world, first, second)
     heal(world)

@@ -76,6 +76,8 @@ class World:
         self.planner: Planner = planner
         self.now = BEGIN_MS
         self.drawn = 0
+        self.generation = 1
+        """Of the lakebase's spec; only tests raise it."""
         self.site = SimulatedSite()
         self.site.forwarder = "127.0.0.1:5432" if has_forwarder else ""
         self.storage = Storage()
@@ -226,10 +228,11 @@ class World:
         is_absent = self.storage.imported is None and STORE not in operator.cut_off
         operator.observed = Observed(
             name=loop.name,
-            generation=1,
+            generation=self.generation,
             site=self.site,
             stored=operator.stored,
             members=seen,
+            room=members.nodes.room(),
             safekeepers=self._ask_safekeepers(operator, status),
             page_servers=servers,
             computes=computes,

@@ -72,6 +72,15 @@ def test_helm_lint_passes(name: str) -> None:
     assert "0 chart(s) failed" in helm("lint", "--strict", str(CHART), *given)
 
 
+def test_a_release_for_some_namespaces_reads_nodes_only_if_asked() -> None:
+    """The person who installs such a release may have no right to create a ClusterRole."""
+    plain, asked = (rendered("namespaces={shop}", f"readNodes={value}") for value in ("false", "true"))
+    roles = [[it["rules"] for it in documents if it["kind"] == "ClusterRole"] for documents in (plain, asked)]
+
+    assert roles == [[], [[{"apiGroups": [""], "resources": ["nodes"], "verbs": ["list"]}]]]
+    assert ["LAKEBASE_READS_NODES" in str(documents) for documents in (plain, asked)] == [False, True]
+
+
 def test_custom_resources_outlive_the_release() -> None:
     """Deleting the CRDs would delete every lakebase. Apart from the keep annotation, the chart's CRDs equal crds/."""
     definitions = [document for document in rendered() if document["kind"] == "CustomResourceDefinition"]

@@ -95,3 +95,19 @@ def test_a_safekeeper_that_stays_dead_is_an_alarm_until_it_is_back(
 
     assert alert.annotations["summary"].startswith(f"{NAMESPACE}/{NAME} works, and something needs a person")
     assert alert.annotations["runbook_url"].endswith("#lakebasedegraded")
+
+
+def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakebase, prometheus: Prometheus) -> None:
+    """The lakebase works all the same, and `status` says what it survives."""
+    lakebase.change(mustSurvive="Zone")
+    lakebase.up()
+    try:
+        alert: Alert = wait_for("the alarm", lambda: prometheus.firing().get("LakebaseNotFaultTolerant"))
+        wait_well(lakebase)
+    finally:
+        lakebase.change(mustSurvive="Nothing")
+        lakebase.up()
+    wait_for("its end", lambda: "LakebaseNotFaultTolerant" not in prometheus.firing())
+
+    assert alert.annotations["summary"] == f"{NAMESPACE}/{NAME} would not survive the loss of one node or zone"
+    assert "survives no loss of a node: all members run on this machine" in lakebase.command("status").stdout

@@ -1115,6 +1115,15 @@ spec:
                 type: object
                 default:
                   detection: 1500ms
+              mustSurvive:
+                description: 'The loss that the lakebase has to survive. A new lakebase waits for three nodes or zones, and an existing
+                  one moves its safekeepers there. Unset: it starts anywhere, spreads when there is room, and warns unless it survives
+                  the loss of a node. `Nothing`: no moves and no warning.'
+                enum:
+                - Nothing
+                - Node
+                - Zone
+                type: string
               paused:
                 description: True stops all actions of the operator on this lakebase, failover included.
                 type: boolean
@@ -1389,7 +1398,8 @@ spec:
                       description: Identity of the disk, as reported by the safekeeper; empty until the first report.
                       type: string
                     restarts:
-                      description: How often the safekeeper was restarted because its disk had failed.
+                      description: How often the safekeeper was restarted because its disk had failed, or `apart` had changed before
+                        it had a node.
                       type: integer
                       format: int64
                     isOnTrial:
@@ -1400,6 +1410,26 @@ spec:
                       description: The safekeeper replaces an absent one that may come back, so it waits for a node without another
                         safekeeper.
                       type: boolean
+                    isMoving:
+                      description: The safekeeper takes the place of a healthy one that shares its node or zone with too many others.
+                      type: boolean
+                    apart:
+                      description: Applies until the safekeeper has a disk.
+                      properties:
+                        across:
+                          description: '`Node` or `Zone`.'
+                          type: string
+                        most:
+                          description: The most safekeepers in one of those, the new one included.
+                          type: integer
+                          format: int64
+                        among:
+                          description: 'The safekeepers that count; empty: all. A former member may stay for a day, for an undo.'
+                          items:
+                            type: string
+                          type: array
+                      type: object
+                      x-kubernetes-preserve-unknown-fields: true
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
@@ -1883,6 +1913,35 @@ spec:
                   poolers:
                     type: string
                     description: Only with `spec.pooler`.
+                type: object
+                x-kubernetes-preserve-unknown-fields: true
+              survives:
+                description: What the lakebase would survive now; the condition `FaultTolerant` says why not more. Absent in a Branch.
+                type: string
+              spreads:
+                description: Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status
+                  was rebuilt.
+                type: boolean
+              moveAttempts:
+                description: The attempts to move a safekeeper since the last one that succeeded.
+                properties:
+                  count:
+                    type: integer
+                    format: int64
+                  across:
+                    description: Whether the last attempt looked for another node or another zone.
+                    type: string
+                  generation:
+                    description: The generation of the spec at the last attempt.
+                    type: integer
+                    format: int64
+                  startedMs:
+                    description: When the last attempt began, as Unix time in milliseconds.
+                    type: integer
+                    format: int64
+                  problem:
+                    description: Why the last attempt was given up.
+                    type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               replicas:
@@ -2450,7 +2509,8 @@ spec:
                               description: Identity of the disk, as reported by the safekeeper; empty until the first report.
                               type: string
                             restarts:
-                              description: How often the safekeeper was restarted because its disk had failed.
+                              description: How often the safekeeper was restarted because its disk had failed, or `apart` had changed
+                                before it had a node.
                               type: integer
                               format: int64
                             isOnTrial:
@@ -2461,6 +2521,27 @@ spec:
                               description: The safekeeper replaces an absent one that may come back, so it waits for a node without
                                 another safekeeper.
                               type: boolean
+                            isMoving:
+                              description: The safekeeper takes the place of a healthy one that shares its node or zone with too many
+                                others.
+                              type: boolean
+                            apart:
+                              description: Applies until the safekeeper has a disk.
+                              properties:
+                                across:
+                                  description: '`Node` or `Zone`.'
+                                  type: string
+                                most:
+                                  description: The most safekeepers in one of those, the new one included.
+                                  type: integer
+                                  format: int64
+                                among:
+                                  description: 'The safekeepers that count; empty: all. A former member may stay for a day, for an undo.'
+                                  items:
+                                    type: string
+                                  type: array
+                              type: object
+                              x-kubernetes-preserve-unknown-fields: true
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array
@@ -3073,6 +3154,10 @@ spec:
     - name: Page servers
       type: string
       jsonPath: .status.members.pageServers
+    - name: Survives
+      type: string
+      jsonPath: .status.survives
+      priority: 1
     - name: Term
       type: integer
       jsonPath: .status.term

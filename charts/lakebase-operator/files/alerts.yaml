@@ -53,6 +53,13 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }} works, and something needs a person: its status says what"
           runbook_url: docs/operations/monitoring.md#lakebasedegraded
+      - alert: LakebaseNotFaultTolerant
+        expr: max by (namespace, cluster) (lakebase_operator_condition{type="FaultTolerant"}) == 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }} would not survive the loss of one node or zone"
+          runbook_url: docs/operations/monitoring.md#lakebasenotfaulttolerant
       - alert: LakebaseUnattended
         expr: |-
           count by (namespace, cluster) (lakebase_safekeeper_logs)

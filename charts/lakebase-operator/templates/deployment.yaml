@@ -41,6 +41,12 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{- include "lakebase-operator.selector" . | nindent 20 }}
+            # The standby must outlive the leader's zone, or no primary in that zone is replaced for minutes.
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
+                labelSelector:
+                  matchLabels: {{- include "lakebase-operator.selector" . | nindent 20 }}
       securityContext:
         runAsNonRoot: true
         {{- with include "lakebase-operator.user" . }}
@@ -60,6 +66,9 @@ spec:
             - {name: LAKEBASE_NETWORK_POLICIES, value: {{ .Values.networkPolicies.enabled | quote }}}
             - {name: LAKEBASE_POD_USER, value: {{ include "lakebase-operator.user" . | quote }}}
             - {name: LAKEBASE_CLUSTER_DOMAIN, value: {{ .Values.clusterDomain | quote }}}
+            {{- if .Values.readNodes }}
+            - {name: LAKEBASE_READS_NODES, value: "true"}
+            {{- end }}
             {{- if .Values.ui.enabled }}
             - {name: LAKEBASE_UI, value: "true"}
             {{- end }}

@@ -119,6 +119,28 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: lakebase-operat
 subjects:
   - {kind: ServiceAccount, name: lakebase-operator, namespace: {{ $.Release.Namespace }}}
 {{- end }}
+{{- if .Values.readNodes }}
+---
+# Named after the release's namespace, since several releases may share a cluster.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: lakebase-operator-nodes-{{ .Release.Namespace }}
+  labels: {{- include "lakebase-operator.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [list]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: lakebase-operator-nodes-{{ .Release.Namespace }}
+  labels: {{- include "lakebase-operator.labels" . | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: lakebase-operator-nodes-{{ .Release.Namespace }}}
+subjects:
+  - {kind: ServiceAccount, name: lakebase-operator, namespace: {{ .Release.Namespace }}}
+{{- end }}
 {{- else }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -131,8 +153,8 @@ rules: {{- include "lakebase-operator.rules" . | nindent 2 }}
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [list, watch]
-  # To see which nodes are cordoned, so that a primary can move before its node is drained, and which are down, so that a
-  # page server does not wait for one.
+  # To see which nodes are cordoned, so that a primary can move before its node is drained; which are down, so that a
+  # page server does not wait for one; and their zones and taints, to spread safekeepers.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [list]

@@ -327,7 +327,7 @@ async def _lead(fleet: Fleet, lease: Lease, settings: Settings, access: Access, 
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(lease.keep())
         tasks.create_task(fleet.objects.run())
-        if not settings.namespaces:
+        if settings.reads_nodes:
             tasks.create_task(fleet.nodes.run())
         tasks.create_task(_watch(fleet, settings, access, ending))
         tasks.create_task(_every(_VANISHED_SECONDS, fleet.forget_vanished))

@@ -318,6 +318,13 @@ spec:
                 matchLabels:
                   app.kubernetes.io/name: lakebase-operator
                   app.kubernetes.io/instance: lakebase-operator
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: topology.kubernetes.io/zone
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: lakebase-operator
+                  app.kubernetes.io/instance: lakebase-operator
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001

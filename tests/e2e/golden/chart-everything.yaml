@@ -429,6 +429,13 @@ spec:
                 matchLabels:
                   app.kubernetes.io/name: lakebase-operator
                   app.kubernetes.io/instance: lakebase-operator
+          - weight: 100
+            podAffinityTerm:
+              topologyKey: topology.kubernetes.io/zone
+              labelSelector:
+                matchLabels:
+                  app.kubernetes.io/name: lakebase-operator
+                  app.kubernetes.io/instance: lakebase-operator
       securityContext:
         runAsNonRoot: true
         seccompProfile:
@@ -707,6 +714,14 @@ spec:
       annotations:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }} works, and something needs a person: its status says what'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasedegraded
+    - alert: LakebaseNotFaultTolerant
+      expr: max by (namespace, cluster) (lakebase_operator_condition{type="FaultTolerant"}) == 0
+      for: 30m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }} would not survive the loss of one node or zone'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasenotfaulttolerant
     - alert: LakebaseUnattended
       expr: |-
         count by (namespace, cluster) (lakebase_safekeeper_logs)

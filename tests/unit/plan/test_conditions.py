@@ -63,9 +63,10 @@ def test_an_extra_compute_is_no_replica_that_is_behind() -> None:
 
 def test_a_cluster_that_is_well_says_so() -> None:
     """All conditions of a healthy cluster."""
-    status = plan(cluster(), OBSERVED).status
+    placed = replace(OBSERVED, members={name: replace(it, machine=name) for name, it in OBSERVED.members.items()})
+    status = plan(cluster(), placed).status
 
-    assert told(OBSERVED) == {
+    assert told(placed) == {
         "Ready": ("True", "Ready"),
         "Available": ("True", "PrimaryServes"),
         "WriteQuorum": ("True", "AllMembers"),
@@ -73,6 +74,7 @@ def test_a_cluster_that_is_well_says_so() -> None:
         "ObjectStorage": ("True", "Answers"),
         "Certificates": ("True", "Current"),
         "FencingArmed": ("True", "MajorityFenced"),
+        "FaultTolerant": ("True", "SurvivesNode"),
         "IoUring": ("True", "InUse"),
         "Progressing": ("False", "Settled"),
         "Degraded": ("False", "Well"),

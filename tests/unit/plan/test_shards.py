@@ -125,7 +125,7 @@ def test_a_page_server_that_attaches_its_shard_is_not_replaced() -> None:
 
 @pytest.mark.parametrize(
     ("beside", "generation"),
-    [("silent", 2), ("answers", 1), ("elsewhere", 1), ("late", 1), ("unknown", 2), ("writes", 1)],
+    [("silent", 2), ("answers", 1), ("elsewhere", 1), ("late", 1), ("unknown", 2), ("writes", 1), ("zone", 2)],
 )
 def test_a_page_server_is_replaced_sooner_when_its_whole_machine_is_silent(beside: str, generation: int) -> None:
     """A new primary that needs a page of this page server cannot accept writes. The operator's first call to each member of the
@@ -142,12 +142,15 @@ def test_a_page_server_is_replaced_sooner_when_its_whole_machine_is_silent(besid
     }
     age_ms = 900 if beside == "late" else 4_000
     last = OBSERVED.page_servers["demo-ps-0"].report
+    if beside == "zone":
+        members["demo-ps-0"] = replace(members["demo-ps-0"], zone="a")
+        members["demo-sk-0"] = replace(members["demo-sk-0"], zone="a", machine="other")
     missed = replace(
         OBSERVED,
         members=members,
         page_servers={"demo-ps-0": LastReport[PageServerReport](last, age_ms, 4_000, 1)},
         safekeepers={
-            name: without_feed(heard, silent=beside in {"silent", "late", "writes"} and name == "demo-sk-0")
+            name: without_feed(heard, silent=beside in {"silent", "late", "writes", "zone"} and name == "demo-sk-0")
             for name, heard in OBSERVED.safekeepers.items()
         },
     )

@@ -22,6 +22,7 @@ from lakebase_operator.api.status import (
     SafekeeperGrant,
     ShardGrant,
 )
+from lakebase_operator.api.survival import Apart, Survives
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.kubernetes.endpoints import Target, endpoint, targets
 from lakebase_operator.resources.kubernetes.export_pod import export_pod
@@ -32,6 +33,7 @@ from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed, m
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import (
     NODES,
+    ZONE,
     Defaults,
     Template,
     asks_for_too_much,
@@ -362,6 +364,51 @@ def test_a_temporary_replacement_of_a_safekeeper_needs_its_own_node() -> None:
     assert not is_bound(disk="", is_stand_in=False)
     # After it has joined the log, the replacement's next pod runs where its disk is.
     assert not is_bound(disk="d", is_stand_in=True)
+
+
+def spread_of(grant: SafekeeperGrant, overlay: Object) -> list[tuple[object, ...]]:
+    """Returns label, kind and skew of each spreading rule in a safekeeper's pod."""
+    of = replace(template(CLUSTER.spec, Role.SAFEKEEPER, DEFAULTS), overlay=overlay)
+    spec = cast("dict[str, list[Object]]", pod(safekeeper("demo", IDENTITY, grant, SITE), OWNER, of)["spec"])
+    return [(it["topologyKey"], it["whenUnsatisfiable"], it["maxSkew"]) for it in spec["topologySpreadConstraints"]]
+
+
+def test_a_limit_for_zones_holds_until_the_safekeeper_has_a_disk_and_restarts_nothing() -> None:
+    """Afterwards the pod must run where its volume is. The API server refuses two limits for one label."""
+    waiting = SafekeeperGrant(name="demo-sk-3", member=4, apart=Apart(across=Survives.ZONE, most=2))
+    joined, soft = waiting.but(disk="d"), ("kubernetes.io/hostname", "ScheduleAnyway", 1)
+    own = {"topologyKey": ZONE, "whenUnsatisfiable": "DoNotSchedule", "maxSkew": 1}
+
+    assert spread_of(waiting, {}) == [soft, (ZONE, "DoNotSchedule", 2)]
+    assert spread_of(waiting, {"spec": {"topologySpreadConstraints": [own]}}) == [soft, (ZONE, "DoNotSchedule", 1)]
+    assert spread_of(joined, {}) == [soft]
+    assert len({safekeeper("demo", IDENTITY, grant, SITE).revision for grant in (waiting, joined)}) == 1
+
+
+def test_a_move_counts_only_the_safekeepers_that_it_names() -> None:
+    """Regression: a former member that stayed for an undo kept the new safekeeper out of the only free zone."""
+    apart = Apart(across=Survives.ZONE, most=1, among=("demo-sk-0", "demo-sk-3"))
+    manifest = safekeeper("demo", IDENTITY, SafekeeperGrant(name="demo-sk-3", member=4, apart=apart), SITE)
+
+    made = pod(manifest, OWNER, template(CLUSTER.spec, Role.SAFEKEEPER, DEFAULTS))
+
+    *_, limit = cast("dict[str, list[dict[str, Object]]]", made["spec"])["topologySpreadConstraints"]
+    assert limit["labelSelector"]["matchExpressions"] == [
+        {"key": "lakebase.dev/member", "operator": "In", "values": ["demo-sk-0", "demo-sk-3"]}
+    ]
+
+
+def test_the_successor_of_a_lost_page_server_avoids_its_zone() -> None:
+    """The zone's other nodes may be gone, too, and would look like the emptiest."""
+    made = pod(
+        safekeeper("demo", IDENTITY, SAFEKEEPERS[0], SITE),
+        OWNER,
+        template(CLUSTER.spec, Role.SAFEKEEPER, DEFAULTS),
+        0,
+        ("a1", "a"),
+    )
+
+    assert str({"key": ZONE, "operator": "NotIn", "values": ["a"]}) in str(cast("Object", made["spec"])["affinity"])
 
 
 def test_computes_have_no_key_to_object_storage() -> None:

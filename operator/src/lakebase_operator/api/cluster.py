@@ -31,6 +31,7 @@ from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in, within
 from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, check_against_bootstrap
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.survival import Survives
 
 SHARDS_MAX = 256
 """Most page servers of one lakebase. The engine accepts 4,096, but more than this limit have not been tested."""
@@ -617,6 +618,11 @@ class ClusterSpec(Model):
     backup: Backup | None = None
     retention: Retention = Retention()
     failover: Failover = Failover()
+    must_survive: Survives | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The loss that the lakebase has to survive. A new lakebase waits for three nodes or zones, and an existing one moves its
+    safekeepers there. Unset: it starts anywhere, spreads when there is room, and warns unless it survives the loss of a node.
+    `Nothing`: no moves and no warning.
+    """
     paused: bool = False
     """True stops all actions of the operator on this lakebase, failover included."""
     fenced: bool = False

@@ -138,6 +138,7 @@ KINDS = (
             _column("Spares", ".status.members.spares", priority=1),
             _column("Safekeepers", ".status.members.safekeepers"),
             _column("Page servers", ".status.members.pageServers"),
+            _column("Survives", ".status.survives", priority=1),
             _column("Term", ".status.term", "integer", priority=1),
             _column("Reason", ".status.summary", priority=1),
             _column("Age", ".metadata.creationTimestamp", "date"),

@@ -26,6 +26,7 @@ from lakebase_operator.api.branch_status import (
 from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
+from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
 """The API server's default for a missing status. Flux and Helm would take a resource without a status for ready."""
@@ -55,11 +56,15 @@ class SafekeeperGrant(OperatorModel):
     disk: str = ""
     """Identity of the disk, as reported by the safekeeper; empty until the first report."""
     restarts: int = 0
-    """How often the safekeeper was restarted because its disk had failed."""
+    """How often the safekeeper was restarted because its disk had failed, or `apart` had changed before it had a node."""
     is_on_trial: bool = False
     """The safekeeper was recently restarted after a disk failure. If the disk fails again, it counts as lost."""
     is_stand_in: bool = False
     """The safekeeper replaces an absent one that may come back, so it waits for a node without another safekeeper."""
+    is_moving: bool = False
+    """The safekeeper takes the place of a healthy one that shares its node or zone with too many others."""
+    apart: Apart | None = None
+    """Applies until the safekeeper has a disk."""
 
 
 class ConfigurationMember(OperatorModel):
@@ -519,6 +524,11 @@ class ClusterStatus(Grants):
     summary: str = ""
     """The most important problem, in one line. Empty if all is well."""
     members: MemberCounts = MemberCounts()
+    survives: Survives | None = None
+    """What the lakebase would survive now; the condition `FaultTolerant` says why not more. Absent in a Branch."""
+    spreads: bool = False
+    """Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status was rebuilt."""
+    move_attempts: MoveAttempts | None = None
     replicas: int = 0
     """Number of read replicas that serve queries; for the `scale` subresource."""
     waiting: tuple[str, ...] = ()

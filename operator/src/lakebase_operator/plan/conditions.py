@@ -17,6 +17,7 @@ from lakebase_operator.plan.branch.doors import pooler_count
 from lakebase_operator.plan.branch.endpoints import serves_reads
 from lakebase_operator.plan.cluster.certificates import is_ending, late
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
+from lakebase_operator.plan.cluster.spreading import moving
 from lakebase_operator.plan.core.computes import (
     cannot_start,
     grant_of,
@@ -301,7 +302,10 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
             "copied while it ran"
         )
         yield "PagesAheadOfLog", text
+    optional = moving(draft)
     for name, member in sorted(observed.members.items()):
+        if name in optional:
+            continue
         if member.start_problem:
             yield "CannotStart", f"{name}: {member.start_problem}"
         if member.quick_ends >= QUICK_ENDS_MAX:
@@ -313,7 +317,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     job = observed.jobs.get(IMPORT_JOB)
     if job is not None and job.state is JobState.RUNNING and job.message:
         yield "CannotStart", f"the import: {job.message}"
-    yield from _refused(draft)
+    yield from _refused(draft, optional)
     for name, last in sorted(observed.computes.items()):
         if last.now is not None and last.now.unsupported_record:
             yield "UnsupportedRecord", f"{name}: {last.now.unsupported_record}"
@@ -336,7 +340,11 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if stored.bootstrap.log_created and len(log.acceptors) < len(voters):
         absent = {member.member for member in voters} - {acceptor.member for acceptor in log.acceptors.values()}
         missing = [_with_node(draft, grant.name) for grant in stored.safekeepers if grant.member in absent]
-        yield "SafekeeperMissing", f"{', '.join(missing)}: missing, so the lakebase survives fewer failures than usual"
+        if not absent <= {grant.member for grant in stored.safekeepers if grant.name in optional}:
+            yield (
+                "SafekeeperMissing",
+                f"{', '.join(missing)}: missing, so the lakebase survives fewer failures than usual",
+            )
     detection = draft.spec.failover.detection
     silent = [_with_node(draft, grant.name) for grant in stored.computes if silent_ms(draft, grant.name) >= detection]
     if silent and failover is None:
@@ -446,8 +454,11 @@ def manifest_refused(mistake: str) -> Condition:
 _PASSING = (CallProblem.REFUSED, CallProblem.UNREACHABLE, CallProblem.TLS)
 
 
-def _refused(draft: Draft) -> _Problems:
-    """Reports a step that the platform refused since the last observation, such as a pod above a quota."""
+def _refused(draft: Draft, optional: set[str]) -> _Problems:
+    """Reports a step that the platform refused since the last observation, such as a pod above a quota.
+
+    optional: the members that the lakebase can do without.
+    """
     found: list[tuple[str, str]] = []
     for applied in draft.observed.outcomes:
         outcome = applied.outcome
@@ -455,7 +466,7 @@ def _refused(draft: Draft) -> _Problems:
         if outcome.result is not Result.REFUSED or outcome.word in _PASSING:
             continue
         match applied.step:
-            case EnsureMember(manifest):
+            case EnsureMember(manifest) if manifest.name not in optional:
                 what = manifest.name
             case RemoveMember(name):
                 what = name

@@ -11,7 +11,7 @@ The planner relies on these rules, which each platform has to keep (`docs/intern
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
   time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
-  when backups, proofs and failed roles are due, and the time limits of a pause and of falling asleep.
+  when backups, proofs and failed roles are due, and the time limits of a pause, of falling asleep and of moves of safekeepers.
 """
 
 from collections.abc import Mapping
@@ -101,6 +101,8 @@ class ObservedMember:
     """The member's node is cordoned, and may be drained soon."""
     machine: str = ""
     """The member's node; empty if unknown, or on the operator's own machine."""
+    zone: str = ""
+    """The zone of that node; empty if it has none, or if unknown."""
     instance: str = ""
     """Identifies the current or last process, and changes with each start; empty if the member never started."""
     running_ms: int = 0
@@ -133,6 +135,14 @@ class ObservedMember:
     """A pooler to which its Service sends no clients yet."""
     resize: ObservedResize | None = None
     """While this is set, `revision` matches no manifest, so an EnsureMember can restart the member instead."""
+
+
+@dataclass(frozen=True)
+class Location:
+    """A node and its zone, which is empty if it has none."""
+
+    node: str
+    zone: str = ""
 
 
 @dataclass(frozen=True)
@@ -329,6 +339,10 @@ class Observed:
     """By compute, as often as `activity.py` asks for them."""
     loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))
     """By page server; empty without `spec.pageServers.autoscale`."""
+    room: Mapping[Role, tuple[Location, ...]] | None = None
+    """For each role of the engine, nodes that admit a new member, though they may be full: all, or at least six in each zone.
+    None if the platform has no nodes, or cannot read them.
+    """
     identity_hint: str = ""
     """The cluster's UUID from a source that outlives the status (its certificate authority); empty if there is none."""
     store: StoreAnswer = StoreAnswer.UNKNOWN

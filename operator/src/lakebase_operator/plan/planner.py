@@ -27,6 +27,7 @@ from lakebase_operator.plan.cluster.branch_lifecycle import ENDED, keep_branches
 from lakebase_operator.plan.cluster.certificates import renew_authority
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import judge_disks
 from lakebase_operator.plan.cluster.membership import MEMBERSHIP, reconcile_membership
+from lakebase_operator.plan.cluster.spreading import SPREADING, follow_demand
 from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
@@ -47,7 +48,7 @@ from lakebase_operator.plan.operations.restore.status import RESTORE
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 
-REPORTERS = (BACKUP, SLEEP, FAILOVER, BOOTSTRAP, RESTORE, MEMBERSHIP, RESHARD, POOLERS, ROLES)
+REPORTERS = (BACKUP, SLEEP, FAILOVER, BOOTSTRAP, RESTORE, MEMBERSHIP, RESHARD, POOLERS, ROLES, SPREADING)
 """In the order of their conditions. `Progressing` names the first that is under way."""
 
 
@@ -101,6 +102,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield judge_disks, Kind.MAIN, Work.USE_LOG
     yield reconcile_shards, Kind.ANY, Work.USE_LOG
     yield reconcile_membership, Kind.ANY, Work.USE_LOG
+    yield follow_demand, Kind.MAIN, None
     yield scale_computes, Kind.ANY, Work.SCALE_COMPUTES
     yield reshard, Kind.WITH_STATUS, Work.RESHARD
     yield keep_states, Kind.MAIN, None

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
+from lakebase_operator.api.survival import Apart
 from lakebase_operator.resources.site import Place, Port, Role
 
 Value = str | int | bool
@@ -50,8 +51,8 @@ class Manifest:
     """Digest of the parts of the files whose change needs a restart."""
     digest: str
     """Digest of all files. If only this digest changes, the files are written again without a restart."""
-    is_apart: bool = False
-    """The member must start on a node without another member of its role, and waits for one. The local platform ignores this."""
+    apart: Apart | None = None
+    """The member waits for a node or a zone with few enough members of its role. The local platform ignores this."""
     branch: str = ""
     """For a member of a Branch: the UUID that its certificate is confined to. Empty: the whole lakebase."""
     reads_backup: bool = False

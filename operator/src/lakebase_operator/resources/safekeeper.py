@@ -3,8 +3,11 @@
 from lakebase_operator.api.members import Safekeeper, SafekeeperSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.status import Identity, SafekeeperGrant
+from lakebase_operator.api.survival import Apart, Survives
 from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tls
 from lakebase_operator.resources.site import Port, Role, Site
+
+_OWN_NODE = Apart(across=Survives.NODE, most=1)
 
 
 def safekeeper(cluster: str, identity: Identity, grant: SafekeeperGrant, site: Site) -> Manifest:
@@ -28,9 +31,9 @@ def safekeeper(cluster: str, identity: Identity, grant: SafekeeperGrant, site: S
         ),
         files={"safekeeper.toml": text},
         labels={"branch": identity.branch, "member": str(grant.member)},
-        # Each restart after a disk failure gets a new revision. Without such a restart, the revision depends only on the file.
+        # Each granted restart gets a new revision. Without such a restart, the revision depends only on the file.
         revision=digest(text, *([str(grant.restarts)] if grant.restarts else [])),
         digest=digest(text),
-        # A stand-in that has joined the log already has a disk, and must run on that disk's node.
-        is_apart=grant.is_stand_in and not grant.disk,
+        # A safekeeper that has joined the log already has a disk, and must run on that disk's node.
+        apart=None if grant.disk else _OWN_NODE if grant.is_stand_in else grant.apart,
     )

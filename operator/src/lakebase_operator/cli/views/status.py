@@ -13,6 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.api.survival import FAULT_TOLERANT
 from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
 from lakebase_operator.platform.user_messages import size_text
@@ -53,7 +54,7 @@ def json_of(status: ClusterStatus) -> str:
 
 
 def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> RenderableType:
-    """Renders a moment. Healthy conditions are left out.
+    """Renders a moment. Healthy conditions are left out, except for what the lakebase survives.
 
     ports: each member's port, by name.
     """
@@ -69,6 +70,8 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
         if not condition.is_good:
             text = f"{condition.type}={condition.status} {condition.reason}: {condition.message}".rstrip(": ")
             parts.append(Text(text, style=_BUSY if condition.is_alarm else _BAD))
+        elif condition.type == FAULT_TOLERANT:
+            parts.append(Text(condition.message, style="dim"))
     parts += [Text(f"waiting  {line}", style=_BUSY) for line in moment.waiting[:_WAITING_MAX]]
     if len(moment.waiting) > _WAITING_MAX:
         parts.append(Text(f"waiting  for {len(moment.waiting) - _WAITING_MAX} more", style=_BUSY))

@@ -22,8 +22,8 @@ PAGE_SERVER_SILENT_MS_MAX = 10_000
 busy machine several; a replacement costs only the cache.
 """
 MACHINE_SILENT_MS_MAX = 2_000
-"""The shorter limit if the other members on its machine are silent, too, and there is no working primary: the next primary may be
-waiting for its pages. A page server sends a message every second.
+"""The shorter limit if the other members on its machine or in its zone are silent, too, and there is no working primary:
+the next primary may be waiting for its pages. A page server sends a message every second.
 """
 QUICK_ENDS_MAX = 5
 """A page server that crashed at startup this many times in a row will not come up with its generation."""
@@ -135,16 +135,14 @@ def _is_writer_missing(draft: Draft) -> bool:
 
 
 def _is_machine_silent(draft: Draft, member: ObservedMember) -> bool:
-    """Whether other members of this lakebase run on the member's machine, and all of them are silent."""
+    """Whether other members of this lakebase run on the member's machine, or else in its zone, and all of them are silent."""
     observed = draft.observed
+    others = [it for name, it in observed.members.items() if it.running and name not in (member.name, *observed.doors)]
+    on_machine = [it.name for it in others if it.machine and it.machine == member.machine]
+    in_zone = [it.name for it in others if it.zone and it.zone == member.zone]
     beside = [
         observed.safekeepers.get(name) or observed.computes.get(name) or observed.page_servers.get(name)
-        for name, other in observed.members.items()
-        if other.machine
-        and other.machine == member.machine
-        and other.running
-        and name != member.name
-        and name not in observed.doors
+        for name in on_machine or in_zone
     ]
     return bool(beside) and all(each is not None and _is_silent(each) for each in beside)
 

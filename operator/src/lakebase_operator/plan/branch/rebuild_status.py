@@ -18,6 +18,7 @@ from lakebase_operator.naming import authority, compute, page_server, safekeeper
 from lakebase_operator.plan.branch.lost_page_servers import next_map_version
 from lakebase_operator.plan.cluster.branch_list import newest_main
 from lakebase_operator.plan.cluster.membership import ordinal_of
+from lakebase_operator.plan.cluster.spreading import demanded
 from lakebase_operator.plan.core.computes import UNKNOWN_PREDECESSOR, next_compute
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, registered_generations
@@ -134,6 +135,7 @@ def _begin(draft: Draft, identity: Identity, *, adopted: bool, log_created: bool
     draft.grant(
         identity=identity,
         safekeepers=_observed_safekeepers(draft) if adopted else _new_safekeepers(draft),
+        spreads=not adopted,
         # Replicas would have to restart with the sealed primary, so they are added afterwards.
         computes=known or (new[:1] if is_from_backup else new),
         bootstrap=Bootstrap(log_created=log_created, is_from_backup=is_from_backup),
@@ -299,7 +301,8 @@ def _observed_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:
 
 def _new_safekeepers(draft: Draft) -> tuple[SafekeeperGrant, ...]:
     count = draft.spec.safekeepers.count
-    return tuple(SafekeeperGrant(name=safekeeper(draft.name, n), member=n + 1) for n in range(count))
+    apart = demanded(draft.spec, count)
+    return tuple(SafekeeperGrant(name=safekeeper(draft.name, n), member=n + 1, apart=apart) for n in range(count))
 
 
 def _new_computes(draft: Draft, ids: list[str]) -> tuple[ComputeGrant, ...]:

@@ -7,6 +7,8 @@ set the final configuration; remove the member that left.
 A safekeeper that stays silent is replaced in the same way, by a *stand-in*. The silent one's node may come back, so the stand-in
 must have a node of its own: otherwise two safekeepers would share a node from then on, and fail together.
 
+A healthy safekeeper in a bad place is replaced in the same way, too; `spreading.py` decides when.
+
 The log of a branch takes the same steps towards the members of the lakebase's log, after that one has changed.
 """
 
@@ -19,6 +21,8 @@ from lakebase_operator.api.status import Condition, Configuration, Configuration
 from lakebase_operator.naming import safekeeper
 from lakebase_operator.plan.cluster.branch_list import is_removed
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import is_given_up
+from lakebase_operator.plan.cluster.spreading import begin_move, makes_way
+from lakebase_operator.plan.cluster.survival import most_crowded
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log, all_members, is_majority, registered_generations
@@ -61,7 +65,11 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
     # Silent members are replaced last, since they may come back.
     lost += [grant for grant in members if grant not in lost and _stays_away(draft, grant)]
     joining = [grant for grant in stored.safekeepers if not _is_listed(stored.membership, grant)]
-    if joining:
+    is_as_declared = not lost and len(present.members) == draft.spec.safekeepers.count
+    if joining and joining[0].is_moving:
+        if leaving := makes_way(draft, log, joining[0], is_in_the_way=not is_as_declared):
+            _join(draft, log, stored.membership, joining[0], [leaving])
+    elif joining:
         _join(draft, log, stored.membership, joining[0], lost)
     elif lost and len(present.members) > draft.spec.safekeepers.count:
         # Fewer safekeepers are declared, so this one gets no replacement.
@@ -71,6 +79,8 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
             draft.wait(f"safekeepers: {lost[0].name} is left out when the others are a quorum without it")
     elif lost:
         _begin_replacement(draft, log, stored.membership, lost[0])
+    elif is_as_declared:
+        begin_move(draft, log, _next_safekeeper(draft))
     else:
         _scale(draft, log, stored.membership)
 
@@ -245,7 +255,7 @@ def _joint(draft: Draft, present: Configuration, leaving: Collection[int], *join
 
 
 def _join(draft: Draft, log: Log, present: Configuration, grant: SafekeeperGrant, lost: list[SafekeeperGrant]) -> None:
-    """Reads the new safekeeper's disk identity, then grants the joint configuration, which leaves out the first lost member."""
+    """Reads the new safekeeper's disk identity, then grants the joint configuration, which leaves out the first of `lost`."""
     leaving = lost[0] if lost else None
     if _is_needless(draft, log, present, grant, leaving):
         draft.grant(safekeepers=tuple(other for other in draft.stored.safekeepers if other != grant))
@@ -295,17 +305,15 @@ def _begin_replacement(draft: Draft, log: Log, present: Configuration, lost: Saf
 
 
 def _scale(draft: Draft, log: Log, present: Configuration) -> None:
-    """Grows or shrinks to the declared count, one member at a time and only while all answer. The highest number leaves first."""
+    """Grows or shrinks to the declared count, one member at a time and only while all answer. The worst placed leaves first."""
     wanted, count = draft.spec.safekeepers.count, len(present.members)
-    if wanted == count:
-        return
     if len(log.acceptors) < count:
         draft.wait("safekeepers: the count changes when all of them are well")
         return
     if wanted > count:
         draft.grant(safekeepers=(*draft.stored.safekeepers, _next_safekeeper(draft)))
         return
-    draft.grant(membership=_joint(draft, present, [max(member.member for member in present.members)]))
+    draft.grant(membership=_joint(draft, present, [most_crowded(draft, draft.stored.safekeepers).member]))
 
 
 def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> None:

@@ -24,6 +24,8 @@ class Work(Enum):
     BEGIN_FAILOVER = auto()
     CONTINUE_FAILOVER = auto()
     CHANGE_SAFEKEEPERS = auto()
+    MOVE_SAFEKEEPER = auto()
+    """Begin a move, which is never urgent."""
     SCALE_COMPUTES = auto()
     RESTART_MEMBER = auto()
     RESHARD = auto()
@@ -62,7 +64,7 @@ _TABLE = (
     _Row(
         "the lakebase to be made",
         lambda draft: draft.is_bootstrapping,
-        (Work.BEGIN_BACKUP,),
+        (Work.BEGIN_BACKUP, Work.MOVE_SAFEKEEPER),
         {Work.BE_ASLEEP: "declared users or databases are yet to be applied"},
     ),
     _Row("the endpoints to open", lambda draft: not draft.has_clients, (Work.RESHARD, Work.MAKE_BRANCH)),
@@ -95,7 +97,7 @@ _TABLE = (
     _Row(
         "the restore that is under way",
         lambda draft: draft.stored.restore,
-        (Work.RESHARD, Work.MAKE_NAMED_BRANCH),
+        (Work.RESHARD, Work.MAKE_NAMED_BRANCH, Work.MOVE_SAFEKEEPER),
         {
             Work.BEGIN_RESTORE: "another restore is under way: wait for its end, and look at the data before you ask again",
             Work.BE_ASLEEP: "a restore is under way",
@@ -107,7 +109,8 @@ _TABLE = (
         (Work.BEGIN_BACKUP,),
     ),
     _Row("a restore is under way", lambda draft: draft.stored.reopening, (Work.BE_ASLEEP,)),
-    _Row("the page servers change", lambda draft: draft.stored.resharding, (Work.BE_ASLEEP,)),
+    _Row("the page servers change", lambda draft: draft.stored.resharding, (Work.BE_ASLEEP, Work.MOVE_SAFEKEEPER)),
+    _Row("a rollout", lambda draft: draft.stored.not_in_force, (Work.MOVE_SAFEKEEPER,)),
     _Row("the sleep", lambda draft: draft.stored.is_asleep, (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES)),
     _Row(
         "a term without a writer",

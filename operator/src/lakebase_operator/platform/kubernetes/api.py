@@ -8,7 +8,7 @@ import asyncio
 import json
 import math
 import time
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
 from copy import copy
 from datetime import UTC, datetime
@@ -110,6 +110,17 @@ class Api:
         listed = await self._request("GET", KINDS[kind].path(namespace), parameters, headers=headers)
         # An empty list of metadata comes as null.
         return {**listed, "items": listed["items"] or []}
+
+    async def pages(self, kind: str, size: int) -> AsyncIterator[Object]:
+        """Yields all objects of a kind, which it lists `size` at a time. Raises: ApiFailed."""
+        parameters = {"labelSelector": "", "fieldSelector": "", "limit": str(size)}
+        while True:
+            listed = await self._request("GET", KINDS[kind].path(""), parameters)
+            for item in cast("list[Object]", listed["items"] or []):
+                yield item
+            parameters["continue"] = cast("dict[str, str]", listed.get("metadata") or {}).get("continue", "")
+            if not parameters["continue"]:
+                return
 
     async def apply(self, document: Object, *, dry_run: bool = False) -> Object:
         """Applies an object with server-side apply and returns the result. Raises: ApiFailed.

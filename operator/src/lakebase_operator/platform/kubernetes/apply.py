@@ -38,6 +38,7 @@ from lakebase_operator.platform.kubernetes.apply_endpoints import point_endpoint
 from lakebase_operator.platform.kubernetes.apply_members import MemberApplier
 from lakebase_operator.platform.kubernetes.custom_resources import read_status, stored_status, with_status
 from lakebase_operator.platform.kubernetes.login_secrets import SUPERUSER
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import (
     change_owner,
     is_kept,
@@ -61,12 +62,12 @@ from lakebase_operator.resources.site import Role
 class Applier:
     """Applies steps for one lakebase."""
 
-    def __init__(self, parts: Parts, written: Callable[[Object], None]) -> None:
+    def __init__(self, parts: Parts, nodes: Nodes, written: Callable[[Object], None]) -> None:
         """written: is called with the LakebaseCluster after each write of its status."""
         self._parts = parts
         self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
         self._writer = parts.writer
-        self._members = MemberApplier(parts)
+        self._members = MemberApplier(parts, nodes)
         self._written = written
         # The steps of all members run concurrently, and each one corrects the owner references of the whole lakebase.
         self._owning = asyncio.Lock()

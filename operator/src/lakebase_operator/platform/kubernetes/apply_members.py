@@ -11,6 +11,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import EnsureMember, RemoveMember
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.api import ApiFailed
+from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pod_status import is_abandoned_door, made_for, node_of, process_of
@@ -27,8 +28,9 @@ from lakebase_operator.resources.site import Role
 class MemberApplier:
     """Starts, stops and removes the members of one lakebase."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: Parts, nodes: Nodes) -> None:
         self._parts = parts
+        self._nodes = nodes
         self._api, self._objects, self._owner = parts.writer.api, parts.writer.objects, parts.writer.owner
         self._writer = parts.writer
         # The node of each abandoned page server. The next pod avoids it: Kubernetes may not know yet that the node is dead.
@@ -115,7 +117,7 @@ class MemberApplier:
             # By force if the process has provably ended: the node's cleanup takes seconds, and the new pod needs the name.
             await self._writer.delete_pod(ended, force=not last.running)
         quick_ends, avoided = last.quick_ends if last is not None else 0, self._abandoned_nodes.get(name, "")
-        document = pod(manifest, self._owner, used, quick_ends, avoided)
+        document = pod(manifest, self._owner, used, quick_ends, (avoided, self._nodes.zone_of(avoided)))
         # If the old pod still exists, nothing is created, and the next plan repeats the step.
         if await self._writer.create(document):
             self._abandoned_nodes.pop(name, None)

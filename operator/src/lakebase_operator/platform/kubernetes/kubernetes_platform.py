@@ -58,7 +58,7 @@ class KubernetesPlatform:
         writer, of_host = ObjectWriter(api, objects, owner_of(found)), host.parts if host is not None else None
         self.parts = Parts(writer, settings, self._previous.templates, of_host)
         self.observer = Observer(self.parts, nodes)
-        self._applier = Applier(self.parts, self.seen)
+        self._applier = Applier(self.parts, nodes, self.seen)
 
     def seen(self, found: Object) -> None:
         """Stores the LakebaseCluster or the Branch, unless a newer version is already known, and tells its family."""

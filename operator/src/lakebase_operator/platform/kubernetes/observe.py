@@ -103,6 +103,7 @@ class Observer:
         return replace(
             polled,
             members=members,
+            room=self._nodes.room(cluster.spec.overlay),
             certificates=self._parts.authority.seen(members, self._parts.branch),
             jobs=self._parts.jobs.seen(),
             password_versions=self._parts.role_secrets.versions(cluster.spec),
@@ -160,6 +161,7 @@ class Observer:
             leaving=process is not None and process.leaving,
             cordoned=pod is not None and node_of(pod) in self._nodes.cordoned,
             machine=node_of(pod) if pod is not None else "",
+            zone=self._nodes.zone_of(node_of(pod)) if pod is not None else "",
             instance=process.instance if process is not None else "",
             running_ms=process.running_ms if process is not None else 0,
             ended_ms=process.ended_ms if process is not None else 0,

@@ -30,6 +30,8 @@ class Settings:
     """An in-memory volume for private keys while they are in use."""
     namespaces: tuple[str, ...]
     """The namespaces to watch; empty for all."""
+    reads_nodes: bool
+    """Whether the operator may list nodes."""
     identity: str
     """This replica's name in the leader election."""
     namespace: str
@@ -66,6 +68,7 @@ def read_settings(namespace: str) -> Settings:
         lakebase=lakebase,
         directory=Path(os.environ.get("LAKEBASE_OPERATOR_DIR", "/run/lakebase")),
         namespaces=tuple(name for name in os.environ.get("LAKEBASE_NAMESPACES", "").split(",") if name),
+        reads_nodes=not os.environ.get("LAKEBASE_NAMESPACES") or os.environ.get("LAKEBASE_READS_NODES") == "true",
         identity=os.environ.get("POD_NAME") or os.uname().nodename,
         namespace=os.environ.get("POD_NAMESPACE") or namespace,
         cluster_domain=os.environ.get("LAKEBASE_CLUSTER_DOMAIN") or "cluster.local",

@@ -11,6 +11,7 @@ from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import format_size, parse_quantity, shortest
+from lakebase_operator.api.survival import Apart, Survives
 from lakebase_operator.resources.compute import NO_HAND_OVER
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
@@ -24,6 +25,8 @@ USER = 10001
 
 NODES: Mapping[str, str] = {"kubernetes.io/os": "linux", "kubernetes.io/arch": "amd64"}
 """Labels of the nodes that the images are for."""
+ZONE = "topology.kubernetes.io/zone"
+_HOSTNAME = "kubernetes.io/hostname"
 
 OPERATOR_IMAGE = "lakebase/operator:dev"
 """The Helm chart's default."""
@@ -148,8 +151,10 @@ def _door_template(image: str, declared: Resources, overlay: Mapping[str, object
     return Template(used, declared, _DOOR_VOLUME, without_io_uring, overlay, {}, keeps_image=not image)
 
 
-def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avoided: str = "") -> Object:
-    """Returns the pod of a member. avoided: a node that may be gone.
+def pod(
+    manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avoided: tuple[str, str] = ("", "")
+) -> Object:
+    """Returns the pod of a member. avoided: a node that may be gone, and its zone.
 
     The kubelet never restarts a compute: the plan decides whether it starts again, and in which role. The kubelet does restart
     all other members, also while the operator is down.
@@ -196,7 +201,7 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
         **pod_basics(of.defaults),
         "restartPolicy": "Never" if role is Role.COMPUTE else "Always",
         "terminationGracePeriodSeconds": STOP_SECONDS[role],
-        **(_avoid_node(avoided) if avoided else _spread(owner, role, must=manifest.is_apart)),
+        **(_avoid_node(*avoided) if avoided[0] else _spread(owner, role, manifest.apart)),
         "tolerations": _tolerations(role),
         "containers": [container],
         "volumes": [
@@ -212,7 +217,7 @@ def pod(manifest: Manifest, owner: Owner, of: Template, quick_ends: int = 0, avo
     if of.backup is not None and manifest.reads_backup:
         # After a lost status this is asked for again, when the layers were copied and the Secrets deleted long ago.
         document = with_backup_storage(document, of.backup, is_optional=True)
-    return overlaid(document, of.overlay)
+    return _with_unique_spread(overlaid(document, of.overlay))
 
 
 def certificate(name: str) -> str:
@@ -372,38 +377,55 @@ def _probe(period: int, failures: int, path: str = "/healthz") -> Object:
     }
 
 
-def _spread(owner: Owner, role: Role, *, must: bool) -> Object:
-    """Returns the rules that spread the members of a role over nodes and zones. must: the pod waits for a node of its own.
+def _spread(owner: Owner, role: Role, apart: Apart | None) -> Object:
+    """Returns the rules that spread the members of a role over nodes and zones. apart: a limit that the pod waits for.
 
     Anti-affinity counts a member that is about to go, so it alone would place the successor beside another member as readily
     as on the old node. Required anti-affinity would also keep other members off this pod's node: a safekeeper whose pod was
     deleted for a moment could not return to the node that has its disk.
     """
     selector = {"matchLabels": {**owner.labels, naming.LABEL_ROLE: role.value}}
-    places = (("kubernetes.io/hostname", 100), ("topology.kubernetes.io/zone", 50))
+    places = ((_HOSTNAME, 100), (ZONE, 50))
     others: Object = {
         "preferredDuringSchedulingIgnoredDuringExecution": [
             {"weight": weight, "podAffinityTerm": {"topologyKey": key, "labelSelector": selector}}
             for key, weight in places
         ]
     }
-    spread: Object = {"topologyKey": "kubernetes.io/hostname", "labelSelector": selector, "maxSkew": 1}
-    # With fewer nodes than `minDomains`, the scheduler takes the global minimum as 0, so no node may have more than one pod.
-    rule: Object = (
-        {"whenUnsatisfiable": "DoNotSchedule", "minDomains": _NODES_MAX}
-        if must
-        else {"whenUnsatisfiable": "ScheduleAnyway"}
-    )
-    return {"affinity": {"podAntiAffinity": others}, "topologySpreadConstraints": [spread | rule]}
+    spread: Object = {"topologyKey": _HOSTNAME, "labelSelector": selector, "maxSkew": 1}
+    rules = [spread | {"whenUnsatisfiable": "ScheduleAnyway"}]
+    if apart is not None:
+        # With fewer places than `minDomains`, the scheduler takes the global minimum as 0, so `maxSkew` limits each place.
+        limit = spread | {"maxSkew": apart.most, "whenUnsatisfiable": "DoNotSchedule", "minDomains": _NODES_MAX}
+        if apart.among:
+            named = {"key": naming.LABEL_MEMBER, "operator": "In", "values": list(apart.among)}
+            limit["labelSelector"] = {**selector, "matchExpressions": [named]}
+        rules = [*rules, limit | {"topologyKey": ZONE}] if apart.across is Survives.ZONE else [limit]
+    return {"affinity": {"podAntiAffinity": others}, "topologySpreadConstraints": rules}
 
 
-def _avoid_node(node: str) -> Object:
-    """Returns an affinity for any other node, to be used instead of the spreading rules.
+def _with_unique_spread(document: Object) -> Object:
+    """Returns the pod without the operator's limit if the overlay has one for the same label: Kubernetes refuses two."""
+    spec = cast("Object", document["spec"])
+    listed = spec.get("topologySpreadConstraints")
+    rules = cast("list[object]", listed) if isinstance(listed, list) else []
+    hard = [cast("Object", it) for it in rules if isinstance(it, dict)]
+    hard = [it for it in hard if it.get("whenUnsatisfiable") == "DoNotSchedule"]
+    keys = [it.get("topologyKey") for it in hard]
+    if not hard or hard[0].get("minDomains") != _NODES_MAX or keys[0] not in keys[1:]:
+        return document
+    return {**document, "spec": {**spec, "topologySpreadConstraints": [it for it in rules if it is not hard[0]]}}
+
+
+def _avoid_node(node: str, zone: str) -> Object:
+    """Returns an affinity for any other node, best in another zone, to be used instead of the spreading rules.
 
     For most of a minute Kubernetes considers a powered-off node healthy, and spreading would prefer it as the emptiest.
     """
     others = {"matchFields": [{"key": "metadata.name", "operator": "NotIn", "values": [node]}]}
-    preferred = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": others}]}
+    elsewhere = {"matchExpressions": [{"key": ZONE, "operator": "NotIn", "values": [zone]}]}
+    terms = [{"weight": 100, "preference": it} for it in ([others, elsewhere] if zone else [others])]
+    preferred = {"preferredDuringSchedulingIgnoredDuringExecution": terms}
     return {"affinity": {"nodeAffinity": preferred}}
 
 
