@@ -26,9 +26,10 @@ Client = Callable[[str], str]
 
 SWITCHOVERS = 20
 # pgbench reports only when its time is up, so it runs in turns. The rate leaves processor time to the nodes.
+# Each client has a thread. pgbench prepares statements synchronously, so a paused client would hold up another's transaction.
 _TPCB = """
 cd /tmp && rm -f stop log pgbench_log.*
-{ until [ -e stop ]; do pgbench -n -M prepared -c 4 -R 20 -T 8 --log || echo "error $?"; done; echo ended; } > log 2>&1 &
+{ until [ -e stop ]; do pgbench -n -M prepared -c 4 -j 4 -R 20 -T 8 --log || echo "error $?"; done; echo ended; } > log 2>&1 &
 """
 _LONGEST_MS = "awk '$3 - $7 > most { most = $3 - $7 } END { print int(most / 1000) }' /tmp/pgbench_log.*"
 
