@@ -134,7 +134,9 @@ def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
         first.command("backup", *(["--prove"] if IS_SOAK else []), timeout_seconds=600)
 
     with LocalLakebase(up=False, shards=1) as second:
-        second.change(databases=databases, bootstrap={"restore": {"from": f"file://{tmp_path}"}})
+        # A manifest that forgets pg_cron must not keep the jobs for the day when it is added.
+        second.change(databases=databases if IS_SOAK else app_with(indexed.extension, "pgaudit"))
+        second.change(bootstrap={"restore": {"from": f"file://{tmp_path}"}})
         second.up()
         assert nearest(second, indexed) == expected
         assert_no_job_ran(second)

@@ -102,3 +102,10 @@ def test_a_branch_of_a_lakebase_that_declares_pg_cron_starts_sealed() -> None:
 
     until(world, lambda: bool(computes()))
     assert all(map(world.members.is_sealed, computes()))
+
+
+def test_pgaudit_stays_loaded_while_it_is_declared_absent() -> None:
+    """Branches still have its event triggers, which fail without the library."""
+    databases = [{"name": "shop", "owner": "app", "extensions": [{"name": "pgaudit", "ensure": "absent"}]}]
+
+    assert preload_settings(cluster(databases=databases).spec, SimulatedSite()) == {LIBRARIES: "pgaudit"}

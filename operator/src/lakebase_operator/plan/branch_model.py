@@ -225,3 +225,5 @@ class FirstStart:
     """The primary whose passwords the roles get; empty for a branch, or if there is no primary."""
     without_password: tuple[str, ...] = ()
     """The roles that lose their passwords, so that the Secrets of a lakebase do not open its branches."""
+    is_from_backup: bool = False
+    """Its manifest was written anew, and may not load pg_cron although the original did."""

@@ -285,9 +285,8 @@ def _was_prepared(connect: Callable[[str], Connection], database: str, start: Fi
 def _prepare(connect: Callable[[str], Connection], connection: Connection, start: FirstStart) -> None:
     first_start.stop_subscriptions(connection, start)
     first_start.withdraw_logins(connection, start)
-    jobs = first_start.database_of_jobs(connection) if start.kind is StartKind.BRANCH else None
-    if jobs is not None:
-        with connect(jobs) as of_jobs:
+    for database in first_start.databases_of_jobs(connection, start):
+        with connect(database) as of_jobs:
             first_start.stop_jobs(of_jobs)
     first_start.mark_prepared(connection, start)
 

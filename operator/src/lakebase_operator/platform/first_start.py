@@ -48,18 +48,24 @@ def stop_subscriptions(connection: Connection, start: FirstStart) -> None:
         connection.execute("UPDATE pg_subscription SET subenabled = false WHERE subenabled")
 
 
-def database_of_jobs(connection: Connection) -> str | None:
-    """The database in which pg_cron keeps its jobs; None if pg_cron is not loaded, or that database does not exist."""
-    query = (
-        "SELECT datname FROM pg_database WHERE datname = current_setting('cron.database_name', true) AND datallowconn"
-    )
-    row = connection.execute(query).fetchone()
-    return None if row is None else str(row[0])
+def databases_of_jobs(connection: Connection, start: FirstStart) -> list[str]:
+    """The databases in which pg_cron may keep jobs that must not run here."""
+    if start.kind is not StartKind.BRANCH:
+        return []
+    # A limit of -2 marks a database whose DROP was interrupted.
+    query = """
+        SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2
+        AND (datname = current_setting('cron.database_name', true) OR %s AND NOT datistemplate)
+    """
+    return [str(name) for (name,) in connection.execute(query, [start.is_from_backup])]
 
 
 def stop_jobs(connection: Connection) -> None:
-    """Makes the jobs of pg_cron inactive. connection: to `database_of_jobs`."""
+    """Makes the jobs of pg_cron inactive. connection: to one of `databases_of_jobs`."""
     if connection.execute("SELECT 1 FROM pg_extension WHERE extname = 'pg_cron'").fetchone() is not None:
+        if connection.execute("SELECT 1 FROM pg_settings WHERE name = 'cron.database_name'").fetchone() is None:
+            # The table's trigger fails while pg_cron is not loaded.
+            connection.execute("SET session_replication_role = replica")
         connection.execute("UPDATE cron.job SET active = false WHERE active")
 
 

@@ -22,6 +22,8 @@ def preload_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
         return {}
     listed = {entry.strip().strip('"').rpartition("/")[2].removesuffix(".so") for entry in own.split(",")}
     declared = {name for database in spec.databases for name in libraries_of(database)}
+    # Branches keep an extension that their lakebase drops, and an unloaded pgaudit makes all DDL fail.
+    declared |= {it.name for database in spec.databases for it in database.extensions if it.name == "pgaudit"}
     added = [name for name in _PRELOADED if name in declared - listed and site.has_library(name)]
     if not added:
         return {}

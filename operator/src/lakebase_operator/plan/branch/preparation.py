@@ -21,7 +21,8 @@ def first_start(draft: Draft) -> FirstStart | None:
         return None
     if draft.kind is not Kind.SUCCESSOR or lender.restore is None:
         roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
-        return FirstStart(StartKind.BRANCH, identity.branch, without_password=roles)
+        is_from_backup = draft.spec.bootstrap.restore is not None
+        return FirstStart(StartKind.BRANCH, identity.branch, without_password=roles, is_from_backup=is_from_backup)
     last = draft.whole.computes.get(lender.primary)
     primary = lender.primary if last is not None and is_primary(last.now, lender.term) else ""
     kind = StartKind.RESTORE if lender.restore.kind is RestoreKind.RESTORE else StartKind.UNDO
