@@ -3,14 +3,14 @@
 //! Reading every image from the layers would apply all records of the key each time. A page that is changed all the time has a
 //! hundred thousand in one layer. Read next: `compaction.rs`.
 
-use layers::{Entry, Key, KeyRange, MergeTask, ValueKind};
+use layers::{Entry, Key, MergeTask, ValueKind};
 use pgtypes::Lsn;
-use shard::{Poisoned, StripeSize};
+use shard::Poisoned;
 
 use crate::{
     compaction::{CompactionError, note_poisoned},
     layer_files::LayerFault,
-    layer_reader::{Image, LayerReader, StripeLength},
+    layer_reader::{Image, LayerReader},
 };
 
 /// Replaces some records of a merge by images. Gets the entries in the order of the merge.
@@ -26,7 +26,6 @@ pub struct ImagesBetween<'a> {
     /// Whether the last image failed. No further one is tried before a value that starts the page: each attempt would apply all
     /// values since the last one.
     is_in_vain: bool,
-    lengths: Lengths,
     /// The first poisoned pages that were found.
     pub poisoned: Vec<Poisoned>,
 }
@@ -35,7 +34,7 @@ impl<'a> ImagesBetween<'a> {
     /// For the merge `task`, whose layers `source` can read.
     pub fn new(source: &'a LayerReader, task: &'a MergeTask) -> ImagesBetween<'a> {
         let (due, chain, poisoned) = (Vec::new(), Vec::new(), Vec::new());
-        ImagesBetween { source, task, key: None, due, chain, is_in_vain: false, lengths: Lengths::default(), poisoned }
+        ImagesBetween { source, task, key: None, due, chain, is_in_vain: false, poisoned }
     }
 
     /// Returns the next entry of the merge: unchanged, or with the image of its page as of its position. A page that needs a lost
@@ -67,8 +66,7 @@ impl<'a> ImagesBetween<'a> {
         if self.is_in_vain {
             return Ok(entry);
         }
-        let length = |stripe| self.lengths.at(self.source, self.task, stripe, entry.lsn);
-        let image = unless_lost(self.source.image_of(entry.key, entry.lsn, &self.chain, length))?;
+        let image = unless_lost(self.source.image_of(entry.key, entry.lsn, &self.chain))?;
         self.chain.clear();
         let Some(image) = image else {
             self.is_in_vain = true;
@@ -82,45 +80,6 @@ impl<'a> ImagesBetween<'a> {
             self.chain.push(entry.clone());
         }
         Ok(entry)
-    }
-}
-
-/// The changes of one stripe's length in the layers of a merge, oldest first.
-///
-/// Each image needs the length at its own position. A read from the layers would decode all these changes and unpack a block for
-/// each image.
-#[derive(Default)]
-struct Lengths {
-    stripe: Option<Key>,
-    /// `None` stands for a value that is no length.
-    changes: Vec<(Lsn, Option<StripeSize>)>,
-}
-
-impl Lengths {
-    fn at(
-        &mut self,
-        source: &LayerReader,
-        task: &MergeTask,
-        stripe: Key,
-        lsn: Lsn,
-    ) -> Result<StripeLength, CompactionError> {
-        if !task.keys.contains(stripe) || task.layers.iter().any(|layer| !layer.keys.contains(stripe)) {
-            return source.stripe(stripe, lsn);
-        }
-        if self.stripe != Some(stripe) {
-            let keys = KeyRange { begin: stripe, end: stripe.next() };
-            let change = |entry: Entry| {
-                (entry.lsn, StripeSize::from_bytes(&entry.value).ok().filter(|_| entry.kind == ValueKind::Image))
-            };
-            let entries = task.layers.iter().flat_map(|layer| source.entries(*layer, keys));
-            self.changes = entries.map(|entry| entry.map(change)).collect::<Result<_, _>>()?;
-            self.stripe = Some(stripe);
-        }
-        match self.changes[..self.changes.partition_point(|(at, _)| *at <= lsn)].last() {
-            Some((_, Some(size))) => Ok(Ok(Some(*size))),
-            Some((at, None)) => source.stripe(stripe, *at),
-            None => source.stripe(stripe, task.lsns.after),
-        }
     }
 }
 

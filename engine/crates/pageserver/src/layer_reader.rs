@@ -31,9 +31,6 @@ use crate::{
 /// are requested in ever longer runs. Each layer that is read has one run in memory.
 const RUN_BYTES_MAX: u64 = 2 << 20;
 
-/// The length of a stripe: `None` if it does not exist, or the reason why its value is poisoned.
-pub type StripeLength = Result<Option<StripeSize>, String>;
-
 /// The value of a key as it is written into a new layer.
 pub enum Image {
     /// The page, or another value.
@@ -331,20 +328,14 @@ impl LayerReader {
     /// The value of `key` at `lsn`. For a block the relation's length decides: a block behind the end of its fork is absent,
     /// whatever an earlier relation left there.
     pub fn image(&self, key: Key, lsn: Lsn) -> Result<Image, CompactionError> {
-        self.image_of(key, lsn, &[], |stripe| self.stripe(stripe, lsn))
+        self.image_of(key, lsn, &[])
     }
 
     /// Like [`LayerReader::image`], for a caller that already has the values of `key`. `chain` has them from one that starts the
-    /// page up to `lsn`, oldest first, or is empty. `length` returns the value of a stripe's key at `lsn`.
-    pub fn image_of(
-        &self,
-        key: Key,
-        lsn: Lsn,
-        chain: &[Entry],
-        length: impl FnOnce(Key) -> Result<StripeLength, CompactionError>,
-    ) -> Result<Image, CompactionError> {
+    /// page up to `lsn`, oldest first, or is empty.
+    pub fn image_of(&self, key: Key, lsn: Lsn, chain: &[Entry]) -> Result<Image, CompactionError> {
         let floor = match (key.kind(), stripe_size_key_of(self.striping, key)) {
-            (Ok(KeyKind::Block { block, .. }), Some((stripe, _))) => match length(stripe)? {
+            (Ok(KeyKind::Block { block, .. }), Some((stripe, _))) => match self.stripe(stripe, lsn)? {
                 Ok(Some(size)) if size.has_block(self.striping, block) => size.floor,
                 Ok(_) => return Ok(Image::Absent),
                 Err(cause) => return Ok(Image::Poisoned(cause)),
@@ -366,8 +357,7 @@ impl LayerReader {
         })
     }
 
-    /// The length of the stripe with this key at `lsn`.
-    pub fn stripe(&self, key: Key, lsn: Lsn) -> Result<StripeLength, CompactionError> {
+    fn stripe(&self, key: Key, lsn: Lsn) -> Result<Result<Option<StripeSize>, String>, CompactionError> {
         if let Some((last, at, size)) = &*self.stripe.borrow()
             && (*last, *at) == (key, lsn)
         {
