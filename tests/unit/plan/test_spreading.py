@@ -327,7 +327,7 @@ def test_the_demand_is_checked_and_stored_only_if_set() -> None:
 @pytest.mark.parametrize("mix", [FAILOVERS, SLEEP, BRANCHES], ids=["failovers", "sleep", "branches"])
 def test_moves_break_no_rule_and_end_spread_whatever_else_happens(mix: Mix) -> None:
     """The walks of the model check, with the first acts falling into the moves."""
-    for seed in range(20 if IS_SOAK else 2):
+    for seed in range(40 if IS_SOAK else 2):
         world = born_on("a1", **mix.spec)
         world.members.nodes.add("a2", "b1", "b2", "c1", "c2")
         world.rounds(Random(seed).randrange(1, 12))
