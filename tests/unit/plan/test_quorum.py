@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -109,3 +110,27 @@ def test_of_two_configurations_with_one_number_the_granted_one_counts() -> None:
     lied_to = replace(observed, safekeepers={**observed.safekeepers, "demo-sk-0": replace(heard, report=said)})
 
     assert observe_log(lied_to, status_of(world).identity, granted).configuration == granted
+
+
+@pytest.mark.parametrize(("finished", "is_trusted"), [((0,), False), ((0, 1), True)])
+def test_the_end_of_a_joint_configuration_is_trusted_from_a_majority_of_its_new_set(
+    finished: tuple[int, ...], *, is_trusted: bool
+) -> None:
+    """Regression: with a status from the middle of a move and one log lost, a failover waited for ever for the old set."""
+    world = ready()
+    observed, granted = look(world), status_of(world).membership
+    assert granted is not None
+    joint = Configuration(generation=2, members=(*granted.members[1:], *members(9)), new_members=granted.members)
+    final = Configuration(generation=3, members=granted.members)
+    polled = {}
+    for number, (name, heard) in enumerate(sorted(observed.safekeepers.items())):
+        assert heard.report is not None
+        logs = tuple(replace(log, configuration=final if number in finished else joint) for log in heard.report.logs)
+        polled[name] = replace(heard, report=replace(heard.report, logs=logs))
+    # The member that leaves still exists, so it does not count as agreeing.
+    leaving = replace(observed.members["demo-sk-0"], labels={"member": "9"})
+    observed = replace(observed, safekeepers=polled, members={**observed.members, "demo-sk-8": leaving})
+
+    log = observe_log(observed, status_of(world).identity, joint)
+
+    assert log.configuration == (final if is_trusted else joint)

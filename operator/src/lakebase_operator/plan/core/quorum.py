@@ -115,6 +115,8 @@ def _is_trusted(log: LogReport, observed: Observed, answers: Sequence[Acceptor],
 
     A newer one needs a majority of `known`, in which removed members count as agreeing. A malicious writer may have given it to a
     single safekeeper, and adopting it would delete the disks of the members that it leaves out.
+
+    After a joint `known`, a majority of one of its sets is enough: a member that leaves is never told the next configuration.
     """
     generation = log.configuration.generation
     if known is None or generation <= known.generation:
@@ -123,7 +125,8 @@ def _is_trusted(log: LogReport, observed: Observed, answers: Sequence[Acceptor],
     present = {member.labels.get("member") for member in observed.members.values() if member.role is Role.SAFEKEEPER}
     present |= {str(grant.member) for grant in observed.host.status.safekeepers} if observed.host is not None else set()
     gone = {member.disk for member in all_members(known) if str(member.member) not in present}
-    return is_majority(known, have | gone)
+    sets = (known.but(members=members, new_members=None) for members in (known.members, known.new_members or ()))
+    return is_majority(known, have | gone) or any(is_majority(one_set, have) for one_set in sets)
 
 
 def all_members(configuration: Configuration | None) -> tuple[ConfigurationMember, ...]:
