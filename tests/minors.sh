@@ -1,13 +1,16 @@
 #!/usr/bin/env bash
 # Redo, metadata and shard state against servers of earlier minor releases and their recoveries, whose WAL differs. Run from the top with build/env.sh sourced.
 #
-# A mirror keeps earlier releases in its pool for as long as it likes: one that has none is skipped by name.
+# A mirror keeps earlier releases in its pool for as long as it likes: one that has none is skipped by name. Any other failure fails.
 set -euo pipefail
 for version in "${@:?usage: tests/minors.sh VERSION...}"; do
-  if ! bin=$(scripts/postgresql-minor "$version"); then
-    echo "minors: $version skipped: the mirror does not have its packages any more"
-    continue
-  fi
+  status=0
+  bin=$(scripts/postgresql-minor "$version") || status=$?
+  case $status in
+    0) ;;
+    66) echo "minors: $version skipped: the mirror does not have its packages any more"; continue ;;
+    *) echo "minors: $version could not be installed, for the reason above" >&2; exit "$status" ;;
+  esac
   echo "minors: $version"
   (
     cd engine
