@@ -17,7 +17,7 @@ use consensus::message::TimelineEntry;
 use pgformat::{HistoryFile, history_file_name, newest_ancestors};
 use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId};
 use vfs_abi::Written;
-use wal::{RecordInfo, Scanner, Unsupported, WalError, WalErrorKind};
+use wal::{Scanner, ShapeScanner, Unsupported, WalError, WalErrorKind};
 
 /// Bytes that are read at once. After each such step the new WAL is sent to the safekeepers.
 const STEP_BYTES: u64 = 1 << 20;
@@ -69,7 +69,7 @@ pub struct Unavailable {
 pub struct Framer {
     pgdata: PathBuf,
     start: Lsn,
-    scanner: Scanner,
+    scanner: ShapeScanner,
     record_end: Lsn,
     sendable: Lsn,
     timeline: Option<PgTimeline>,
@@ -90,7 +90,7 @@ impl Framer {
         Self {
             pgdata: pgdata.to_owned(),
             start: start.record_end,
-            scanner: Scanner::resume(start, segment_bytes).with_system_id(system_id),
+            scanner: ShapeScanner::new(Scanner::resume(start, segment_bytes).with_system_id(system_id)),
             record_end: start.record_end,
             sendable: start.record_end,
             timeline: None,
@@ -117,7 +117,7 @@ impl Framer {
 
     /// Whether `written` has WAL behind the bytes that the scanner has consumed and will not read again.
     pub fn has_new_wal(&self, written: Written) -> bool {
-        written.written_lsn > self.scanner.position().0
+        written.written_lsn > self.scanner.scanner().position().0
     }
 
     /// Reads the next bytes of the written WAL. Repeat this until the step is `done`.
@@ -125,7 +125,7 @@ impl Framer {
     /// # Errors
     /// See [`FramerError`]. The framer cannot be used any more.
     pub fn step(&mut self, written: Written) -> Result<Step, FramerError> {
-        let cursor = self.scanner.position();
+        let cursor = self.scanner.scanner().position();
         if !self.has_new_wal(written) {
             // The written WAL was read already, or lies before X and came from the safekeepers through the WAL receiver.
             return Ok(Step { sendable: self.sendable, record_end: self.record_end, done: true });
@@ -136,28 +136,23 @@ impl Framer {
             let message = format!("it follows timeline {}, although no promotion was asked for", previous.0);
             return Err(FramerError::Timeline { timeline, message });
         }
-        let segment_bytes = self.scanner.segment_bytes();
+        let segment_bytes = self.scanner.scanner().segment_bytes();
         let segment_left = segment_bytes - cursor.offset_in(segment_bytes);
         let end = Lsn(written.written_lsn.min(cursor.0 + segment_left.min(STEP_BYTES)));
         let final_end = Lsn(written.final_lsn).clamp(cursor, end);
         self.read_into_window(timeline, cursor, end)?;
 
-        let mut unsupported = None;
-        let mut note = |record: &RecordInfo| {
-            if let Some(reason) = record.unsupported() {
-                unsupported.get_or_insert((record.start, reason));
-            }
-        };
-        self.scanner.feed(self.window.slice(cursor, final_end), &mut note)?;
+        self.scanner.feed(self.window.slice(cursor, final_end))?;
         let mut ahead = self.scanner;
-        let refused = ahead.feed(self.window.slice(final_end, end), &mut note).err();
-        if let Some((lsn, reason)) = unsupported {
+        let refused = ahead.feed(self.window.slice(final_end, end)).err();
+        if let Some((lsn, reason)) = ahead.refused() {
             return Err(FramerError::Unsupported { lsn, reason });
         }
         if let Some(error) = refused.filter(|error| !may_be_unfinished(error.kind)) {
             return Err(error.into());
         }
-        self.record_end = self.record_end.max(ahead.summary().record_end);
+        self.scanner.trust(&ahead);
+        self.record_end = self.record_end.max(ahead.scanner().summary().record_end);
         self.sendable = self.sendable.max(final_end).max(self.record_end);
         // The step is also the last if no final bytes were left: the rest is the unfinished last page, which was just read.
         let done = end.0 >= written.written_lsn || final_end == cursor;
@@ -165,7 +160,7 @@ impl Framer {
     }
 
     fn read_into_window(&mut self, timeline: PgTimeline, begin: Lsn, end: Lsn) -> Result<(), FramerError> {
-        let segment_bytes = self.scanner.segment_bytes();
+        let segment_bytes = self.scanner.scanner().segment_bytes();
         let number = begin.0 / segment_bytes;
         if self.open.as_ref().is_none_or(|segment| segment.number != number) {
             let path = segment_path(&self.pgdata, timeline, begin, segment_bytes);
@@ -196,7 +191,7 @@ impl Framer {
     }
 
     fn read_again(&mut self, begin: Lsn, end: Lsn) -> Result<(), Unavailable> {
-        let segment_bytes = self.scanner.segment_bytes();
+        let segment_bytes = self.scanner.scanner().segment_bytes();
         self.scratch.resize(end.bytes_since(begin) as usize, 0);
         let mut at = begin;
         while at < end {
@@ -476,6 +471,26 @@ mod tests {
         server.write(end);
         let error = framer.step(server.written).expect_err("refused").to_string();
         assert!(error.contains("custom resource manager 200"), "{error}");
+    }
+
+    #[test]
+    fn record_of_an_unknown_shape_is_not_sent() {
+        let mut server = Server::new("shape");
+        let mut framer = server.framer();
+        // These are read again with the next write. The second one begins in a page that is final by then.
+        let mut accepted = Lsn(SEGMENT);
+        for bytes in [500, 9000, 100] {
+            accepted = server.append(rmgr::XLOG, bytes);
+            server.write(accepted);
+            steps(&mut framer, server.written).expect("valid");
+        }
+        // `xl_heap_insert` with a flag that PostgreSQL 17 does not define.
+        let spec = RecordSpec { rmgr: rmgr::HEAP, info: 0, xid: 3, payload: &main_data(&[1, 0, 0x40]) };
+        let end = server.writer.append(spec).1;
+        server.write(end);
+        let error = framer.step(server.written).expect_err("refused").to_string();
+        assert!(error.contains("unknown flags 0x40"), "{error}");
+        assert_eq!(accepted, framer.sendable());
     }
 
     #[test]

@@ -51,20 +51,6 @@ use touch::Site;
 pub use touch::{BlockTag, Reason, Touch, blocks_of};
 use wal::{BlockRef, Record, restore_image, rmgr};
 
-/// Numbers of the resource managers whose records refer to blocks, except `XLOG` (`access/rmgrlist.h`).
-pub(crate) mod rmgr_id {
-    pub const HEAP2: u8 = 9;
-    pub const HEAP: u8 = 10;
-    pub const BTREE: u8 = 11;
-    pub const HASH: u8 = 12;
-    pub const GIN: u8 = 13;
-    pub const GIST: u8 = 14;
-    pub const SEQUENCE: u8 = 15;
-    pub const SPGIST: u8 = 16;
-    pub const BRIN: u8 = 17;
-    pub const GENERIC: u8 = 20;
-}
-
 /// Kinds of records of resource manager XLOG that refer to blocks.
 mod xlog_kind {
     pub const FPI_FOR_HINT: u8 = 0xA0;
@@ -141,8 +127,8 @@ fn apply_registered(
             page.set_lsn(end);
         }
         match record.info.rmgr {
-            rmgr_id::HASH if hash::changes_image(record, block.id) => drop(hash::apply(record, site, page)?),
-            rmgr_id::GIST if gist::changes_image(record, block.id) => drop(gist::apply(record, site, page)?),
+            rmgr::HASH if hash::changes_image(record, block.id) => drop(hash::apply(record, site, page)?),
+            rmgr::GIST if gist::changes_image(record, block.id) => drop(gist::apply(record, site, page)?),
             _ => {}
         }
         return Ok(Applied::Changed);
@@ -157,16 +143,16 @@ fn apply_registered(
     let outcome = match record.info.rmgr {
         rmgr::XLOG if kind == xlog_kind::FPI_FOR_HINT => Outcome::Unchanged,
         rmgr::XLOG if kind == xlog_kind::FPI => return Err(RedoError::Record("it has no image")),
-        rmgr_id::HEAP => heap::apply(record, site, page)?,
-        rmgr_id::HEAP2 => heap2::apply(record, site, page, context)?,
-        rmgr_id::BTREE => btree::apply(record, site, page)?,
-        rmgr_id::HASH => hash::apply(record, site, page)?,
-        rmgr_id::GIN => gin::apply(record, site, page)?,
-        rmgr_id::GIST => gist::apply(record, site, page)?,
-        rmgr_id::SEQUENCE => sequence::apply(record, site, page)?,
-        rmgr_id::SPGIST => spgist::apply(record, site, page)?,
-        rmgr_id::BRIN => brin::apply(record, site, page)?,
-        rmgr_id::GENERIC => generic::apply(site, page)?,
+        rmgr::HEAP => heap::apply(record, site, page)?,
+        rmgr::HEAP2 => heap2::apply(record, site, page, context)?,
+        rmgr::BTREE => btree::apply(record, site, page)?,
+        rmgr::HASH => hash::apply(record, site, page)?,
+        rmgr::GIN => gin::apply(record, site, page)?,
+        rmgr::GIST => gist::apply(record, site, page)?,
+        rmgr::SEQUENCE => sequence::apply(record, site, page)?,
+        rmgr::SPGIST => spgist::apply(record, site, page)?,
+        rmgr::BRIN => brin::apply(record, site, page)?,
+        rmgr::GENERIC => generic::apply(site, page)?,
         rmgr => return Err(RedoError::Unsupported { rmgr, info: kind }),
     };
     Ok(match outcome {

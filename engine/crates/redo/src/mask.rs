@@ -4,14 +4,13 @@
 //! methods; each function names the one that it follows.
 
 use pgtypes::Lsn;
-use wal::Fork;
+use wal::{Fork, rmgr};
 
 use crate::{
     RedoError, brin,
     btree::{self, Opaque},
     gin, gist, hash,
     page::{HEADER_BYTES, ItemId, ItemState, PAGE_BYTES, Page, align8, page_flags},
-    rmgr_id,
     tuple::{SPECULATIVE, infomask},
 };
 
@@ -32,14 +31,14 @@ pub fn mask(rmgr: u8, fork: Fork, block: u32, page: &mut Page) -> Result<(), Red
         return Ok(());
     }
     match rmgr {
-        rmgr_id::HEAP | rmgr_id::HEAP2 => heap(page, block),
-        rmgr_id::BTREE => btree(page),
-        rmgr_id::HASH => hash(page),
-        rmgr_id::GIN => gin(page),
-        rmgr_id::GIST => gist(page),
-        rmgr_id::SPGIST => spgist(page),
-        rmgr_id::BRIN => brin(page),
-        rmgr_id::SEQUENCE | rmgr_id::GENERIC => sequence_or_generic(page),
+        rmgr::HEAP | rmgr::HEAP2 => heap(page, block),
+        rmgr::BTREE => btree(page),
+        rmgr::HASH => hash(page),
+        rmgr::GIN => gin(page),
+        rmgr::GIST => gist(page),
+        rmgr::SPGIST => spgist(page),
+        rmgr::BRIN => brin(page),
+        rmgr::SEQUENCE | rmgr::GENERIC => sequence_or_generic(page),
         rmgr => Err(RedoError::Unsupported { rmgr, info: 0 }),
     }
 }

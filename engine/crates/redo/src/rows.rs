@@ -1,8 +1,8 @@
 //! Rows of tables: how many a record changes, and which ones a page holds. Knows nothing about columns.
 
-use wal::{BlockRef, Record};
+use wal::{BlockRef, Record, rmgr};
 
-use crate::{Page, heap, heap2, reader::Reader, rmgr_id};
+use crate::{Page, heap, heap2, reader::Reader};
 
 /// What a record does to rows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -16,10 +16,10 @@ pub enum RowChange {
 #[inline]
 pub fn changed_rows(record: &Record) -> Option<(RowChange, u16, &BlockRef)> {
     let (change, count) = match (record.info.rmgr, record.info.info & heap::kind::MASK) {
-        (rmgr_id::HEAP, heap::kind::INSERT) => (RowChange::Inserted, 1),
-        (rmgr_id::HEAP, heap::kind::UPDATE | heap::kind::HOT_UPDATE) => (RowChange::Updated, 1),
-        (rmgr_id::HEAP, heap::kind::DELETE) => (RowChange::Deleted, 1),
-        (rmgr_id::HEAP2, heap2::kind::MULTI_INSERT) => {
+        (rmgr::HEAP, heap::kind::INSERT) => (RowChange::Inserted, 1),
+        (rmgr::HEAP, heap::kind::UPDATE | heap::kind::HOT_UPDATE) => (RowChange::Updated, 1),
+        (rmgr::HEAP, heap::kind::DELETE) => (RowChange::Deleted, 1),
+        (rmgr::HEAP2, heap2::kind::MULTI_INSERT) => {
             (RowChange::Inserted, Reader::new(record.main_data().get(2..)?).u16().ok()?)
         }
         _ => return None,

@@ -7,7 +7,7 @@ use wal::{BlockRef, Fork, Record, RelFileLocator, rmgr};
 
 use crate::{
     event::{Truncation, truncation_of},
-    heap, heap2, rmgr_id, visibility_map,
+    heap, heap2, visibility_map,
 };
 
 /// A block of a relation.
@@ -73,14 +73,14 @@ fn implied(record: &Record) -> [Option<Touch>; 2] {
     let kind = record.info.info & heap::kind::MASK;
     let is_update = kind == heap::kind::UPDATE || kind == heap::kind::HOT_UPDATE;
     match record.info.rmgr {
-        rmgr_id::HEAP if is_update => {
+        rmgr::HEAP if is_update => {
             if record.blocks.iter().any(|block| block.id >= 2) {
                 return [None; 2];
             }
             heap::update_cleared(record).map(|block| cleared(record, block?, visibility_map::ALL_BITS))
         }
-        rmgr_id::HEAP => [implied_of_one(record, heap::cleared_bits(record)), None],
-        rmgr_id::HEAP2 => [implied_of_one(record, heap2::cleared_bits(record)), None],
+        rmgr::HEAP => [implied_of_one(record, heap::cleared_bits(record)), None],
+        rmgr::HEAP2 => [implied_of_one(record, heap2::cleared_bits(record)), None],
         rmgr::SMGR => [truncated(record), None],
         _ => [None; 2],
     }

@@ -48,8 +48,19 @@ pub mod rmgr {
     pub const RELATION_MAP: u8 = 7;
     /// Running transactions and exclusive locks
     pub const STANDBY: u8 = 8;
+    pub const HEAP2: u8 = 9;
+    pub const HEAP: u8 = 10;
+    pub const BTREE: u8 = 11;
+    pub const HASH: u8 = 12;
+    pub const GIN: u8 = 13;
+    pub const GIST: u8 = 14;
+    pub const SEQUENCE: u8 = 15;
+    pub const SPGIST: u8 = 16;
+    pub const BRIN: u8 = 17;
     pub const COMMIT_TIMESTAMP: u8 = 18;
     pub const REPLICATION_ORIGIN: u8 = 19;
+    pub const GENERIC: u8 = 20;
+    pub const LOGICAL_MESSAGE: u8 = 21;
     /// The last number that PostgreSQL 17 uses itself (`RM_LOGICALMSG_ID`)
     pub const BUILTIN_LAST: u8 = 21;
     /// The first number for extensions (`RM_MIN_CUSTOM_ID`)

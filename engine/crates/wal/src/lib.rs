@@ -2,7 +2,7 @@
 //!
 //! [`Scanner`] finds the ends of records and the frame summary in a stream of WAL. It has a state of fixed size and is as fast as
 //! the checksum, since every commit passes through it. [`Decoder`] returns whole records with their block references and page
-//! images. [`WalWriter`] lays records out on pages.
+//! images. [`ShapeScanner`] finds records that must not enter the log. [`WalWriter`] lays records out on pages.
 //!
 //! It promises the same records however the bytes are sliced, and an error instead of a panic for bytes that are not WAL. Pure:
 //! it may not touch files or sockets, and does not know what a record does to a page. Expects the layout of a little-endian
@@ -20,6 +20,8 @@ mod image;
 mod pglz;
 mod record;
 mod scanner;
+mod shape_scanner;
+mod shapes;
 mod stored;
 mod writer;
 
@@ -34,6 +36,8 @@ pub use format::{
 pub use image::{BlockImage, Compression, ImageError, restore_image};
 pub use record::{BlockRef, Fork, Record, RelFileLocator};
 pub use scanner::{RecordInfo, Scanner, Unsupported};
+pub use shape_scanner::ShapeScanner;
+pub use shapes::{UnknownPart, UnknownShape};
 pub use stored::STORED_HEADER_BYTES;
 pub use writer::{RecordSpec, WalWriter, main_data};
 

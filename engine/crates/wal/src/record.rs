@@ -149,7 +149,7 @@ impl Record {
 }
 
 /// The part headers at the start of a payload.
-struct Headers<'a>(&'a [u8]);
+pub(crate) struct Headers<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Headers<'a> {
     fn take(&mut self, length: usize) -> Result<&'a [u8], RecordFault> {
@@ -158,15 +158,15 @@ impl<'a> Headers<'a> {
         Ok(taken)
     }
 
-    fn u8(&mut self) -> Result<u8, RecordFault> {
+    pub(crate) fn u8(&mut self) -> Result<u8, RecordFault> {
         Ok(self.take(1)?[0])
     }
 
-    fn u16(&mut self) -> Result<u16, RecordFault> {
+    pub(crate) fn u16(&mut self) -> Result<u16, RecordFault> {
         Ok(u16_at(self.take(2)?, 0))
     }
 
-    fn u32(&mut self) -> Result<u32, RecordFault> {
+    pub(crate) fn u32(&mut self) -> Result<u32, RecordFault> {
         Ok(u32_at(self.take(4)?, 0))
     }
 }
@@ -231,7 +231,11 @@ impl Record {
 }
 
 /// Parses the header of a block reference. The offsets of its parts are filled in later.
-fn parse_block(id: u8, headers: &mut Headers<'_>, before: Option<&BlockRef>) -> Result<BlockRef, RecordFault> {
+pub(crate) fn parse_block(
+    id: u8,
+    headers: &mut Headers<'_>,
+    before: Option<&BlockRef>,
+) -> Result<BlockRef, RecordFault> {
     let fault = RecordFault::Block(id);
     let flags = headers.u8()?;
     let fork = match flags & block_flags::FORK_MASK {

@@ -8,7 +8,7 @@ use core::{fmt, ops::ControlFlow};
 use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId};
 
 use crate::{
-    PageFault, RecordFault, WalError, WalErrorKind, crc32c,
+    PageFault, RecordFault, UnknownShape, WalError, WalErrorKind, crc32c,
     facts::{Facts, widen_xid},
     format::{
         LONG_PAGE_HEADER_BYTES, PAGE_BYTES, PAGE_MAGIC, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
@@ -43,6 +43,8 @@ pub enum Unsupported {
     CustomResourceManager(u8),
     /// `CREATE TABLESPACE` with a location outside the data directory.
     TablespaceLocation,
+    /// PostgreSQL 17 is not known to write such a record. Only the payload shows that.
+    Shape(UnknownShape),
 }
 
 impl fmt::Display for Unsupported {
@@ -56,6 +58,7 @@ impl fmt::Display for Unsupported {
                      SELECT rm_name FROM pg_get_wal_resource_managers() WHERE rm_id = {rmgr})"
                 )
             }
+            Unsupported::Shape(shape) => shape.fmt(f),
             Unsupported::TablespaceLocation => {
                 write!(
                     f,
@@ -68,7 +71,7 @@ impl fmt::Display for Unsupported {
 }
 
 impl RecordInfo {
-    /// The reason why this record must not enter the log; `None` if it may.
+    /// The reason why this record must not enter the log, apart from its shape ([`crate::ShapeScanner`]).
     pub fn unsupported(&self) -> Option<Unsupported> {
         if self.rmgr >= rmgr::CUSTOM_FIRST {
             Some(Unsupported::CustomResourceManager(self.rmgr))

@@ -4,9 +4,12 @@
 
 use std::{collections::BTreeSet, fs, path::Path};
 
+use wal::{UnknownPart, Unsupported, rmgr};
+
 use crate::{
-    oracle::record_types::{RECORD_TYPES, type_of},
+    oracle::record_types::{RECORD_TYPES, kind_of, type_of},
     postgres::{Postgres, output},
+    records::record,
 };
 
 /// The header that defines each resource manager's record types, and the prefix of their names. The order is that of
@@ -72,4 +75,17 @@ fn record_types_agree_with_the_headers() {
     }
     let ours = RECORD_TYPES.iter().filter(|(_, _, name, _)| !name.contains('+'));
     assert_eq!(theirs, ours.map(|(rmgr, kind, ..)| (*rmgr, *kind)).collect());
+}
+
+/// Also covers the types that no workload writes.
+#[test]
+fn writer_accepts_exactly_the_record_types() {
+    // PostgreSQL does not write a HOT update to a new page, but nothing in its code rules that out.
+    const HOT_UPDATE_INIT: (u8, u8) = (rmgr::HEAP, 0xC0);
+    for (rmgr, info) in (0..RMGRS as u8).flat_map(|rmgr| (0..16).map(move |kind| (rmgr, kind << 4))) {
+        let refusal = record(rmgr, info, &[], &[0; 100]).expect("a record").unsupported();
+        let is_unknown = matches!(refusal, Some(Unsupported::Shape(shape)) if shape.part == UnknownPart::Kind);
+        let is_defined = type_of(kind_of(rmgr, info)).is_some() || (rmgr, info) == HOT_UPDATE_INIT;
+        assert_eq!((is_defined, is_defined), (refusal.is_none(), !is_unknown), "{rmgr} {info:#04x}: {refusal:?}");
+    }
 }

@@ -16,7 +16,7 @@ use damage::{Random, try_damaged};
 use pgtypes::{Lsn, PgTimeline};
 use record_types::{Proof, kind_of, missing, type_of};
 use redo::{Applied, BlockTag, Context, Event, PAGE_BYTES, Page, Reason, RedoError, apply, blocks_of, events_of, mask};
-use wal::{Decoder, Fork, RECORD_BYTES_MAX, Record, RelFileLocator, Scanner, restore_image, rmgr_name};
+use wal::{Decoder, Fork, RECORD_BYTES_MAX, Record, RelFileLocator, Scanner, Unsupported, restore_image, rmgr_name};
 
 /// Differences that are described in full; further ones are only counted.
 const FAULTS_DESCRIBED: usize = 20;
@@ -278,8 +278,14 @@ impl Oracle {
     }
 
     /// Counts the record's type. A type that PostgreSQL 17 does not define is a fault, and so is a record with effects that its
-    /// type's [`Proof`] does not cover.
+    /// type's [`Proof`] does not cover, or of a shape that the writer would refuse.
     fn classify(&mut self, record: &Record) {
+        if let Some(Unsupported::Shape(shape)) = record.unsupported() {
+            self.faults += 1;
+            if self.descriptions.len() < FAULTS_DESCRIBED {
+                self.descriptions.push(format!("{}: the writer would refuse a {shape}", record.info.start));
+            }
+        }
         let kind = kind_of(record.info.rmgr, record.info.info);
         *self.seen.entry(kind).or_default() += 1;
         let (touches, events) = (blocks_of(record).next().is_some(), events_of(record).next().is_some());

@@ -8,4 +8,5 @@ mod postgres;
 mod decoder;
 mod pg_waldump;
 mod scanner;
+mod shapes;
 mod stored;

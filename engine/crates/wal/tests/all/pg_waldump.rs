@@ -13,8 +13,8 @@ use std::{
 
 use pgtypes::{FrameSummary, Lsn, PgTimeline};
 use wal::{
-    BlockRef, Compression, Decoder, Fork, RECORD_BYTES_MAX, Record, Scanner, WalErrorKind, restore_image, rmgr_name,
-    xlog_info,
+    BlockRef, Compression, Decoder, Fork, RECORD_BYTES_MAX, Record, Scanner, ShapeScanner, Unsupported, WalErrorKind,
+    restore_image, rmgr_name, xlog_info,
 };
 
 use crate::postgres::{ControlData, Directory, Postgres, Server, output};
@@ -71,26 +71,32 @@ impl Segments {
     /// Passes every record to `each`. Returns the scanner's summary, and why the WAL ends.
     fn decode(&self, mut each: impl FnMut(Record)) -> (FrameSummary, WalErrorKind) {
         let mut decoder = Decoder::new(self.scanner(), RECORD_BYTES_MAX);
-        let mut scanner = self.scanner();
-        for file in &self.files {
+        let (mut scanner, mut first_refused) = (ShapeScanner::new(self.scanner()), None);
+        let mut end = WalErrorKind::EndOfWal;
+        'files: for file in &self.files {
             let bytes = fs::read(file).expect("a readable segment");
             // Feed slices of an odd length, so that they end neither with pages nor with records.
-            let scanned = bytes.chunks(100_003).try_for_each(|slice| scanner.feed(slice, |_| ()));
+            let scanned = bytes.chunks(100_003).try_for_each(|slice| scanner.feed(slice));
             let mut rest = &bytes[..];
             while !rest.is_empty() {
                 match decoder.feed(rest) {
                     Ok(taken) => rest = &rest[taken..],
                     Err(error) => {
                         assert_eq!(Err(error), scanned, "scanner and decoder disagree");
-                        assert_eq!(decoder.summary(), scanner.summary());
-                        return (scanner.summary(), error.kind);
+                        end = error.kind;
+                        break 'files;
                     }
                 }
-                decoder.poll_record().into_iter().for_each(&mut each);
+                if let Some(record) = decoder.poll_record() {
+                    let refused = record.unsupported().map(|reason| (record.info.start, reason));
+                    assert!(!matches!(refused, Some((_, Unsupported::Shape(_)))), "PostgreSQL wrote it: {refused:?}");
+                    first_refused = first_refused.or(refused);
+                    each(record);
+                }
             }
         }
-        assert_eq!(decoder.summary(), scanner.summary());
-        (scanner.summary(), WalErrorKind::EndOfWal)
+        assert_eq!((decoder.summary(), first_refused), (scanner.scanner().summary(), scanner.refused()));
+        (decoder.summary(), end)
     }
 }
 
