@@ -33,5 +33,8 @@ COPY doc /usr/share/doc/lakebase
 # PostgreSQL's programs themselves: those in /usr/bin are a wrapper of Debian's, which looks for servers that there are none of here,
 # and takes longer for that than psql for a query.
 ENV PATH=/usr/lib/postgresql/17/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+# The build fails if the engine cannot keep the data of Debian's PostgreSQL. Computes trust the mark that a pass leaves.
+ENV LAKEBASE_CHECKED_POSTGRES=/usr/lib/lakebase/checked-postgres
+RUN lakebase check-postgres --postgres-user lakebase --remember
 USER 10001:10001
 CMD ["lakebase", "--help"]

@@ -8,7 +8,6 @@ metadata:
 spec:
   postgres:
     majorVersion: 17
-    allowUntestedMinor: true # for trying only: Debian may have a later 17.x than Lakebase was tested with
     parameters:
       max_connections: "200" # values of PostgreSQL's settings are strings
   bootstrap:

@@ -8,7 +8,6 @@ spec:
   fenced: true # no commit is acknowledged; replicas still answer queries
   # The rest is the same as in cluster.yaml.
   postgres:
-    allowUntestedMinor: true
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

@@ -10,7 +10,6 @@ spec:
     undoFor: 2d # how long a restore can be undone; the default is 1d
   # The rest is the same as in cluster.yaml.
   postgres:
-    allowUntestedMinor: true
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

@@ -7,7 +7,6 @@ metadata:
   name: before
 spec:
   postgres: # as in the original
-    allowUntestedMinor: true
     parameters:
       max_connections: "200"
   bootstrap:

@@ -25,7 +25,6 @@ spec:
       extensions: [{name: pg_trgm}]
   # The rest is the same as in cluster.yaml.
   postgres:
-    allowUntestedMinor: true
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

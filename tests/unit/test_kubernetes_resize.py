@@ -64,6 +64,20 @@ def state(member: ObservedMember) -> ResizeState | str:
     return member.resize.state if member.resize else "outdated" if is_outdated else "current"
 
 
+def test_only_an_outdated_compute_has_another_image(store: ApiInMemory) -> None:
+    """A webhook may lead all images to a mirror. Such a compute must not get a replica for a trial, and keep it for ever."""
+
+    async def with_new_image() -> ObservedMember:
+        async with scene(store, compute={"resources": SMALL}, postgres={"image": "engine:new"}) as found:
+            return (await found.observed()).members[NAME]
+
+    assert (seen(store, LARGE).has_other_image, asyncio.run(with_new_image()).has_other_image) == (False, True)
+
+    cast("dict[str, list[Object]]", store.objects[POD]["spec"])["containers"][0]["image"] = "mirror.example.org/engine"
+
+    assert not seen(store, SMALL).has_other_image
+
+
 def test_compute_is_current_once_its_node_has_applied_the_size(store: ApiInMemory) -> None:
     """Afterwards the size that the pod was created with is a change like any other."""
     assert [state(seen(store, each)) for each in (SMALL, LARGE)] == ["current", ResizeState.NOT_ASKED]

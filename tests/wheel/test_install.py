@@ -21,7 +21,6 @@ apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster
 metadata: {name: shop}
 spec:
-  postgres: {allowUntestedMinor: true}
   compute: {replicas: 0}
   pageServers: {shards: 1}
 """

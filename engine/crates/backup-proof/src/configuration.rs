@@ -100,7 +100,7 @@ pub(crate) fn compute(addresses: &Addresses, compute: &Compute<'_>, postgres: &P
         "branch": compute.log.branch.to_string(),
         "writer": compute.writer,
         "data_dir": compute.directory.join("compute").to_string_lossy(),
-        // Nothing that this PostgreSQL writes is kept.
+        // Nothing that this PostgreSQL writes is kept, so it needs no check.
         "allow_untested_minor": true,
         "postgres": {
             "bin_dir": postgres.bin_dir.to_string_lossy(),

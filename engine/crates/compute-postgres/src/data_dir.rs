@@ -75,6 +75,11 @@ impl DataDir {
         self.root.join("pgdata")
     }
 
+    /// The scratch directory of the check of an untested PostgreSQL.
+    pub fn check(&self) -> PathBuf {
+        self.root.join("check")
+    }
+
     /// PostgreSQL's log, if it is written to a file.
     pub fn postgres_log(&self) -> PathBuf {
         self.root.join("postgres.log")

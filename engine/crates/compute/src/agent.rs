@@ -4,6 +4,7 @@
 //! arrives during a long step (a restore), [`Mailbox`] interrupts that step.
 
 mod certificates;
+mod check;
 mod cold_start;
 mod configuration;
 mod demotion;
@@ -487,7 +488,7 @@ impl Agent {
         self.status.fields().ballot = Some(elected.ballot);
         self.status.fields().end_of_log = Some(elected.end_of_log.record_end);
         self.status.set_state(State::Recovering);
-        self.recover_and_run(&elected)
+        self.wait_for_check(grant.term).map_or_else(|| self.recover_and_run(&elected), Ok)
     }
 
     fn elect(&mut self, grant: Grant) -> Result<(), AttemptError> {

@@ -70,8 +70,8 @@ pub struct Config {
     #[serde(default = "default_lease_wait_timeout", deserialize_with = "text_duration")]
     #[schemars(with = "DurationText")]
     pub lease_wait_timeout: Duration,
-    /// Run a minor release of PostgreSQL with which this engine was not tested. Releases before 17.11 are refused in any case:
-    /// their records that clear a bit of a visibility map do not name the map's page, which could be read back with the bit set.
+    /// Start a minor release of PostgreSQL with which this engine was not tested without checking it first. Releases before 17.11
+    /// are refused in any case, and so are WAL records of an unknown shape.
     #[serde(default)]
     pub allow_untested_minor: bool,
     /// Format of the log lines. The environment variable `LAKEBASE_LOG` filters them, as in `info,compute=debug`.

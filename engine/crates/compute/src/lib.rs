@@ -37,6 +37,7 @@ use compute_postgres::{
 use compute_proposer::{Greeting, ProposerThread, ProposerView, SessionContext};
 use identity::{Role, Tls};
 use pgtypes::PgMajor;
+use postgres_check::{CheckError, Installation, Watch};
 use prometheus_client::registry::Registry;
 
 use crate::{
@@ -51,14 +52,6 @@ pub use crate::{
     status::StatusBody,
 };
 
-/// The major version of PostgreSQL that this engine supports.
-const POSTGRES_MAJOR: PgMajor = PgMajor::SUPPORTED;
-/// The minor versions with which this engine was tested. A minor release may change WAL records (17.11 did).
-const TESTED_MINORS: &[u32] = &[11, 12];
-/// Before this minor version, a record that clears a bit of a visibility map did not refer to the map's page. So the map could be
-/// written before that record was in the log, and then be read back with the bit still set.
-const OLDEST_MINOR: u32 = 11;
-
 /// The running program, even if its file was replaced by a newer one.
 const OWN_PROGRAM: &str = "/proc/self/exe";
 
@@ -68,25 +61,9 @@ pub enum Error {
     /// The base backup cannot be used.
     #[error("base_backup: {0}")]
     Base(#[from] BaseError),
-    /// PostgreSQL's program cannot be run.
-    #[error("postgres.bin_dir: {0}")]
-    Program(io::Error),
-    /// PostgreSQL has another major version.
-    #[error("PostgreSQL {major}.{minor} is not supported: expected {POSTGRES_MAJOR}")]
-    Major { major: PgMajor, minor: u32 },
-    /// The engine was not tested with PostgreSQL's minor version.
-    #[error(
-        "PostgreSQL {POSTGRES_MAJOR}.{minor} was not tested with this engine (tested: {}); allow_untested_minor = true (in a \
-         manifest postgres.allowUntestedMinor) runs it all the same",
-        tested_minors()
-    )]
-    Minor { minor: u32 },
-    /// PostgreSQL's minor version cannot work with this engine.
-    #[error(
-        "PostgreSQL {POSTGRES_MAJOR}.{minor} is not supported: its visibility maps may be read back older than their tables. \
-         Install {POSTGRES_MAJOR}.{OLDEST_MINOR} or later"
-    )]
-    OldMinor { minor: u32 },
+    /// PostgreSQL's program cannot be run, or its release cannot work with this engine.
+    #[error(transparent)]
+    Program(#[from] CheckError),
     /// PostgreSQL cannot run as the configured user.
     #[error("postgres.user: {0}")]
     User(String),
@@ -115,11 +92,6 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> Error {
     move |source| Error::Io { what, source }
 }
 
-fn tested_minors() -> String {
-    let minors: Vec<String> = TESTED_MINORS.iter().map(|minor| format!("{POSTGRES_MAJOR}.{minor}")).collect();
-    minors.join(", ")
-}
-
 /// Runs the agent until SIGTERM, SIGINT or `POST /v1/stop`.
 ///
 /// Call it on the process's main thread, before it starts other threads: the signal that ends PostgreSQL is tied to that thread.
@@ -127,14 +99,6 @@ fn tested_minors() -> String {
 /// # Errors
 /// Says what is wrong, for the person who started the agent.
 pub fn run(config: Config) -> Result<(), Error> {
-    let postgres = config.postgres.bin_dir.join("postgres");
-    // Ask both at once: a wake waits for the agent's start.
-    let (version, has_lz4) = std::thread::scope(|threads| {
-        let has_lz4 = threads.spawn(|| program::has_lz4(&postgres));
-        (program::version(&postgres), has_lz4.join().unwrap_or(false))
-    });
-    let (major, minor) = version.map_err(Error::Program)?;
-    check_version(major, minor, config.allow_untested_minor)?;
     let library = &config.postgres.vfs_library;
     std::fs::metadata(library).map_err(|source| Error::Library { path: library.clone(), source })?;
     let user = postgres_user(config.postgres.user.as_deref())?;
@@ -155,6 +119,14 @@ pub fn run(config: Config) -> Result<(), Error> {
         None => Source::PageService(config.page_service.clone().expect("one source is given")),
     };
     let data_dir = DataDir::open(&config.data_dir)?;
+    let installation = Installation { bin_dir: config.postgres.bin_dir.clone(), user: user.clone() };
+    // Ask both at once: a wake waits for the agent's start.
+    let (watch, has_lz4) = std::thread::scope(|threads| {
+        let has_lz4 = threads.spawn(|| program::has_lz4(&config.postgres.bin_dir.join("postgres")));
+        let watch = Watch::start(installation, data_dir.check(), config.allow_untested_minor);
+        (watch, has_lz4.join().unwrap_or(false))
+    });
+    let (major, (watch, minor)) = (PgMajor::SUPPORTED, watch?);
     let helper = PathBuf::from(OWN_PROGRAM);
     let isolation = choose_isolation(&helper, config.postgres.isolation)
         .map_err(io_error("choose how PostgreSQL's processes are held together"))?;
@@ -183,7 +155,7 @@ pub fn run(config: Config) -> Result<(), Error> {
         isolation: isolation_name(isolation),
         driver: driver.as_str(),
     };
-    let status = Status::new(identity, proposer_view.clone(), cache_view, metrics.clone());
+    let status = Status::new(identity, watch, proposer_view.clone(), cache_view, metrics.clone());
     let (mailbox, events) = Mailbox::new();
     let post = |mailbox: &Mailbox| {
         let mailbox = mailbox.clone();
@@ -217,21 +189,11 @@ pub fn run(config: Config) -> Result<(), Error> {
     Ok(result?)
 }
 
-fn check_version(major: PgMajor, minor: u32, allow_untested: bool) -> Result<(), Error> {
-    if major != POSTGRES_MAJOR {
-        return Err(Error::Major { major, minor });
-    }
-    if minor < OLDEST_MINOR {
-        return Err(Error::OldMinor { minor });
-    }
-    if !TESTED_MINORS.contains(&minor) && !allow_untested {
-        return Err(Error::Minor { minor });
-    }
-    Ok(())
-}
-
 /// The user that PostgreSQL runs as; `None` for the agent's own user.
-fn postgres_user(name: Option<&str>) -> Result<Option<User>, Error> {
+///
+/// # Errors
+/// This process cannot run PostgreSQL as that user.
+pub fn postgres_user(name: Option<&str>) -> Result<Option<User>, Error> {
     // SAFETY: no pointers.
     let own = unsafe { libc::geteuid() };
     let Some(name) = name else {
@@ -253,15 +215,6 @@ fn postgres_user(name: Option<&str>) -> Result<Option<User>, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn untested_versions_are_refused_unless_allowed() {
-        assert!(check_version(PgMajor(17), 11, false).is_ok());
-        assert!(matches!(check_version(PgMajor(17), 99, false), Err(Error::Minor { minor: 99 })));
-        assert!(check_version(PgMajor(17), 99, true).is_ok());
-        assert!(matches!(check_version(PgMajor(17), 10, true), Err(Error::OldMinor { minor: 10 })));
-        assert!(matches!(check_version(PgMajor(18), 0, true), Err(Error::Major { .. })));
-    }
 
     #[test]
     fn postgresql_never_runs_as_root() {

@@ -10,6 +10,7 @@ use compute_cache::CacheView;
 use compute_postgres::SharedArea;
 use compute_proposer::{MemberView, ProposerView};
 use pgtypes::{Ballot, Lsn};
+use postgres_check::{Verdict, Watch};
 use schemars::JsonSchema;
 use serde::Serialize;
 use wire::postgres::HotStandbyFeedback;
@@ -145,6 +146,7 @@ pub struct Identity {
 #[derive(Clone, Debug)]
 pub struct Status {
     identity: Arc<Identity>,
+    postgres: Watch,
     fields: Arc<Mutex<StatusFields>>,
     proposer: Arc<ProposerView>,
     cache: Arc<CacheView>,
@@ -177,6 +179,8 @@ pub struct StatusBody<'a> {
     lease_remaining_ms: u64,
     postgres_pid: Option<i32>,
     postgres_version: &'a str,
+    postgres_check: Option<&'static str>,
+    postgres_check_message: Option<&'a str>,
     isolation: &'static str,
     driver: &'static str,
     recovery: Option<&'static str>,
@@ -227,10 +231,21 @@ struct SafekeeperBody {
 
 impl Status {
     /// The status of an agent that has just started.
-    pub fn new(identity: Identity, proposer: Arc<ProposerView>, cache: Arc<CacheView>, metrics: Metrics) -> Self {
-        let status = Self { identity: Arc::new(identity), fields: Arc::default(), proposer, cache, metrics };
+    pub fn new(
+        identity: Identity,
+        postgres: Watch,
+        proposer: Arc<ProposerView>,
+        cache: Arc<CacheView>,
+        metrics: Metrics,
+    ) -> Self {
+        let status = Self { identity: Arc::new(identity), postgres, fields: Arc::default(), proposer, cache, metrics };
         status.set_state(State::WaitingForGrant);
         status
+    }
+
+    /// Whether the installed PostgreSQL may be started.
+    pub fn postgres_verdict(&self) -> Verdict {
+        self.postgres.verdict()
     }
 
     /// The state that the proposer publishes.
@@ -303,6 +318,7 @@ impl Status {
         };
         let transaction = |xid: u64| (xid > 0).then(|| xid.to_string());
         let replay = self.replay().filter(|_| fields.role == Role::Replica);
+        let verdict = self.postgres_verdict();
         let body = StatusBody {
             state: fields.state,
             role: fields.role,
@@ -322,6 +338,8 @@ impl Status {
             lease_remaining_ms: self.proposer.lease_until().since(driver::now()).as_millis() as u64,
             postgres_pid: fields.postgres_pid,
             postgres_version: &identity.postgres_version,
+            postgres_check: verdict.name(),
+            postgres_check_message: verdict.message(),
             isolation: identity.isolation,
             driver: identity.driver,
             recovery: fields.recovery,

@@ -8,6 +8,7 @@ mod admin_schemas;
 mod backup_command;
 mod branch_command;
 mod ca;
+mod check_postgres_command;
 mod config_keys;
 mod export_command;
 mod fence;
@@ -57,6 +58,11 @@ enum Command {
     Pageserver(process::Arguments),
     /// Run a compute agent: supervises one PostgreSQL and brings its WAL to the safekeepers
     Compute(process::Arguments),
+    /// Test whether the engine can keep the data of a PostgreSQL, such as a new minor release
+    ///
+    /// Runs a short workload in a scratch database, replays its WAL, and compares the pages. Touches no lakebase. A compute does the
+    /// same before it starts a minor release that the engine was not tested with.
+    CheckPostgres(check_postgres_command::Arguments),
     /// Print the keys of the three configuration files as JSON: meaning, default, and whether a change needs a restart
     ///
     /// Also prints the PostgreSQL settings that a compute refuses, and the engine's constants that an operator needs.
@@ -134,6 +140,7 @@ fn main() -> ExitCode {
         Command::Backup(command) => backup_command::run(&command),
         Command::Remove(arguments) => remove_command::run(&arguments),
         Command::Compute(arguments) => arguments.run_compute(),
+        Command::CheckPostgres(arguments) => check_postgres_command::run(&arguments),
         Command::ConfigKeys => config_keys::run(),
         Command::AdminSchemas => admin_schemas::run(),
         Command::Ca(command) => ca::run(&command),

@@ -101,7 +101,7 @@ fn parse_parameter(text: &str) -> Result<(String, String), String> {
     Ok((name.to_owned(), value.to_owned()))
 }
 
-fn check_user(name: Option<&str>) -> CommandResult {
+pub(crate) fn check_user(name: Option<&str>) -> CommandResult {
     match name {
         None if fs::metadata("/proc/self")?.uid() == 0 => Err("PostgreSQL refuses root: give --postgres-user".into()),
         Some(name) if compute_postgres::find_user(name)?.is_none() => {
@@ -112,6 +112,6 @@ fn check_user(name: Option<&str>) -> CommandResult {
 }
 
 /// The absolute path of a file or directory that has to exist.
-fn existing(option: &str, path: &Path) -> Result<PathBuf, String> {
+pub(crate) fn existing(option: &str, path: &Path) -> Result<PathBuf, String> {
     fs::canonicalize(path).map_err(|error| format!("{option}: {}: {error}", path.display()))
 }

@@ -117,7 +117,7 @@ fn print_compute(url: &str, status: &Value) -> Result<(), String> {
             None => println!(),
         }
     }
-    for key in ["last_error", "unsupported_record"] {
+    for key in ["last_error", "unsupported_record", "postgres_check_message"] {
         if !status[key].is_null() {
             println!("  {key}: {}", field(key));
         }

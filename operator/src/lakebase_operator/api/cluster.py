@@ -132,8 +132,8 @@ class Postgres(Model):
     image: str = ""
     """Container image of the computes, on Kubernetes. Empty: the operator's default engine image."""
     allow_untested_minor: bool = False
-    """Allow a minor release of PostgreSQL 17 (17.11 or later) that this release of Lakebase was not tested with. Its WAL
-    format may differ, so use this only for data that you can afford to lose.
+    """Start a minor release of PostgreSQL 17 that is newer than this release of Lakebase without checking it first. Such a
+    release runs without this field, too, once it has passed the check.
     """
     hba: tuple[str, ...] = Field(default=(), max_length=TEXTS_MAX)
     """Lines of `pg_hba.conf`. They come before the default rule, which requires a password. A change needs no restart."""

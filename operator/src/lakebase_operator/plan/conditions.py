@@ -29,6 +29,7 @@ from lakebase_operator.plan.core.computes import (
     silent_ms,
 )
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft, Kind
+from lakebase_operator.plan.core.postgres_check import failure
 from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, observe_log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import (
@@ -318,6 +319,8 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if job is not None and job.state is JobState.RUNNING and job.message:
         yield "CannotStart", f"the import: {job.message}"
     yield from _refused(draft, optional)
+    if why := failure(draft):
+        yield "PostgresCheckFailed", why
     for name, last in sorted(observed.computes.items()):
         if last.now is not None and last.now.unsupported_record:
             yield "UnsupportedRecord", f"{name}: {last.now.unsupported_record}"

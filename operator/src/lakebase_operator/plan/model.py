@@ -131,6 +131,8 @@ class ObservedMember:
     """With `stays_small`: the platform's reason."""
     start_problem: str = ""
     """Why the process cannot start, for people: a port in use, a missing image. With `running`, the platform is still trying."""
+    has_other_image: bool = False
+    """A compute whose restart will bring another image, and so perhaps another PostgreSQL."""
     is_unready: bool = False
     """A pooler to which its Service sends no clients yet."""
     resize: ObservedResize | None = None

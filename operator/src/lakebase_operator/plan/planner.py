@@ -31,6 +31,7 @@ from lakebase_operator.plan.cluster.spreading import SPREADING, follow_demand
 from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
+from lakebase_operator.plan.core.postgres_check import POSTGRES_CHECK
 from lakebase_operator.plan.core.quorum import Log, observe_log
 from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.storage_costs import note_history
@@ -48,7 +49,19 @@ from lakebase_operator.plan.operations.restore.status import RESTORE
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
 
-REPORTERS = (BACKUP, SLEEP, FAILOVER, BOOTSTRAP, RESTORE, MEMBERSHIP, RESHARD, POOLERS, ROLES, SPREADING)
+REPORTERS = (
+    BACKUP,
+    SLEEP,
+    FAILOVER,
+    BOOTSTRAP,
+    RESTORE,
+    MEMBERSHIP,
+    RESHARD,
+    POOLERS,
+    ROLES,
+    SPREADING,
+    POSTGRES_CHECK,
+)
 """In the order of their conditions. `Progressing` names the first that is under way."""
 
 

@@ -187,6 +187,15 @@ class ComputeRole(StrEnum):
     """PostgreSQL is not running, and none of its backends is alive."""
 
 
+class PostgresCheck(StrEnum):
+    """The state of an agent's check of the installed PostgreSQL, if that is a release that the engine was not tested with."""
+
+    RUNNING = "running"
+    PASSED = "passed"
+    FAILED = "failed"
+    SKIPPED = "skipped"
+
+
 @dataclass(frozen=True)
 class ComputeReport:
     """`GET /v1/status` of a compute agent. A role other than `primary` proves that no backend of a writer is left there."""
@@ -214,6 +223,9 @@ class ComputeReport:
     start_error: str = ""
     """Why the last start failed; empty once PostgreSQL has stayed up."""
     unsupported_record: str = ""
+    postgres_check: PostgresCheck | None = None
+    """None for a tested release, and from an older agent."""
+    postgres_check_message: str = ""
     followed_settings: Mapping[str, str] | None = None
     """The reloadable settings that PostgreSQL was last told to read; None from an older agent."""
     hba_sha256: str | None = None

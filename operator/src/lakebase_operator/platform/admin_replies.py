@@ -211,6 +211,8 @@ class ComputeStatus(Reply):
     refused_settings: dict[str, object]
     raised_settings: dict[str, object]
     hba_sha256: str | None = None
+    postgres_check: str | None = None
+    postgres_check_message: str | None = None
 
 
 class Demoted(Reply):

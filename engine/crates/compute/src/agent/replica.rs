@@ -23,6 +23,7 @@ use compute_proposer::{Greeting, SessionCommand, ThreadEnded};
 use consensus::Grant;
 use pgformat::ServerSettings;
 use pgtypes::{Ballot, Lsn, PgTimeline, SystemId};
+use postgres_check::Verdict;
 use vfs_abi::ROLE_REPLICA;
 use wire::page::ReaderRole;
 
@@ -136,6 +137,16 @@ impl Agent {
     fn replica(&mut self, service: &PageServiceConfig) -> Result<ReplicaEnd, AttemptError> {
         self.mailbox.interrupted.store(self.stop_requests > 0, SeqCst);
         self.reread_configuration();
+        loop {
+            match self.status.postgres_verdict() {
+                Verdict::Failed(why) => return Ok(ReplicaEnd::Retry(why)),
+                Verdict::Running => self.status.set_state(State::Recovering),
+                Verdict::Tested | Verdict::Passed(_) | Verdict::Skipped(_) => break,
+            }
+            if !self.keep_waiting(READY_INTERVAL) {
+                return Ok(ReplicaEnd::Granted);
+            }
+        }
         self.begin_pages(ReaderRole::Replica)?;
         let Some(prepared) = self.make_replica(service)? else { return Ok(ReplicaEnd::Granted) };
         self.run_replica(prepared)

@@ -348,8 +348,8 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         _check_import(directory, status)
         if stored != old:
             _check_conditions(directory, status, is_current=is_current, is_usable=is_usable)
-        failed = status.reason("StartFails") if is_current and stored != old else None
-        if failed is None:
+        failed = status.reason("StartFails") or status.reason("PostgresCheckFailed")
+        if failed is None or not is_current or stored == old:
             may_start_at = time.monotonic()
         elif time.monotonic() - may_start_at >= _START_FAILS_SECONDS:
             raise NotReady(failed.message)

@@ -34,6 +34,7 @@ from lakebase_operator.plan.core.computes import (
     silent_ms,
 )
 from lakebase_operator.plan.core.draft import Draft, Kind
+from lakebase_operator.plan.core.postgres_check import is_trial_without_room, may_not_start, needs_trial, open_check
 from lakebase_operator.plan.core.promotion_candidates import (
     candidates,
     page_server_lags,
@@ -320,6 +321,10 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
     if first.role is Role.SAFEKEEPER and not _is_quorum_without(draft, log, first.name):
         return "the others, which are no quorum without it"
     if first.role is Role.COMPUTE:
+        # A compute that cannot start PostgreSQL anyway has nothing to lose, and its new manifest may be the cure.
+        report = draft.compute(first.name)
+        if (why := open_check(draft)) and report and (report.state == "running" or not may_not_start(report)):
+            return why
         # A restarted replica begins at the last checkpoint. Until one has caught up, another restart could leave clients without
         # a replica to read from, or without a compute that can take over writes.
         waiting = {manifest.name for manifest in outdated}
@@ -344,6 +349,7 @@ def _first_unhealthy(draft: Draft, log: Log) -> str:
     for grant in sorted(stored.computes, key=lambda grant: grant.name == stored.primary):
         report = draft.compute(grant.name)
         waits = grant.name in stored.spares and is_spare(draft, grant.name)
+        waits = waits or is_trial_without_room(draft, grant.name)
         if not (waits or is_replica(report) or is_primary(report, stored.term)):
             return grant.name
     return ""
@@ -383,6 +389,8 @@ def scale_computes(draft: Draft, _log: Log) -> None:
     declared = draft.spec.compute
     if not draft.has_clients or stored.is_waking:
         declared = declared.model_copy(update={"replicas": 0, "spares": 0})
+    elif needs_trial(draft):
+        declared = declared.model_copy(update={"replicas": 1})
     others = [grant for grant in stored.computes if grant.name != stored.primary]
     spares, followers = [it for it in others if it.is_spare], [it for it in others if not it.is_spare]
     lost = [(grant, why) for grant in others if (why := _lost(draft, grant.name))]

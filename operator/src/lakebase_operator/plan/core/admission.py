@@ -9,6 +9,7 @@ from enum import Enum, auto
 
 from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.postgres_check import needs_trial, open_check
 
 FAILOVER_MS_MAX = 30_000
 """A change of the writer has the operator to itself for this long. If it is stuck, backups go on beside it."""
@@ -111,6 +112,10 @@ _TABLE = (
     _Row("a restore is under way", lambda draft: draft.stored.reopening, (Work.BE_ASLEEP,)),
     _Row("the page servers change", lambda draft: draft.stored.resharding, (Work.BE_ASLEEP, Work.MOVE_SAFEKEEPER)),
     _Row("a rollout", lambda draft: draft.stored.not_in_force, (Work.MOVE_SAFEKEEPER,)),
+    # The compute of the next wake might not start.
+    _Row(
+        "another PostgreSQL has not passed its check", lambda it: open_check(it) or needs_trial(it), (Work.FALL_ASLEEP,)
+    ),
     _Row("the sleep", lambda draft: draft.stored.is_asleep, (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES)),
     _Row(
         "a term without a writer",

@@ -6,6 +6,7 @@ from lakebase_operator.api.status import ComputeGrant
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.core.computes import is_cordoned, is_leaving, is_near_the_end, is_replica, is_spare
 from lakebase_operator.plan.core.draft import Draft
+from lakebase_operator.plan.core.postgres_check import may_not_start
 
 _UNUSABLE = {"failed", "stopping"}
 
@@ -15,7 +16,7 @@ def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGran
 
     Best first: replicas that have caught up, spares, replicas that lag, and computes that are still starting. Among replicas the
     one that has replayed most comes first. While a page server is silent, all replicas come before the spares, whose cold start
-    would wait for it. Those about to stop come last.
+    would wait for it. A compute whose PostgreSQL has not passed its check follows all these, and those about to stop come last.
     """
     usable: list[tuple[bool, int, int, ComputeGrant]] = []
     for grant in draft.stored.computes:
@@ -24,8 +25,9 @@ def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGran
             continue
         kinds = (
             is_replica(report) and (is_near_the_end(draft, report) or None in page_server_lags(draft)),
-            is_spare(draft, grant.name),
+            _is_ready_spare(draft, grant.name),
             is_replica(report),
+            not may_not_start(report),
             True,
         )
         usable.append((is_leaving(draft, grant.name), kinds.index(True), -int(report.replay_lsn), grant))
@@ -39,7 +41,12 @@ def replicas(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]
 
 def replicas_and_spares(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]:
     """The candidates that are in order. The others may be failing to start just like the compute being replaced."""
-    return [it for it in candidates(draft, excluded) if is_replica(draft.compute(it.name)) or is_spare(draft, it.name)]
+    found = candidates(draft, excluded)
+    return [it for it in found if is_replica(draft.compute(it.name)) or _is_ready_spare(draft, it.name)]
+
+
+def _is_ready_spare(draft: Draft, name: str) -> bool:
+    return is_spare(draft, name) and not may_not_start(draft.compute(name))
 
 
 def successors(draft: Draft) -> list[ComputeGrant]:

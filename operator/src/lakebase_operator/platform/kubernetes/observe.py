@@ -174,6 +174,7 @@ class Observer:
             disk=disk,
             disk_bytes=disk_bytes(claim) if claim is not None else 0,
             is_stray=pod is not None and is_stray(pod),
+            has_other_image=role is Role.COMPUTE and pod is not None and _has_other_image(pod, declared, now),
             is_unready=role is Role.POOLER and pod is not None and is_unready(pod, now),
             stays_small=claim is not None and stays_small(claim, declared.volume),
             size_refusal=annotations(claim).get(naming.ANNOTATION_REFUSAL, "") if claim is not None else "",
@@ -254,6 +255,13 @@ class Observer:
         return await read_description(
             self._parts.settings.lakebase, storage.url, identity, variables, is_known=is_known, branch=branch
         )
+
+
+def _has_other_image(pod: Object, declared: Template, now: datetime) -> bool:
+    """Whether an outdated compute has another image than declared. Overlays and webhooks change that of current pods, too."""
+    containers = cast("dict[str, list[Object]]", pod.get("spec") or {}).get("containers", [])
+    images = {each.get("image") for each in containers if each["name"] == Role.COMPUTE.value}
+    return bool(images - {declared.image}) and not is_as_declared(pod, declared, now)
 
 
 def _trouble(process: Process | None, claim: Object | None, now: datetime) -> str:

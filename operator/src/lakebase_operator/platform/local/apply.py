@@ -128,7 +128,7 @@ class Applier:
             stop_timeout_seconds=STOP_SECONDS[role],
             listener=os.fspath(self._directory.listener),
             confinement=self._site.confinement(name, role),
-            environment=manifest.variables | member_variables(cluster.spec, manifest),
+            environment=manifest.variables | member_variables(cluster.spec, manifest) | self._site.variables(role),
             has_backup_keys=manifest.reads_backup,
         )
         await asyncio.to_thread(supervisor.want, as_pooler(self._directory, member) if role is Role.POOLER else member)

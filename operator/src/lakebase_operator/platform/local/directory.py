@@ -10,6 +10,7 @@ supervisor/           the wanted processes, and their states
 endpoints/            the targets of the two ports
 members/NAME/         configuration and log of a member
 volumes/NAME/         its disk
+checked-postgres/     a mark for each untested PostgreSQL that has passed a compute's check
 certificates/ secrets/ jobs/ objects/ logs/ events.jsonl
 branches/NAME/        what a branch has of its own (`branches.py`); its disks are in volumes/, its ports in ports.json
 """
@@ -111,6 +112,7 @@ class Directory:
         self.settings_file = self.root / "settings.json"
         self.manifest_file = self.root / "manifest.json"
         self.authority = self.root / "certificates"
+        self.checked_postgres = self.root / "checked-postgres"
         self.jobs = self.root / "jobs"
         self.logs = self.root / "logs"
         self.branches = self.root / "branches"

@@ -19,7 +19,7 @@ from lakebase_operator.platform.local.installation import (
 
 # os.pidfd_open, by which the supervisor waits for processes that are not its children.
 KERNEL_MIN = (5, 3)
-# The compute agent's OLDEST_MINOR. `up` checks it, too, so that it refuses before it creates anything.
+# The engine's OLDEST_MINOR. `up` checks it, too, so that it refuses before it creates anything.
 POSTGRES_MINOR_MIN = 11
 _PROGRAM_SECONDS = 30
 _POSTGRES_ADVICE = (

@@ -15,12 +15,11 @@ apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster
 metadata: {name: demo}
 spec:
-  postgres: {allowUntestedMinor: true}
   compute: {replicas: 1, cache: {size: 1Gi}}
   safekeepers: {count: 3}
   pageServers: {shards: 1}
 """
-"""The smallest lakebase that survives the loss of its primary. It is for trying, so it accepts a later PostgreSQL 17.x."""
+"""The smallest lakebase that survives the loss of its primary."""
 
 # Stands in for a missing `objectStorage` until the settings are known, which depend on the manifest's name.
 _LEFT_OUT = "file:///left-out"

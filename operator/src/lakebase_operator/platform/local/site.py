@@ -95,6 +95,13 @@ class LocalSite:
             )
         return known
 
+    def variables(self, role: Role) -> dict[str, str]:
+        """Returns what a member's environment needs on this platform, and creates the directory that it names."""
+        if role is not Role.COMPUTE:
+            return {}
+        self.directory.checked_postgres.mkdir(mode=0o755, exist_ok=True)
+        return {"LAKEBASE_CHECKED_POSTGRES": os.fspath(self.directory.checked_postgres)}
+
     def confinement(self, name: str, role: Role) -> Confinement | None:
         """Returns what a member may reach. A branch's compute sees only its own files, because its superuser can run programs."""
         directory = self.directory
@@ -106,11 +113,10 @@ class LocalSite:
             places.append(Path(self.object_storage_url.removeprefix("file://")))
         places += filter(Path.is_dir, backup_directories(read_manifest(Directory(directory.root)).spec))
         outside = {real for path in places if not (real := path.resolve()).is_relative_to(directory.root)}
+        shared = (directory.certificates, directory.authority / "ca.pem", directory.checked_postgres)
         return Confinement(
             hidden=sorted(map(os.fspath, (directory.root, *outside))),
-            shown=list(
-                map(os.fspath, (directory.member(name), directory.certificates, directory.authority / "ca.pem"))
-            ),
+            shown=list(map(os.fspath, (directory.member(name), *shared))),
             # Not the whole volume: the operator reads its `identity`.
             writable=os.fspath(directory.volume(name) / "data"),
             secret_variables=list(_STORAGE_VARIABLES),

@@ -1,0 +1,128 @@
+//! Tests whether this engine can keep the data of a PostgreSQL, such as a minor release that came after the engine.
+//!
+//! [`check`] runs a short workload in a scratch database, with `wal_consistency_checking`. The PostgreSQL passes if the writer
+//! would refuse none of its records, redo makes the same pages from them as the server has, and the program imports no call that
+//! would bypass the virtual disk. A change in a kind of record that the workload does not write is not found.
+//!
+//! It may not touch a lakebase: the scratch server has no library, no port and no socket. Read next: `scratch.rs`, `replay.rs`,
+//! `imports.rs`; `watch.rs` is how the compute agent uses it.
+
+mod imports;
+mod marks;
+mod replay;
+mod scratch;
+mod watch;
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use compute_postgres::{FileRights, User, program};
+use pgtypes::PgMajor;
+
+use crate::scratch::Scratch;
+pub use crate::{
+    marks::{MARKS_VARIABLE, remember},
+    watch::{Verdict, Watch},
+};
+
+/// The minor releases on which the engine's test suites have passed. The compute agent checks all others before it starts them.
+const TESTED_MINORS: &[u32] = &[11, 12];
+/// Before this minor release, a record that clears a bit of a visibility map did not refer to the map's page. So the map could be
+/// written before that record was in the log, and then be read back with the bit still set.
+const OLDEST_MINOR: u32 = 11;
+const MAJOR: PgMajor = PgMajor::SUPPORTED;
+
+/// An installed PostgreSQL.
+#[derive(Clone, Debug)]
+pub struct Installation {
+    /// The absolute path of the directory with `postgres` and `initdb`.
+    pub bin_dir: PathBuf,
+    /// The user that it runs as, unless it is this process's.
+    pub user: Option<User>,
+}
+
+/// What a check has covered.
+#[derive(Clone, Copy, Debug)]
+pub struct Passed {
+    pub records: u64,
+    /// How often a page was compared.
+    pub pages: u64,
+}
+
+/// Why a PostgreSQL must not run. The text is for the person who installed it.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error("PostgreSQL {major}.{minor} is not supported: expected {MAJOR}")]
+    Major { major: PgMajor, minor: u32 },
+    #[error(
+        "PostgreSQL {MAJOR}.{minor} is not supported: its visibility maps may be read back older than their tables. \
+         Install {MAJOR}.{OLDEST_MINOR} or later"
+    )]
+    OldMinor { minor: u32 },
+    /// PostgreSQL does something that the engine does not understand.
+    #[error("{0}")]
+    Differs(String),
+    /// The check did not get to its end.
+    #[error("{what}: {source}")]
+    Io { what: String, source: io::Error },
+}
+
+fn io_error(what: impl std::fmt::Display) -> impl FnOnce(io::Error) -> CheckError {
+    move |source| CheckError::Io { what: what.to_string(), source }
+}
+
+impl Installation {
+    fn program(&self) -> PathBuf {
+        self.bin_dir.join("postgres")
+    }
+
+    /// The number of the minor release.
+    ///
+    /// # Errors
+    /// The program cannot be run, or is of a release that cannot work with this engine.
+    pub fn minor(&self) -> Result<u32, CheckError> {
+        let (major, minor) = program::version(&self.program()).map_err(io_error("postgres.bin_dir"))?;
+        supported(major, minor)
+    }
+}
+
+fn supported(major: PgMajor, minor: u32) -> Result<u32, CheckError> {
+    match (major == MAJOR, minor >= OLDEST_MINOR) {
+        (false, _) => Err(CheckError::Major { major, minor }),
+        (true, false) => Err(CheckError::OldMinor { minor }),
+        (true, true) => Ok(minor),
+    }
+}
+
+/// Checks a PostgreSQL in some seconds. `directory` is made anew, takes some 100 MB, and is removed at the end.
+///
+/// # Errors
+/// See [`CheckError`].
+pub fn check(installation: &Installation, directory: &Path) -> Result<Passed, CheckError> {
+    let scratch = Scratch::create(installation, directory)?;
+    // PostgreSQL's user owns the files, and could have made them links.
+    let as_user =
+        || FileRights::of(installation.user.as_ref()).map_err(io_error("take the rights of PostgreSQL's user"));
+    scratch.initdb()?;
+    let before = as_user().and_then(|_rights| replay::control_file(&scratch.pgdata()))?;
+    scratch.run(include_str!("workload.sql"))?;
+    let _rights = as_user()?;
+    let program = scratch.pgdata().join("program");
+    imports::check(&fs::read(&program).map_err(io_error(program.display()))?)?;
+    replay::check(&scratch.pgdata(), &before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn later_minor_releases_are_supported_and_earlier_ones_are_not() {
+        assert!(matches!(supported(PgMajor(17), 11), Ok(11)));
+        assert!(matches!(supported(PgMajor(17), 99), Ok(99)));
+        assert!(matches!(supported(PgMajor(17), 10), Err(CheckError::OldMinor { minor: 10 })));
+        assert!(matches!(supported(PgMajor(18), 11), Err(CheckError::Major { .. })));
+    }
+}

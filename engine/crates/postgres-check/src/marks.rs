@@ -1,0 +1,30 @@
+//! Remembers which PostgreSQL has passed, so that a wake or a failover does not wait for the same check again.
+//!
+//! A mark is an empty file. Its name has the release and a checksum of the program, and the engine's version.
+
+use std::{fs, path::Path};
+
+use crate::{CheckError, Installation, MAJOR, io_error};
+
+/// The environment variable that names the directory of marks for a compute agent.
+pub const MARKS_VARIABLE: &str = "LAKEBASE_CHECKED_POSTGRES";
+
+/// Notes in `directory` that this PostgreSQL has passed.
+///
+/// # Errors
+/// The program cannot be read, or the directory cannot be written.
+pub fn remember(installation: &Installation, minor: u32, directory: &Path) -> Result<(), CheckError> {
+    write(directory, &name(installation, minor)?)
+}
+
+pub(crate) fn name(installation: &Installation, minor: u32) -> Result<String, CheckError> {
+    let path = installation.program();
+    let checksum = wal::crc32c(0, &fs::read(&path).map_err(io_error(path.display()))?);
+    Ok(format!("postgresql-{MAJOR}.{minor}-{checksum:08x}-lakebase-{}", env!("CARGO_PKG_VERSION")))
+}
+
+pub(crate) fn write(directory: &Path, name: &str) -> Result<(), CheckError> {
+    fs::create_dir_all(directory)
+        .and_then(|()| fs::write(directory.join(name), ""))
+        .map_err(io_error(directory.display()))
+}

@@ -1,0 +1,121 @@
+"""While another PostgreSQL has not passed its check, the computes that serve keep running."""
+
+from dataclasses import replace
+
+import pytest
+
+from control_plane.scenes import acts, cluster, conditions, ended, look, ready, silent, with_compute
+from lakebase_operator.plan.core.postgres_check import NO_ROOM_MS_MAX
+from lakebase_operator.plan.model import EnsureMember, Observed, Plan
+from lakebase_operator.plan.planner import plan
+from lakebase_operator.plan.reports import ComputeRole, PostgresCheck
+
+WHY = "PostgreSQL 17.99 has failed the check: it wrote a record of an unknown kind"
+SPARES = {"replicas": 0, "spares": 2}
+ALONE = {"replicas": 0}
+
+
+def started(decided: Plan) -> list[str]:
+    """The members that the plan starts or restarts."""
+    return [step.manifest.name for step in acts(decided) if isinstance(step, EnsureMember)]
+
+
+def with_other_image(observed: Observed, *names: str) -> Observed:
+    """The same observation, but these computes do not have the declared image."""
+    changed = {name: replace(observed.members[name], revision="old", has_other_image=True) for name in names}
+    return replace(observed, members={**observed.members, **changed})
+
+
+def checked(observed: Observed, name: str, check: PostgresCheck) -> Observed:
+    """The same observation, but this agent reports a check."""
+    return with_compute(observed, name, postgres_check=check, postgres_check_message=WHY)
+
+
+@pytest.mark.parametrize(
+    ("check", "restarts", "reason", "degraded"),
+    [
+        (PostgresCheck.RUNNING, [], "CheckRunning", "Well"),
+        (PostgresCheck.FAILED, [], "CheckFailed", "PostgresCheckFailed"),
+        (PostgresCheck.PASSED, ["demo-2"], "CheckPassed", "Well"),
+    ],
+)
+def test_next_compute_restarts_only_after_a_pass(
+    check: PostgresCheck, restarts: list[str], reason: str, degraded: str
+) -> None:
+    """A spare runs no PostgreSQL, so nothing else shows that it could not start one."""
+    observed = checked(with_other_image(look(ready(compute=SPARES)), "demo-0", "demo-2"), "demo-1", check)
+
+    decided = plan(cluster(compute=SPARES), observed)
+
+    assert (started(decided), decided.status.failover) == (restarts, None)
+    assert (conditions(decided)["PostgresChecked"].reason, conditions(decided)["Degraded"].reason) == (reason, degraded)
+
+
+def test_return_to_the_old_image_replaces_the_compute_that_failed() -> None:
+    """Its verdict is about an image that is no longer declared."""
+    observed = checked(with_other_image(look(ready()), "demo-1"), "demo-1", PostgresCheck.FAILED)
+
+    decided = plan(cluster(), with_compute(observed, "demo-1", state="recovering", failed_starts=3))
+
+    assert started(decided) == ["demo-1"]
+    assert "PostgresChecked" not in conditions(decided)
+
+
+def test_failover_prefers_the_spare_that_can_start() -> None:
+    """Both wait for a term, and look alike otherwise."""
+    observed = checked(look(ready(compute=SPARES)), "demo-1", PostgresCheck.FAILED)
+
+    decided = plan(cluster(compute=SPARES), silent(ended(observed, "demo-0"), "demo-0", 100))
+
+    assert decided.status.failover is not None
+    assert decided.status.failover.target == "demo-2"
+
+
+def test_only_compute_gets_a_replica_that_tries_the_image() -> None:
+    """A restart of the primary would stop the lakebase if the check then failed."""
+    observed = with_other_image(look(ready(compute=ALONE)), "demo-0")
+
+    decided = plan(cluster(compute=ALONE), observed)
+    unchecked = plan(cluster(compute=ALONE, postgres={"allowUntestedMinor": True}), observed)
+
+    assert ([it.name for it in decided.status.computes], started(decided)) == (["demo-0", "demo-1"], [])
+    assert started(unchecked) == ["demo-0"]
+
+
+def test_trial_ends_with_a_switchover_and_one_compute() -> None:
+    """The primary moves only to a replica that runs, and the extra compute goes afterwards."""
+    tried = look(ready(compute={"replicas": 1}))
+    old = with_other_image(tried, "demo-0")
+    failed = with_compute(checked(old, "demo-1", PostgresCheck.FAILED), "demo-1", state="recovering")
+
+    stopped, passed, after = (plan(cluster(compute=ALONE), observed) for observed in (failed, old, tried))
+
+    assert ("demo-0" in started(stopped), stopped.status.failover, len(stopped.status.computes)) == (False, None, 2)
+    assert passed.status.failover is not None
+    assert passed.status.failover.target == "demo-1"
+    assert len(after.status.computes) == 1
+
+
+@pytest.mark.parametrize(
+    ("machine", "silent_ms", "restarts"),
+    [("", NO_ROOM_MS_MAX - 1, False), ("", NO_ROOM_MS_MAX, True), ("node-1", NO_ROOM_MS_MAX, False)],
+)
+def test_trial_without_a_node_does_not_hold_the_rollout_for_ever(machine: str, silent_ms: int, restarts: bool) -> None:
+    """A replica that has a node and does not start, as without its image, shows what would become of the primary."""
+    observed = with_other_image(look(ready(compute={"replicas": 1})), "demo-0")
+    observed = silent(with_compute(observed, "demo-1", role=ComputeRole.NONE), "demo-1", silent_ms)
+    pending = replace(observed.members["demo-1"], machine=machine, running_ms=1)
+
+    decided = plan(cluster(compute=ALONE), replace(observed, members={**observed.members, "demo-1": pending}))
+
+    assert ("demo-0" in started(decided)) == restarts
+
+
+def test_lakebase_stays_awake_if_it_could_not_wake() -> None:
+    """The running primary is the last compute with the old PostgreSQL."""
+    compute = {**ALONE, "sleepAfter": "1h"}
+    observed = checked(look(ready(compute=compute)), "demo-0", PostgresCheck.FAILED)
+
+    asleep = conditions(plan(cluster(compute=compute), observed))["Asleep"]
+
+    assert (asleep.status, asleep.message) == ("False", "another PostgreSQL has not passed its check")
