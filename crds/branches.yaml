@@ -243,6 +243,14 @@ spec:
                         additionalProperties:
                           type: string
                         type: object
+                      ipFamilyPolicy:
+                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
+                          to or from two addresses restarts the pods behind the Service.'
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        type: string
                     type: object
                     default: {}
                   ro:
@@ -260,6 +268,14 @@ spec:
                         additionalProperties:
                           type: string
                         type: object
+                      ipFamilyPolicy:
+                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
+                          to or from two addresses restarts the pods behind the Service.'
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        type: string
                       sessionAffinity:
                         description: With `None`, a cancel request can reach another compute than its statement, and is lost. The default
                           is `ClientIP`, but `None` for the type LoadBalancer, since some clouds refuse `ClientIP`.
@@ -284,6 +300,14 @@ spec:
                         additionalProperties:
                           type: string
                         type: object
+                      ipFamilyPolicy:
+                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
+                          to or from two addresses restarts the pods behind the Service.'
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        type: string
                     type: object
                     default: {}
                 type: object

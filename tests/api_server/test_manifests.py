@@ -50,6 +50,9 @@ def example(**changes: object) -> Document:
     [
         ("metadata.name", "a" * 41, "1 to 40 characters a-z, 0-9 and '-'"),
         ("metadata.name", "shop-sk", "ends like the names of members do"),
+        ("spec.objectStorage.kmsKey", "$(AWS_SECRET_ACCESS_KEY)", "spec.objectStorage.kmsKey in body should match"),
+        ("spec.backup.to", {"url": "gs://far/demo", "kmsKey": "alias/shop"}, "kmsKey is for s3:// only"),
+        ("spec.services.rw.ipFamilyPolicy", "IPv6", 'Unsupported value: "IPv6"'),
         ("spec.computes", 3, 'unknown field "spec.computes"'),
         ("spec.retention.history", "0s", "write 1s to 3650d"),
         ("spec.postgres.majorVersion", 16, "Unsupported value: 16"),

@@ -10,14 +10,15 @@ import sys
 import uuid
 from collections.abc import Callable, Generator
 from contextlib import closing, contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import psycopg
 import pytest
 from pydantic import TypeAdapter
 
-from lakebase_operator.api.cluster import LakebaseCluster
+from lakebase_operator.addresses import IpFamily
+from lakebase_operator.api.cluster import LakebaseCluster, Services
 from lakebase_operator.api.door import DoorReport, PoolerReport, Route, Target
 from lakebase_operator.api.status import Identity
 from lakebase_operator.door.pgbouncer_handover import LIBRARY_VARIABLE
@@ -25,7 +26,7 @@ from lakebase_operator.platform.declared_roles import ensure_pooler
 from lakebase_operator.resources import pg_hba
 from lakebase_operator.resources import pooler_config as rendering
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
+from lakebase_operator.resources.site import DOOR_ROLES, PORTS_OF, Place, Port, Role
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.environment import postgres_owner, scratch
 from lakebase_testing.ports import free_port
@@ -37,6 +38,7 @@ TOP = Path(__file__).resolve().parents[2]
 IDENTITY = Identity(cluster=str(uuid.uuid4()), branch=str(uuid.uuid4()))
 HBA = [
     'host all nobody, "far" 127.0.0.0 255.0.0.0 reject',
+    "host all distant ::/127 reject",
     "hostnossl all app all reject",
     "hostssl all certified all scram-sha-256 clientcert=verify-ca",
     "host all trusted all trust",
@@ -58,8 +60,12 @@ def declared(**parameters: str) -> LakebaseCluster:
 class Scene(PodSite):
     """The site of pods, moved to loopback, with a PostgreSQL that has a compute's access rules."""
 
-    def __init__(self) -> None:
-        super().__init__("")
+    def __init__(
+        self, host: str = "127.0.0.1", services: Services | None = None, family: IpFamily | None = None
+    ) -> None:
+        """host: PostgreSQL's address. With a family, members listen where the pods of such a cluster do, not only on loopback."""
+        super().__init__("", services, family or IpFamily.IPV4)
+        self._is_confined = family is None
         self.postgres_user = postgres_owner().pw_name
         self.root = scratch("door")
         self.authority = Authority(self.root / "ca", IDENTITY.cluster)
@@ -70,12 +76,13 @@ class Scene(PodSite):
         directory = self.root / "postgres"
         directory.mkdir()
         files = {"ssl_ca_file": own["sslrootcert"], "ssl_cert_file": own["sslcert"], "ssl_key_file": own["sslkey"]}
-        self.server = StockServer.create(directory, base_backup(), settings={"ssl": "on", **files})
+        settings = {"ssl": "on", "listen_addresses": f"127.0.0.1,{host}".removesuffix(",127.0.0.1"), **files}
+        self.server = StockServer.create(directory, base_backup(), settings=settings)
         # The tests' superuser. The pooler always uses TLS, so the line is not for it.
         rules = "hostnossl all postgres all trust\n" + pg_hba.hba(declared(), self)
         (self.server.data / "pg_hba.conf").write_text(rules)
         (self.server.data / "pg_ident.conf").write_text(pg_hba.ident(self, declared()))
-        self.route = Route(Target("demo-0", "127.0.0.1", self.server.port))
+        self.route = Route(Target("demo-0", host, self.server.port))
         self.library = self.root / "liblakebase_pgbouncer.so"
         subprocess.run([TOP / "scripts" / "pgbouncer-preload", self.library], check=True)
 
@@ -94,10 +101,13 @@ class Scene(PodSite):
 
     def place(self, name: str, role: Role) -> Place:
         if name not in self._places:
-            own = self.authority.issue_for_postgres("client", name).libpq()
+            own = self.authority.issue_for_postgres("client" if role in DOOR_ROLES else role.value, name).libpq()
             ports = {port: free_port() for port in PORTS_OF[role]}
             files = own["sslcert"], own["sslkey"], own["sslrootcert"]
-            self._places[name] = Place("127.0.0.1", "127.0.0.1", ports, str(self.root / f"{name}.data"), *files)
+            place = Place("127.0.0.1", "127.0.0.1", ports, str(self.root / f"{name}.data"), *files)
+            of_pod = super().place(name, role)
+            listening = replace(place, listen_host=of_pod.listen_host, is_dual_stack=of_pod.is_dual_stack)
+            self._places[name] = place if self._is_confined else listening
         return self._places[name]
 
 

@@ -9,12 +9,15 @@ import secrets
 import shutil
 import subprocess
 import urllib.request
+from collections.abc import Sequence
 from contextlib import ExitStack
 from types import TracebackType
 from typing import Self, cast
+from unittest.mock import patch
 
 import yaml
 
+from lakebase_operator.addresses import IpFamily
 from lakebase_testing.environment import Unavailable, is_root, scratch
 from lakebase_testing.kubernetes import TOP, CommandFailed, kubectl, wait_for
 from lakebase_testing.kubernetes_operator import NAMESPACE
@@ -26,7 +29,7 @@ _PROGRAMS = TOP / "scripts" / "kubernetes"
 # Enough for two cores that are busy with a test run.
 _START_SECONDS = 120
 _ESTABLISHED_SECONDS = 60
-_SERVICES = "10.96.0.0/16"
+_SERVICES = {IpFamily.IPV4: "10.96.0.0/16", IpFamily.IPV6: "fd00:10:96::/112"}
 # The operator's RBAC rules come from the chart's golden file, which `tests/e2e/test_chart.py` keeps up to date.
 _CHART = TOP / "tests" / "e2e" / "golden" / "chart-default.yaml"
 _RIGHTS = ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding", "FlowSchema")
@@ -36,8 +39,9 @@ _LOG_LINES = 20
 class ApiServer:
     """An API server with Lakebase's CRDs and the chart's RBAC rules and FlowSchema. Entering the block sets KUBECONFIG."""
 
-    def __init__(self) -> None:
-        """Downloads the programs if they are missing. Raises: Unavailable."""
+    def __init__(self, families: Sequence[IpFamily] = (IpFamily.IPV4,)) -> None:
+        """Downloads the programs if they are missing. families: those of Services, the default first. Raises: Unavailable."""
+        self._families = families
         self._programs = _programs()
         self._directory = scratch("api-server")
         self._port = free_port()
@@ -51,6 +55,8 @@ class ApiServer:
             certificates = self._directory / "certificates"
             url = f"https://127.0.0.1:{self._port}"
             access = write_kubeconfig(self._directory / "kubeconfig", url, self._token, certificates / "apiserver.crt")
+            # A test may start a second API server beside that of the session.
+            stack.enter_context(patch.dict(os.environ))
             os.environ |= {"PATH": f"{self._programs}:{os.environ['PATH']}", "KUBECONFIG": str(access)}
             try:
                 store = self._start_store(stack)
@@ -110,7 +116,8 @@ class ApiServer:
             "kube-apiserver",
             f"--etcd-servers={store}",
             "--bind-address=127.0.0.1",
-            "--advertise-address=127.0.0.1",
+            # It must be of the Services' first family.
+            f"--advertise-address={'::1' if self._families[0] is IpFamily.IPV6 else '127.0.0.1'}",
             f"--secure-port={self._port}",
             # The API server generates a self-signed certificate in this directory.
             f"--cert-dir={self._directory / 'certificates'}",
@@ -121,7 +128,7 @@ class ApiServer:
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc",
-            f"--service-cluster-ip-range={_SERVICES}",
+            f"--service-cluster-ip-range={','.join(_SERVICES[family] for family in self._families)}",
             # The API server advertises a loopback address, which is not valid in an endpoint.
             "--endpoint-reconciler-type=none",
         )

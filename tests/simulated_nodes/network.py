@@ -43,9 +43,14 @@ class Network:
 
         def make() -> socket.socket:
             _call("setns", self._file, _CLONE_NEWNET)
-            return socket.create_server(("0.0.0.0", port), backlog=BACKLOG)
+            return socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True, backlog=BACKLOG)
 
         return _aside(make)
+
+
+def destination(sockname: tuple[str, ...]) -> str:
+    """Returns the address that a client of `Network.listen` has connected to."""
+    return sockname[0].removeprefix("::ffff:")
 
 
 def _aside(work: Callable[[], T]) -> T:
@@ -56,7 +61,7 @@ def _aside(work: Callable[[], T]) -> T:
 
 def _make() -> int:
     _call("unshare", _CLONE_NEWNET)
-    for command in ("link set lo up", "route add local 0.0.0.0/0 dev lo"):
+    for command in ("link set lo up", "route add local 0.0.0.0/0 dev lo", "-6 route add local fd00::/16 dev lo"):
         subprocess.run(["ip", *command.split()], check=True)
     return os.open("/proc/thread-self/ns/net", os.O_RDONLY)
 

@@ -21,6 +21,7 @@ import aiohttp
 from control_plane.acceptor import START_LSN
 from control_plane.agent import Agent
 from lakebase_operator import naming
+from lakebase_operator.addresses import IpFamily
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
@@ -89,8 +90,9 @@ class Container:
 class Nodes:
     """Runs all of the operator's pods, in every namespace."""
 
-    def __init__(self, api: Kubelet, now: Callable[[], int]) -> None:
-        """now: a monotonic clock in milliseconds."""
+    def __init__(self, api: Kubelet, now: Callable[[], int], families: Sequence[IpFamily] = (IpFamily.IPV4,)) -> None:
+        """now: a monotonic clock in milliseconds; families: those of each pod's addresses."""
+        self._families = families
         self._api = api
         self._now = now
         self._events: asyncio.Queue[tuple[Object, bool]] = asyncio.Queue()
@@ -223,9 +225,10 @@ class Nodes:
                 self._now(),
                 is_spare=told.get("standby") is False,
             )
-        address = address_of(next(self._numbers))
+        number = next(self._numbers)
+        address, *further = (address_of(number, family) for family in self._families)
         # Keep the start time. Without it the pod would seem to have crashed at once, and the operator would back off.
-        status = running(pod, address, datetime.now(UTC))
+        status = running(pod, address, datetime.now(UTC), *further)
         container = Container({**pod, "status": status}, address, shown, lakebase, member)
         self._containers[str(meta["uid"])] = self.at[address] = container
         await self._report(pod, status)

@@ -8,6 +8,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from lakebase_operator.addresses import join_address
 from lakebase_testing.environment import environment
 from lakebase_testing.kubernetes_operator import NAMESPACE
 from lakebase_testing.process import Process
@@ -32,11 +33,13 @@ if [ -e "${4#file://}/$6/$8/owned" ]; then echo '[{"generation": 1}]'; else echo
 class OperatorProcess:
     """One replica of the operator, running as a user without a passwd entry."""
 
-    def __init__(self, name: str, directory: Path, api: str, wrapper: list[str], port: int) -> None:
+    def __init__(
+        self, name: str, directory: Path, api: str, wrapper: list[str], port: int, pod_ip: str = "127.0.0.1"
+    ) -> None:
         """name: identity in the lease; api: URL of the API server; port: the metrics port, in the network of `wrapper`."""
         self.name = name
         self._wrapper = wrapper
-        self._port = port
+        self._address = join_address(pod_ip, port)
         own = directory / name
         own.mkdir()
         (own / "lakebase").write_text(_ENGINE.replace("ENGINE", shlex.quote(str(environment().lakebase))))
@@ -55,7 +58,7 @@ class OperatorProcess:
                 "LAKEBASE_NETWORK_POLICIES": "true",
                 "LAKEBASE_OPERATOR_DIR": str(own / "run"),
                 "LAKEBASE_METRICS_PORT": str(port),
-                "POD_IP": "127.0.0.1",
+                "POD_IP": pod_ip,
                 "POD_NAME": name,
                 "POD_NAMESPACE": NAMESPACE,
                 "PATH": f"{own}:/usr/sbin:/usr/bin:/sbin:/bin",
@@ -92,7 +95,7 @@ class OperatorProcess:
 
     def metrics(self) -> str:
         """Returns the operator's metrics in Prometheus's text format."""
-        command = ["curl", "--silent", "--fail", f"http://127.0.0.1:{self._port}/metrics"]
+        command = ["curl", "--silent", "--fail", f"http://{self._address}/metrics"]
         result = subprocess.run(
             [*self._wrapper, *command], capture_output=True, text=True, check=True, timeout=_SCRAPE_SECONDS
         )

@@ -1,27 +1,32 @@
 """What a kubelet writes into the status of a pod."""
 
 from datetime import UTC, datetime
+from ipaddress import IPv6Address
 from typing import cast
 
+from lakebase_operator.addresses import IpFamily
 from lakebase_operator.resources.kubernetes.meta import Object
 
 _PODS_OF_A_NET = 250
+_FIRST_IPV6 = IPv6Address("fd00:10:244::1")
 
 
-def address_of(number: int) -> str:
+def address_of(number: int, family: IpFamily = IpFamily.IPV4) -> str:
     """Returns the address of the n-th pod, counted from 0. Pods use 172.16.0.0/12, which does not overlap with Services."""
+    if family is IpFamily.IPV6:
+        return str(_FIRST_IPV6 + number)
     net, host = divmod(number, _PODS_OF_A_NET)
     if net >= 16 * 256:
         raise ValueError(f"{number}: there are no more addresses")
     return f"172.{16 + net // 256}.{net % 256}.{host + 1}"
 
 
-def running(pod: Object, address: str, now: datetime) -> Object:
-    """Returns the status of a pod whose container has just started, and is ready."""
+def running(pod: Object, address: str, now: datetime, *further: str) -> Object:
+    """Returns the status of a pod whose container has just started, and is ready. further: its address of the other family."""
     return {
         "phase": "Running",
         "podIP": address,
-        "podIPs": [{"ip": address}],
+        "podIPs": [{"ip": each} for each in (address, *further)],
         "startTime": _written(now),
         "conditions": [{"type": kind, "status": "True"} for kind in ("PodScheduled", "ContainersReady", "Ready")],
         "containerStatuses": [_container(pod, {"running": {"startedAt": _written(now)}}, ready=True)],

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import struct
 
+from simulated_nodes.network import destination
 from simulated_nodes.nodes import Nodes
 
 _SSL_REQUEST = 80877103
@@ -27,7 +28,7 @@ class Postgres:
                 # authentication message.
                 writer.write(b"R" + struct.pack("!II", 8, 0))
                 return
-            container = self._nodes.at.get(writer.get_extra_info("sockname")[0])
+            container = self._nodes.at.get(destination(writer.get_extra_info("sockname")))
             if container is None:
                 return
             writer.write(b"S")

@@ -11,7 +11,7 @@ import json
 import shutil
 import ssl
 import time
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from types import TracebackType
@@ -20,6 +20,7 @@ from typing import Self, cast
 from aiohttp import web
 
 from control_plane.acceptor import Refused
+from lakebase_operator.addresses import IpFamily
 from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
@@ -27,7 +28,7 @@ from lakebase_operator.resources.site import Port
 from lakebase_testing.environment import scratch
 from lakebase_testing.postgres import StockServer, base_backup
 from simulated_nodes.api_proxy import ApiProxy
-from simulated_nodes.network import BACKLOG, Network
+from simulated_nodes.network import BACKLOG, Network, destination
 from simulated_nodes.nodes import Kubelet, Nodes
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.postgres import Postgres
@@ -46,14 +47,16 @@ Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 class Simulation:
     """Runs the simulated nodes, the API proxy and a shared PostgreSQL. Needs root for its network namespace."""
 
-    def __init__(self) -> None:
+    def __init__(self, families: Sequence[IpFamily] = (IpFamily.IPV4,)) -> None:
+        """families: those of each pod's addresses, in order."""
+        self._pod_ip = "::1" if families[0] is IpFamily.IPV6 else "127.0.0.1"
         access = find_access()
         self.directory = scratch("nodes")
         self.object_storage = f"file://{self.directory}/objects"
         """The value for `objectStorage.url`. Simulated imports write only a made-up `cluster.json` there."""
         self.proxy = ApiProxy(access)
         self._kubelet = Kubelet(access)
-        self._nodes = Nodes(self._kubelet, lambda: time.monotonic_ns() // 1_000_000)
+        self._nodes = Nodes(self._kubelet, lambda: time.monotonic_ns() // 1_000_000, families)
         self._network = Network()
         self._operators: list[OperatorProcess] = []
         self._thread = ThreadPoolExecutor(1, "simulated-nodes")
@@ -98,7 +101,7 @@ class Simulation:
         """Returns a replica of the operator; a `with` block starts it."""
         port = _METRICS_PORT + len(self._operators)
         api = f"http://127.0.0.1:{_API_PORT}"
-        self._operators.append(OperatorProcess(name, self.directory, api, self._network.wrapper(), port))
+        self._operators.append(OperatorProcess(name, self.directory, api, self._network.wrapper(), port, self._pod_ip))
         return self._operators[-1]
 
     def kill(self, compute: str) -> None:
@@ -174,7 +177,7 @@ class Simulation:
     async def _answer(self, request: web.BaseRequest) -> web.StreamResponse:
         """Answers an admin request as the member whose pod has the destination address."""
         assert request.transport is not None
-        container = self._nodes.at.get(request.transport.get_extra_info("sockname")[0])
+        container = self._nodes.at.get(destination(request.transport.get_extra_info("sockname")))
         if container is None:
             request.transport.abort()
             return web.Response()

@@ -6,6 +6,7 @@ import time
 import pytest
 from aiohttp import web
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.platform.kubernetes import lease
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
@@ -109,16 +110,17 @@ def test_one_request_without_an_answer_does_not_cost_the_leadership() -> None:
 
 
 @pytest.mark.parametrize(
-    ("accepted_before", "accepts", "renews", "is_taken"),
+    ("accepted_before", "accepts", "renews", "is_taken", "host"),
     [
-        pytest.param(True, False, False, True, id="the leader is gone"),
-        pytest.param(True, True, False, False, id="the leader is busy"),
-        pytest.param(True, False, True, False, id="the replicas are cut off from each other"),
-        pytest.param(False, False, False, False, id="a network policy keeps the replicas apart"),
+        pytest.param(True, False, False, True, "127.0.0.1", id="the leader is gone"),
+        pytest.param(True, False, False, True, "::1", id="the leader is gone, with IPv6"),
+        pytest.param(True, True, False, False, "127.0.0.1", id="the leader is busy"),
+        pytest.param(True, False, True, False, "127.0.0.1", id="the replicas are cut off from each other"),
+        pytest.param(False, False, False, False, "127.0.0.1", id="a network policy keeps the replicas apart"),
     ],
 )
 def test_a_lease_is_taken_early_only_when_two_signals_agree(
-    monkeypatch: pytest.MonkeyPatch, accepted_before: bool, accepts: bool, renews: bool, is_taken: bool
+    monkeypatch: pytest.MonkeyPatch, accepted_before: bool, accepts: bool, renews: bool, is_taken: bool, host: str
 ) -> None:
     """A primary that is lost together with the leader's node must not wait for the lease to run out."""
     monkeypatch.setattr(lease, "DURATION_SECONDS", 3600)
@@ -142,10 +144,10 @@ def test_a_lease_is_taken_early_only_when_two_signals_agree(
 
     async def whole() -> None:
         nonlocal is_renewed
-        port = await asyncio.start_server(accept, "127.0.0.1")
+        port = await asyncio.start_server(accept, host)
         async with port, served(store.answer) as access, served(answer) as another:
             first, second = Api(access), Api(another)
-            await Lease(first, "system", "first", f"127.0.0.1:{port.sockets[0].getsockname()[1]}").acquire()
+            await Lease(first, "system", "first", join_address(host, port.sockets[0].getsockname()[1])).acquire()
             if not accepted_before:
                 port.close()
             standby = asyncio.create_task(Lease(second, "system", "second").acquire())

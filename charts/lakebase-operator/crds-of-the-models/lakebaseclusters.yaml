@@ -189,6 +189,12 @@ spec:
                         required:
                         - secretName
                         type: object
+                      kmsKey:
+                        maxLength: 2048
+                        pattern: ^[A-Za-z0-9:/_.-]+$
+                        type: string
+                        description: 'The `backup.to.kmsKey`, for a bucket that refuses writes without it: the restore writes an empty
+                          object there, which keeps the backup from removal. Reading needs no name of a key.'
                       of:
                         description: UUID of the lakebase that was backed up. Needed only if `from` has the backups of several.
                         maxLength: 36
@@ -229,6 +235,10 @@ spec:
                     required:
                     - from
                     type: object
+                    x-kubernetes-validations:
+                    - message: 'kmsKey is for s3:// only: leave it out, and give the bucket, the storage account or the disk a default
+                        key'
+                      rule: '!has(self.kmsKey) || self.from.startsWith(''s3://'')'
                 type: object
                 x-kubernetes-validations:
                 - message: 'it is read once, when the lakebase is made: leave it as it was'
@@ -878,9 +888,18 @@ spec:
                     required:
                     - secretName
                     type: object
+                  kmsKey:
+                    maxLength: 2048
+                    pattern: ^[A-Za-z0-9:/_.-]+$
+                    type: string
+                    description: 'The ARN, ID or alias of a KMS key under which S3 encrypts each object that is written from now on.
+                      Only for `s3://`. Unset: the bucket''s default encryption.'
                 required:
                 - url
                 type: object
+                x-kubernetes-validations:
+                - message: 'kmsKey is for s3:// only: leave it out, and give the bucket, the storage account or the disk a default key'
+                  rule: '!has(self.kmsKey) || self.url.startsWith(''s3://'')'
               backup:
                 description: Backups to a second object store. Each copies only the layers that the store lacks. Branches are not backed
                   up.
@@ -922,9 +941,19 @@ spec:
                         required:
                         - secretName
                         type: object
+                      kmsKey:
+                        maxLength: 2048
+                        pattern: ^[A-Za-z0-9:/_.-]+$
+                        type: string
+                        description: 'The ARN, ID or alias of a KMS key under which S3 encrypts each object that is written from now
+                          on. Only for `s3://`. Unset: the bucket''s default encryption.'
                     required:
                     - url
                     type: object
+                    x-kubernetes-validations:
+                    - message: 'kmsKey is for s3:// only: leave it out, and give the bucket, the storage account or the disk a default
+                        key'
+                      rule: '!has(self.kmsKey) || self.url.startsWith(''s3://'')'
                   schedule:
                     description: Five fields of cron or a name like `@daily`, in UTC; `continuous` is every minute. The first backup
                       is made at once.
@@ -1149,6 +1178,14 @@ spec:
                         additionalProperties:
                           type: string
                         type: object
+                      ipFamilyPolicy:
+                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
+                          to or from two addresses restarts the pods behind the Service.'
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        type: string
                     type: object
                     default: {}
                   ro:
@@ -1166,6 +1203,14 @@ spec:
                         additionalProperties:
                           type: string
                         type: object
+                      ipFamilyPolicy:
+                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
+                          to or from two addresses restarts the pods behind the Service.'
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        type: string
                       sessionAffinity:
                         description: With `None`, a cancel request can reach another compute than its statement, and is lost. The default
                           is `ClientIP`, but `None` for the type LoadBalancer, since some clouds refuse `ClientIP`.
@@ -1190,6 +1235,14 @@ spec:
                         additionalProperties:
                           type: string
                         type: object
+                      ipFamilyPolicy:
+                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
+                          to or from two addresses restarts the pods behind the Service.'
+                        enum:
+                        - SingleStack
+                        - PreferDualStack
+                        - RequireDualStack
+                        type: string
                     type: object
                     default: {}
                 type: object

@@ -13,6 +13,8 @@ from socket import SHUT_RDWR, socket
 from socketserver import BaseRequestHandler, ThreadingTCPServer
 from typing import cast
 
+from lakebase_operator.listening import bound_socket
+
 _log = logging.getLogger("lakebase.operator")
 
 _Request = socket | tuple[bytes, socket]
@@ -27,7 +29,6 @@ IDLE_SECONDS = 10
 class BoundedServer(ThreadingTCPServer):
     """Listens from construction on; serves requests in `serve_forever` or after `start`."""
 
-    allow_reuse_address = True
     daemon_threads = True
     # The listen backlog. When it is full, the client's kernel retries a second later.
     request_queue_size = 128
@@ -39,6 +40,12 @@ class BoundedServer(ThreadingTCPServer):
         self._open: list[_Request] = []
         self._lock = threading.Lock()
         super().__init__(address, handler)
+
+    def server_bind(self) -> None:
+        """Replaces the socket that `socketserver` has made, which is always one of IPv4."""
+        self.socket.close()
+        self.socket = bound_socket(*cast("tuple[str, int]", self.server_address))
+        self.server_address = self.socket.getsockname()[:2]
 
     @property
     def port(self) -> int:

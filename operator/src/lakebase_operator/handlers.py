@@ -19,6 +19,7 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import join_address
 from lakebase_operator.api.cluster import DeletionPolicy
 from lakebase_operator.metrics import MetricsServer
 from lakebase_operator.platform.history.page import history_for_page
@@ -277,7 +278,7 @@ async def _run() -> int:
     settings = read_settings(access.namespace)
     # The lease has its own client, so renewals never queue behind other requests: a late renewal ends the process.
     api, lease_api = Api(access), Api(access)
-    address = settings.pod_ip and f"{settings.pod_ip}:{settings.metrics_port}"
+    address = settings.pod_ip and join_address(settings.pod_ip, settings.metrics_port)
     lease = Lease(lease_api, settings.namespace, settings.identity, address)
     fleet = Fleet(api, settings)
     watchdog, ending = asyncio.create_task(guard()), asyncio.Event()

@@ -5,6 +5,7 @@ from itertools import product
 
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, MetricsHandler
 
+from lakebase_operator.addresses import ANY_ADDRESS
 from lakebase_operator.api.backup_status import BackupStatus
 from lakebase_operator.api.branch_status import BranchState, RestoreKind
 from lakebase_operator.api.status import ClusterStatus, FailoverCause
@@ -198,7 +199,7 @@ class MetricsServer(BoundedServer):
 
     def __init__(self, port: int, registry: CollectorRegistry) -> None:
         """port: 0 picks a free port. Raises: OSError if the port is in use."""
-        super().__init__(("", port), _Handler.factory(registry))
+        super().__init__((ANY_ADDRESS, port), _Handler.factory(registry))
 
 
 class _Handler(MetricsHandler):

@@ -17,7 +17,7 @@ BRANCHES = {
     "kubernetes/apply.py": 26,
     "kubernetes/apply_endpoints.py": 6,
     "kubernetes/apply_members.py": 38,
-    "kubernetes/apply_objects.py": 22,
+    "kubernetes/apply_objects.py": 27,
     "local/apply.py": 29,
 }
 """Before raising a number, check the new branch: it may ask how far a step has got, or handle an error. A branch that chooses

@@ -23,7 +23,15 @@ from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN, POSTGRE
 from lakebase_operator.api.hba import check_hba
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import ACCEPTED, Model, rules
-from lakebase_operator.api.object_storage import Endpoint, ObjectStorage, SecretReference, Url
+from lakebase_operator.api.object_storage import (
+    Endpoint,
+    KmsKey,
+    ObjectStorage,
+    SecretReference,
+    Url,
+    check_kms_key,
+    kms_key_rule,
+)
 from lakebase_operator.api.parameters import REFUSED, check_parameter, check_together
 from lakebase_operator.api.pgbouncer_hba import check_behind_pooler
 from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
@@ -236,6 +244,8 @@ class Import(Model):
 class Restore(Model):
     """Start from a backup. The lakebase serves within seconds, and copies the backup's layers while it runs."""
 
+    model_config = ConfigDict(json_schema_extra=kms_key_rule("from"))
+
     source: Url = Field(validation_alias="from", serialization_alias="from")
     """The `backup.to.url` of the lakebase that was backed up."""
     endpoint: Endpoint = ""
@@ -244,6 +254,10 @@ class Restore(Model):
     """A Secret with the keys to the backup, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers are copied."""
     certificate_authority: SecretReference | None = None
     """A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust it already."""
+    kms_key: KmsKey | None = Field(default=None, exclude_if=lambda value: value is None)
+    """The `backup.to.kmsKey`, for a bucket that refuses writes without it: the restore writes an empty object there, which keeps
+    the backup from removal. Reading needs no name of a key.
+    """
     of: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
     """UUID of the lakebase that was backed up. Needed only if `from` has the backups of several."""
     at: Annotated[str, BeforeValidator(check_moment)] = Field(
@@ -266,7 +280,13 @@ class Restore(Model):
             endpoint=self.endpoint,
             credentials=self.credentials,
             certificate_authority=self.certificate_authority,
+            kms_key=self.kms_key,
         )
+
+    @model_validator(mode="after")
+    def _takes_key(self) -> Self:
+        check_kms_key(self.source, self.kms_key)
+        return self
 
 
 class Bootstrap(Model):
@@ -498,11 +518,28 @@ class ServiceType(StrEnum):
     LOAD_BALANCER = "LoadBalancer"
 
 
+class IpFamilyPolicy(StrEnum):
+    """Whether a Service has an address of each family, IPv4 and IPv6."""
+
+    SINGLE_STACK = "SingleStack"
+    PREFER_DUAL_STACK = "PreferDualStack"
+    REQUIRE_DUAL_STACK = "RequireDualStack"
+
+
 class Service(Model):
     """The Kubernetes Service of an endpoint."""
 
     type: ServiceType = ServiceType.CLUSTER_IP
     annotations: dict[str, str] = Field(default_factory=dict)
+    ip_family_policy: IpFamilyPolicy | None = Field(default=None, exclude_if=lambda value: value is None)
+    """As in a Service. Unset: one address, of the cluster's first family. Where that is IPv4, a change to or from two
+    addresses restarts the pods behind the Service.
+    """
+
+    @property
+    def is_dual_stack(self) -> bool:
+        """Whether the Service asks for both families."""
+        return self.ip_family_policy not in (None, IpFamilyPolicy.SINGLE_STACK)
 
 
 class SessionAffinity(StrEnum):
@@ -528,6 +565,11 @@ class Services(Model):
     ro: ReadService = ReadService()
     pooler: Service = Service()
     """Only with `spec.pooler`."""
+
+    @property
+    def is_dual_stack(self) -> bool:
+        """Whether a Service that leads to computes, or to their door, asks for both families."""
+        return self.rw.is_dual_stack or self.ro.is_dual_stack
 
 
 class DeletionPolicy(StrEnum):

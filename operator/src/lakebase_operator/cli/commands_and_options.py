@@ -136,6 +136,7 @@ def _local() -> list[Verb]:
         option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, or both", type=_FILE),
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
         option("--port", "N", "port of the read-write endpoint; the read-only one gets the next", type=value("port")),
+        option("--ipv6", "", "a new lakebase listens on ::1 instead of 127.0.0.1, and keeps that address"),
         option("--timeout timeout_seconds", "S", "seconds to wait for it (300)", type=value("seconds"), default=300),
         option("--ui/--no-ui", "", "serve a page for browsers of this machine, until --no-ui", default=None),
         option("--original-is-gone", "", "let a copied directory take over its original's external object storage"),

@@ -10,8 +10,10 @@ from aiohttp import web
 from pydantic import TypeAdapter
 
 from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, DoorReport, Pause, Route
+from lakebase_operator.door import tcp
 from lakebase_operator.door.config import Config
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.listening import bound_socket
 
 _REPORT, _ROUTE, _PAUSE = TypeAdapter(DoorReport), TypeAdapter(Route), TypeAdapter(Pause)
 # Requests that are open at the end are only waits for a client.
@@ -51,7 +53,9 @@ async def serving_admin(config: Config, member: Member) -> AsyncGenerator[None]:
     runner = web.ServerRunner(web.Server(handle, access_log=None), shutdown_timeout=_SHUTDOWN_SECONDS)
     await runner.setup()
     try:
-        await web.TCPSite(runner, *config.listen.admin, ssl_context=member.admin_tls).start()
+        with tcp.naming(config.listen.admin[1], "admin"):
+            listener = bound_socket(*config.listen.admin)
+        await web.SockSite(runner, listener, ssl_context=member.admin_tls).start()
         yield
     finally:
         await runner.cleanup()

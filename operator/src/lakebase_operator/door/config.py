@@ -11,13 +11,15 @@ from typing import Annotated
 
 from pydantic import BeforeValidator, TypeAdapter
 
+from lakebase_operator.addresses import split_address
+
 
 class ConfigInvalid(Exception):
     """The file is no configuration of a door."""
 
 
-def _split(address: object) -> list[str]:
-    return str(address).rsplit(":", 1)
+def _split(address: object) -> tuple[str, str]:
+    return split_address(str(address))
 
 
 Address = Annotated[tuple[str, int], BeforeValidator(_split)]

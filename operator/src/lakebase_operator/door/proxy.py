@@ -18,11 +18,13 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.api.door import Route, Target
 from lakebase_operator.door import tcp
 from lakebase_operator.door.handover import EARLIER_BYTES_MAX
 from lakebase_operator.door.refuse_client import begins_login, cancel_request, refuse, unanswered
 from lakebase_operator.door.startup_packet import PROBE
+from lakebase_operator.listening import bound_socket
 
 _log = logging.getLogger("lakebase.door")
 
@@ -147,12 +149,10 @@ class Door:
 
     def listen(self, port: Port, host: str, number: int) -> None:
         """Opens a port. Raises: OSError if it cannot be bound."""
-        listener = socket.socket()
-        self._listeners.append(listener)
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.setblocking(False)
         with tcp.naming(number, port.value.replace("_", "-")):
-            listener.bind((host, number))
+            listener = bound_socket(host, number)
+            self._listeners.append(listener)
+            listener.setblocking(False)
             listener.listen(_BACKLOG)
         asyncio.get_running_loop().add_reader(listener, self._accept, port, listener)
 
@@ -241,8 +241,7 @@ class Door:
                 loop.call_later(_NO_DESCRIPTOR_SECONDS, self._accept_again, port, listener)
                 return
             connection.setblocking(False)
-            address = f"[{host}]:{number}" if ":" in host else f"{host}:{number}"
-            client = _Client(connection, address, port, time.monotonic())
+            client = _Client(connection, join_address(host, number), port, time.monotonic())
             if len(self._offered) < _WAITING_MAX and self._offer(client):
                 continue
             if len(self._refusals) >= _WAITING_MAX:

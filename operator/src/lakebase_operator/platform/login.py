@@ -5,6 +5,8 @@ import secrets
 from dataclasses import asdict, dataclass, replace
 from urllib.parse import quote
 
+from lakebase_operator.addresses import join_address
+
 _PASSWORD_BYTES = 24
 
 
@@ -46,8 +48,7 @@ class Login:
 
     @property
     def _place(self) -> str:
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{host}:{self.port}/{_quoted(self.dbname)}"
+        return f"{join_address(self.host, self.port)}/{_quoted(self.dbname)}"
 
 
 def _quoted(part: str) -> str:

@@ -51,7 +51,7 @@ def compute(
     postgres = {
         "bin_dir": site.postgres_bin_dir,
         "vfs_library": site.vfs_library,
-        "listen_addresses": place.listen_host,
+        "listen_addresses": place.listen_addresses,
         "port": place.ports[Port.POSTGRES],
         "hba_file": "pg_hba.conf",
         "ident_file": "pg_ident.conf",

@@ -8,6 +8,7 @@ from hashlib import sha256
 
 from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
 from lakebase_operator.api.survival import Apart
+from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.site import Place, Port, Role
 
 Value = str | int | bool
@@ -57,12 +58,15 @@ class Manifest:
     """For a member of a Branch: the UUID that its certificate is confined to. Empty: the whole lakebase."""
     reads_backup: bool = False
     """The page server needs the keys to the backup of `spec.bootstrap.restore`. `revision` changes with this, and with them."""
+    kms_key: str | None = None
+    """For a member that writes to object storage: `spec.objectStorage.kmsKey`. `revision` changes with it."""
 
     @property
     def variables(self) -> dict[str, str]:
         """What the member's environment needs on every platform."""
         # glibc keeps the free top of each thread's arena, which is most of the memory of an idle branch's page server.
-        return {"MALLOC_ARENA_MAX": "1"} if self.branch and self.role is Role.PAGE_SERVER else {}
+        arenas = {"MALLOC_ARENA_MAX": "1"} if self.branch and self.role is Role.PAGE_SERVER else {}
+        return arenas | kms_variables(self.kms_key)
 
 
 def digest(*texts: str) -> str:

@@ -58,6 +58,8 @@ def page_server(
     )
     restore = spec.bootstrap.restore
     keys = [restore.storage.model_dump_json()] if reads_backup and restore is not None else []
+    kms_key = spec.object_storage.kms_key
+    revision = digest(text, *keys, *([kms_key] if kms_key else []))
     return Manifest(
         name=name,
         role=Role.PAGE_SERVER,
@@ -75,7 +77,8 @@ def page_server(
         ),
         files={"pageserver.toml": text},
         labels={"branch": identity.branch, "shard": str(shard.shard), "generation": str(shard.generation)},
-        revision=digest(text, *keys),
-        digest=digest(text, *keys),
+        revision=revision,
+        digest=revision,
         reads_backup=bool(keys),
+        kms_key=kms_key,
     )

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import split_address
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pooler import AT_START, INSTANCES_MAX, LOOKUP_DATABASE, LOOKUP_FUNCTION, Pooler, PoolMode
 from lakebase_operator.api.status import Identity
@@ -12,7 +13,7 @@ from lakebase_operator.resources.pg_hba import pooler_hba
 from lakebase_operator.resources.site import Place, Port, Role, Site
 
 INNER_DOOR = "127.0.0.1:6432"
-"""Where PgBouncer finds the door of its own pod."""
+"""Where PgBouncer finds the door of its own pod. Pods of an IPv6 cluster have this address, too."""
 _WAIT_SECONDS = 30
 """How long a client waits at the door of a pod."""
 _SERVER_IDLE_SECONDS_MAX = 30
@@ -80,7 +81,7 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
     settings = {
         **_DEFAULTS,
         **declared.parameters,
-        "listen_addr": place.listen_host,
+        "listen_addr": place.listen_addresses,
         "listen_port": place.ports[Port.POSTGRES],
         "listen_backlog": 1024,
         "pool_mode": declared.mode.value,
@@ -113,7 +114,7 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
         places = {number: site.place(name, Role.POOLER) for name, number in numbers.items()}
         lines = (f"{number} = host={peer.host} port={peer.ports[Port.POSTGRES]}\n" for number, peer in places.items())
         at_start["peer_id"], peers = str(numbers[member]), f"[peers]\n{''.join(lines)}\n"
-    host, _, port = (site.forwarder or INNER_DOOR).rpartition(":")
+    host, port = split_address(site.forwarder or INNER_DOOR)
     return (
         f"[databases]\n* = host={host} port={port}\n\n"
         f"[users]\n{POOLER_ROLE} = pool_size={_LOOKUP_CONNECTIONS}\n\n{peers}"

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Protocol
 
+from lakebase_operator.addresses import ANY_ADDRESS, join_address
+
 
 class Role(StrEnum):
     """The kind of a member."""
@@ -61,14 +63,22 @@ class Place:
     """Directory of the socket on which a compute receives connections from a forwarder; empty if there is no forwarder."""
     password_file: str = ""
     """For a pooler: the file with the password of its role; empty if it logs in with its certificate."""
+    is_dual_stack: bool = False
+    """Whether the ports for PostgreSQL's clients take both families of addresses, whatever `listen_host` is."""
+
+    @property
+    def listen_addresses(self) -> str:
+        """Where PostgreSQL or PgBouncer listens. To them `::` is IPv6 alone, and `*` every family that the kernel has."""
+        return "*" if self.is_dual_stack or self.listen_host == ANY_ADDRESS else self.listen_host
 
     def address(self, port: Port) -> str:
         """Returns the `host:port` that other members connect to."""
-        return f"{self.host}:{self.ports[port]}"
+        return join_address(self.host, self.ports[port])
 
     def listen(self, port: Port) -> str:
         """`host:port` to bind to."""
-        return f"{self.listen_host}:{self.ports[port]}"
+        takes_both = self.is_dual_stack and port in (Port.POSTGRES, Port.READ_ONLY)
+        return join_address(ANY_ADDRESS if takes_both else self.listen_host, self.ports[port])
 
 
 class Site(Protocol):

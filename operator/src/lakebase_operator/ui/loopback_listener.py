@@ -16,14 +16,16 @@ _LOOPBACK = "127.0.0.1"
 class Server(BoundedServer):
     """The web page's HTTP server."""
 
-    def __init__(self, port: int, state: Callable[[str], str], history: Callable[[str], str]) -> None:
+    def __init__(
+        self, port: int, state: Callable[[str], str], history: Callable[[str], str], loopback: str = _LOOPBACK
+    ) -> None:
         """port: 0 picks a free port; state, history: as for `answer`, called from any thread.
 
         Raises: OSError if the port is in use.
         """
         self.state = state
         self.history = history
-        super().__init__((_LOOPBACK, port), _Handler)
+        super().__init__((loopback, port), _Handler)
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -45,10 +47,10 @@ class _Handler(BaseHTTPRequestHandler):
         """Logs nothing, because an open page polls every second."""
 
 
-def serve(port: int, state: Callable[[str], str], history: Callable[[str], str]) -> None:
+def serve(port: int, state: Callable[[str], str], history: Callable[[str], str], loopback: str = _LOOPBACK) -> None:
     """Serves the page in the background. If the port is in use, only warns: the operator works without the page."""
     try:
-        server = Server(port, state, history)
+        server = Server(port, state, history, loopback)
     except OSError as error:
         _log.warning("there is no page for browsers: port %d: %s", port, error)
         return

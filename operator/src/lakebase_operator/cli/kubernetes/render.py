@@ -84,7 +84,7 @@ def _doors(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:
     name, spec, identity = cluster.metadata.name, cluster.spec, status.identity
     if identity is None:
         return []
-    site, count = PodSite(spec.object_storage.url), spec.pooler.instances if spec.pooler else 0
+    site, count = PodSite(spec.object_storage.url, spec.services), spec.pooler.instances if spec.pooler else 0
     poolers = [pooler(cluster, identity, naming.pooler(name, ordinal), site) for ordinal in range(count)]
     return [*poolers, door(cluster, identity, naming.door(name), site)] if spec.compute.sleep_after else poolers
 
@@ -106,7 +106,7 @@ def _granted(cluster: LakebaseCluster) -> ClusterStatus:
 def _plan(cluster: LakebaseCluster, stored: Stored | None) -> Plan:
     """Ignores `spec.paused`, because the planner creates nothing for a paused lakebase."""
     active = cluster.model_copy(update={"spec": cluster.spec.model_copy(update={"paused": False})})
-    name, site = cluster.metadata.name, PodSite(cluster.spec.object_storage.url)
+    name, site = cluster.metadata.name, PodSite(cluster.spec.object_storage.url, cluster.spec.services)
     return plan(active, Observed(name, 1, site, stored, store=StoreAnswer.ABSENT, fresh_ids=_IDS[1:-8]))
 
 

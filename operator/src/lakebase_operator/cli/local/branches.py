@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from graphlib import CycleError, TopologicalSorter
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import FoundBranch
@@ -11,7 +12,7 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import is_deleted
 from lakebase_operator.platform.local.branches import change_branch, create_branch, delete_branch, read_branch
 from lakebase_operator.platform.local.confinement import shortcomings
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
+from lakebase_operator.platform.local.directory import READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.passwords import Passwords
@@ -134,9 +135,9 @@ class LocalBranches:
         """Returns the command that opens psql, and in the last line the connection string."""
         own = self._directory.of_branch(name)
         login, port = Passwords(own.secrets).application(), own.endpoint(READ_WRITE)
-        uri = f"postgresql://{LOOPBACK}:{port}/" if login is None else login.at(port).uri
+        uri = f"postgresql://{join_address(own.loopback, port)}/" if login is None else login.at(port).uri
         return f"  {own.command('psql')}\n{uri}"
 
 
 def _is_serving(directory: Directory) -> bool:
-    return is_serving(LOOPBACK, directory.endpoint(READ_WRITE))
+    return is_serving(directory.loopback, directory.endpoint(READ_WRITE))

@@ -4,6 +4,7 @@ import os
 from pathlib import Path
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import join_address
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.history import find_target, refuse_left_time
@@ -27,7 +28,7 @@ def export(directory: Directory, *, to: Path, at: str | None) -> None:
     for grant in status.serving_shards:
         server = naming.page_server(target.name, grant.shard)
         port = directory.ports.member(server, Role.PAGE_SERVER)[Port.PAGES]
-        words.append(f"--shard={grant.shard}={directory.where(server).host}:{port}")
+        words.append(f"--shard={grant.shard}={join_address(directory.where(server).host, port)}")
     if at is not None and (moment := find_target(target.page_servers, Person(0), "--at", at)):
         refuse_left_time(status, moment)
         words.append(f"--at={moment}")

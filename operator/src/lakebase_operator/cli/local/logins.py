@@ -4,7 +4,7 @@ import asyncio
 
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.users import find_user
-from lakebase_operator.platform.local.directory import LOOPBACK, Directory
+from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pooler_port
@@ -22,13 +22,13 @@ def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: s
     port = pooler_port(directory) if pooler else directory.endpoint(endpoint)
     if user is None and spec.bootstrap.login is None:
         # An imported database brings its own users and passwords.
-        return Login(LOOPBACK, port, "", "", "")
+        return Login(directory.loopback, port, "", "", "")
     found, roles = find_user(spec, user, is_branch=bool(directory.branch)), RolePasswords(directory.secrets)
     if found.secret and roles.versions(spec)[found.secret]:
         password = asyncio.run(roles.read(found.secret, found.name))
-        return Login(LOOPBACK, port, found.name, password, found.database)
+        return Login(directory.loopback, port, found.name, password, found.database)
     if found.is_superuser and not passwords.lacks(spec):
-        return Login(LOOPBACK, port, found.name, passwords.superuser(), found.database)
+        return Login(directory.loopback, port, found.name, passwords.superuser(), found.database)
     if found.secret or found.is_superuser or (login := passwords.application()) is None:
         failed = target.read_status().reason("StatementFails")
         waits = f"{directory.status_command} shows what it waits for"

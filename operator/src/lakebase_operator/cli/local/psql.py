@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from lakebase_operator.cli.local.dsn import find_login
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
+from lakebase_operator.platform.local.directory import READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.user_messages import CommandFailed
@@ -46,7 +46,7 @@ def psql(
     except CommandFailed:
         # No password is declared for the role, so psql looks for one, or asks.
         login = replace(find_login(directory, read_only=read_only, pooler=pooler), password="")
-    options = ["--host", LOOPBACK, "--port", str(login.port)]
+    options = ["--host", directory.loopback, "--port", str(login.port)]
     if login.user:
         # As defaults, so that `psql DATABASE` works.
         environment |= {"PGUSER": login.user, "PGDATABASE": login.dbname}
@@ -66,7 +66,7 @@ def _as_superuser(directory: Directory, program: str, passed_on: tuple[str, ...]
     target, deadline = LocalTarget(directory), time.monotonic() + _WAKE_SECONDS
     if target.read_status().sleep is not None:
         # Any attempt to connect wakes the lakebase.
-        knock = f"host={LOOPBACK} port={directory.endpoint(READ_WRITE)} connect_timeout={_WAKE_SECONDS}"
+        knock = f"host={directory.loopback} port={directory.endpoint(READ_WRITE)} connect_timeout={_WAKE_SECONDS}"
         subprocess.run([program, "-Xw", "--command=", knock], env=environment, capture_output=True, check=False)
         while not target.read_status().primary and time.monotonic() < deadline:
             time.sleep(_POLL_SECONDS)

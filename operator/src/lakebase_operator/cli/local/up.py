@@ -15,6 +15,7 @@ from shlex import quote
 
 from rich.console import Console
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
@@ -30,6 +31,7 @@ from lakebase_operator.platform.local.copied_directory import holder_of, recover
 from lakebase_operator.platform.local.directory import (
     FORWARDER,
     LOOPBACK,
+    LOOPBACK_IPV6,
     METRICS,
     OPERATOR,
     READ_ONLY,
@@ -78,6 +80,7 @@ def bring_up(
     timeout_seconds: float,
     foreground: bool,
     original_is_gone: bool = False,
+    ipv6: bool = False,
 ) -> int:
     """Starts or changes the lakebase of a directory; returns when it is available, with 1 if a role or a database failed.
 
@@ -94,7 +97,7 @@ def bring_up(
             directory.check_unused()
             check_free_space(directory.root)
         engine = find_engine()
-        settings = _settings(directory, wish.manifest, engine, object_storage)
+        settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
@@ -146,7 +149,9 @@ def _follows_manifest(status: ClusterStatus) -> bool:
     return not status.holds("Fenced") and not status.holds("Paused")
 
 
-def _settings(directory: Directory, declared: LakebaseCluster, engine: Engine, object_storage: str | None) -> Settings:
+def _settings(
+    directory: Directory, declared: LakebaseCluster, engine: Engine, object_storage: str | None, *, ipv6: bool
+) -> Settings:
     url = object_storage or f"file://{directory.root}/objects"
     if directory.exists:
         known = directory.settings()
@@ -161,7 +166,21 @@ def _settings(directory: Directory, declared: LakebaseCluster, engine: Engine, o
             raise NotReady(f"this lakebase keeps its pages in {known.object_storage_url}; it cannot be moved to {url}")
     elif object_storage is None and any(sign in url for sign in "@?#"):
         raise NotReady(f"{directory.root}: no place for pages, since it has '@', '?' or '#': choose another --dir")
-    return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer_for(directory, declared))
+    pgbouncer, loopback = pgbouncer_for(directory, declared), loopback_for(directory, ipv6=ipv6)
+    return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer, loopback=loopback)
+
+
+def loopback_for(directory: Directory, *, ipv6: bool) -> str:
+    """Returns the address that the lakebase listens on. Raises: NotReady if it has another, or this machine lacks it."""
+    loopback = LOOPBACK_IPV6 if ipv6 else directory.loopback
+    if directory.exists and directory.loopback != loopback:
+        raise NotReady(
+            f"this lakebase listens on {LOOPBACK}, and keeps that address: leave out --ipv6, or choose another --dir"
+        )
+    if loopback == LOOPBACK_IPV6 and not is_free(0, loopback):
+        otherwise = "" if directory.exists else ", or leave out --ipv6"
+        raise NotReady(f"this machine has no address {loopback}: switch IPv6 on{otherwise}")
+    return loopback
 
 
 def _check_reachable(root: Path, engine: Engine) -> None:
@@ -200,7 +219,7 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
     directory.ports.choose([READ_WRITE, READ_ONLY, METRICS, UI], preferred)
     if running_supervisor(directory.supervisor) is not None or left_behind(directory.supervisor):
         return
-    taken = {what: number for what, number in directory.ports.all().items() if not is_free(number)}
+    taken = {what: number for what, number in directory.ports.all().items() if not is_free(number, directory.loopback)}
     if taken:
         holder = holder_of(set(taken.values()))
         text = ", ".join(f"{number} ({what})" for what, number in taken.items())
@@ -210,7 +229,8 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
                 f"the lakebase in {holder} has the same ports, and runs: stop it first (`{stop}`): port {text}"
             )
         raise NotReady(
-            f"in use by another program on {LOOPBACK}: port {text}. End it: a lakebase keeps its ports, by which clients find it"
+            f"in use by another program on {directory.loopback}: port {text}. End it: "
+            "a lakebase keeps its ports, by which clients find it"
         )
 
 
@@ -254,6 +274,8 @@ def _print_location(directory: Directory, wish: Wish, settings: Settings) -> Non
     print(f"  {settings.engine.describe_postgres()}")
     if wish.storage_url not in (None, settings.object_storage_url):
         print(f"  pages go to {settings.object_storage_url} instead of {wish.storage_url} (--object-storage)")
+    if wish.manifest.spec.object_storage.kms_key and not settings.object_storage_url.startswith("s3://"):
+        print("  spec.objectStorage.kmsKey does not encrypt them there: it is for s3:// only")
 
 
 def _use_engine(directory: Directory, engine: Engine) -> None:
@@ -317,7 +339,7 @@ def ui_address(directory: Directory) -> str:
     wanted = directory.supervisor.wanted_member(OPERATOR)
     if wanted is None or _UI_OPTION not in wanted.command:
         return ""
-    return f"http://{LOOPBACK}:{directory.ports.choose([UI])[0]}{PATH}"
+    return f"http://{join_address(directory.loopback, directory.ports.choose([UI])[0])}{PATH}"
 
 
 def _wait_available(directory: Directory, generation: int, timeout_seconds: float, progress: Progress) -> None:
@@ -337,7 +359,12 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         is_current = status.observed_generation >= generation and daemons_run(directory)
         is_usable = status.holds("Fenced") or _is_available(directory, status)
         missing = _missing(directory, status) if is_usable and _follows_manifest(status) else ()
-        if is_current and is_usable and not missing and (not has_ui or _is_listening(directory.ports.all()[UI])):
+        if (
+            is_current
+            and is_usable
+            and not missing
+            and (not has_ui or _is_listening(directory, directory.ports.all()[UI]))
+        ):
             return
         # Do not show what the previous generation was waiting for.
         progress.show(status if status.observed_generation >= generation else ClusterStatus())
@@ -370,7 +397,7 @@ def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
         missing.append("the login of a declared user")
     missing += [f"the password of {role}" for role in RolePasswords(directory.secrets).unapplied(spec, status)]
     # The status may be from before `down`, so the port is tried too.
-    if spec.pooler is not None and not (status.holds("Pooler") and _is_listening(pooler_port(directory))):
+    if spec.pooler is not None and not (status.holds("Pooler") and _is_listening(directory, pooler_port(directory))):
         failed = status.reason("NoPoolerServes")
         missing.append("a pooler that serves" if failed is None else f"the pooler ({failed.message})")
     return tuple(missing)
@@ -381,13 +408,16 @@ def _is_available(directory: Directory, status: ClusterStatus) -> bool:
     if not (status.holds("Available") and status.bootstrap.declared):
         return False
     port = directory.endpoint(READ_WRITE)
-    return _is_listening(port) if status.is_asleep else is_serving(LOOPBACK, port)
+    return _is_listening(directory, port) if status.is_asleep else is_serving(directory.loopback, port)
 
 
-def _is_listening(port: int) -> bool:
+def _is_listening(directory: Directory, port: int) -> bool:
     """Whether a port accepts connections. Sends nothing, and so wakes no lakebase."""
-    with socket.socket() as probe:
-        return probe.connect_ex((LOOPBACK, port)) == 0
+    try:
+        socket.create_connection((directory.loopback, port)).close()
+    except OSError:
+        return False
+    return True
 
 
 def _daemon_states(directory: Directory) -> dict[str, MemberState | None]:

@@ -112,7 +112,9 @@ def _old_safekeepers_are_empty(draft: Draft, hint: str) -> bool:
         if hint and not member.running:
             grant = SafekeeperGrant(name=name, member=int(member.labels.get("member", "0")) or ordinal_of(name) + 1)
             identity = Identity(cluster=hint, branch=member.labels.get("branch", NOBODY))
-            draft.ensure(safekeeper_manifest(draft.name, identity, grant, draft.site))
+            draft.ensure(
+                safekeeper_manifest(draft.name, identity, grant, draft.site, draft.spec.object_storage.kms_key)
+            )
     if silent and not hint and not any(draft.observed.members[name].running for name in silent):
         # Without the old authority there is no certificate to start these safekeepers with, so they cannot be asked.
         draft.wait(

@@ -97,7 +97,8 @@ def _is_other_writer(draft: Draft, manifest: Manifest) -> bool:
 
 def _safekeepers(draft: Draft) -> list[Manifest]:
     grants = [] if draft.borrows else [grant for grant in draft.stored.safekeepers if not is_disk_lost(draft, grant)]
-    manifests = [safekeeper(draft.name, draft.identity, grant, draft.site) for grant in grants]
+    kms_key = draft.spec.object_storage.kms_key
+    manifests = [safekeeper(draft.name, draft.identity, grant, draft.site, kms_key) for grant in grants]
     return [outdated for manifest in manifests for outdated in keep_member(draft, manifest)]
 
 

@@ -44,7 +44,8 @@ def is_given_up(draft: Draft, grant: SafekeeperGrant) -> bool:
     member = draft.observed.members.get(grant.name)
     if not grant.is_on_trial or member is None or draft.stored.identity is None:
         return False
-    if member.revision != safekeeper(draft.name, draft.stored.identity, grant, draft.site).revision:
+    wanted = safekeeper(draft.name, draft.stored.identity, grant, draft.site, draft.spec.object_storage.kms_key)
+    if member.revision != wanted.revision:
         return False  # The granted restart has not happened yet.
     return member.quick_ends >= QUICK_ENDS_MAX or (has_failed(draft, grant.name) and member.running_ms >= ANSWER_MS_MAX)
 

@@ -114,7 +114,7 @@ class Applier:
                 where = self._parts.superuser_at(member)
                 return await declare_entries(where, entries, self._parts.role_secrets.read)
             case PointEndpoints(wanted):
-                await point_endpoints(self._writer, cluster, wanted)
+                await point_endpoints(self._writer, cluster, wanted, self._parts.settings.ip_family)
             case RenewAuthority(due_ms, members):
                 await self._renew_authority(due_ms, members)
             case _:

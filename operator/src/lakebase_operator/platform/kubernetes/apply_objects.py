@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import cast
 
 from lakebase_operator import naming
-from lakebase_operator.api.cluster import Volume
+from lakebase_operator.api.cluster import IpFamilyPolicy, Volume
 from lakebase_operator.api.quantities import format_size
 from lakebase_operator.platform.kubernetes.api import REFUSALS, Api, ApiFailed, key_of
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_left_over, is_ours
@@ -44,6 +44,8 @@ class ObjectWriter:
         present = self.objects.get(*where) or await self.api.get(*where)
         if present is not None:
             check_ours(present, self.owner)
+        if not dry_run and present is not None and _drops_second_family(present, document):
+            await self.api.merge(*where, {"spec": {"ipFamilyPolicy": IpFamilyPolicy.SINGLE_STACK.value}})
         try:
             found = await self.api.apply(document, dry_run=dry_run)
         except ApiFailed as error:
@@ -110,3 +112,9 @@ class ObjectWriter:
             refusal = str(error)[:_REFUSAL_CHARACTERS]
             note = {naming.ANNOTATION_REFUSED_SIZE: format_size(volume.size), naming.ANNOTATION_REFUSAL: refusal}
             self.objects.put(await self.api.annotate("PersistentVolumeClaim", self.owner.namespace, name, note))
+
+
+def _drops_second_family(present: Object, document: Object) -> bool:
+    """Whether a dual-stack Service is declared without `ipFamilyPolicy`. The API server would keep the former policy."""
+    before, after = (cast("Object", each.get("spec") or {}).get("ipFamilyPolicy") for each in (present, document))
+    return after is None and before not in (None, IpFamilyPolicy.SINGLE_STACK)

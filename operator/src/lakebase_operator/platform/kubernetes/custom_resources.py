@@ -72,7 +72,9 @@ def read_manifest(found: Object, is_accepted: bool = False) -> LakebaseCluster:
         if url.startswith("file:"):
             raise ManifestError([f"spec.{field}: pods do not see the directories of a machine: write a bucket's URL"])
     lines = manifest.spec.postgres.hba if manifest.spec.compute.sleep_after is not None else ()
-    for line in filter(_depends_on_address, lines):
+    # A door reaches the computes by one family, whichever its client has used.
+    everywhere = ("all",) if manifest.spec.services.is_dual_stack else ("all", "0.0.0.0/0", "::/0")
+    for line in (line for line in lines if _depends_on_address(line, everywhere)):
         # The options of a method may hold a password.
         beginning = " ".join(fields_of(line)[:4])
         raise ManifestError(
@@ -84,11 +86,11 @@ def read_manifest(found: Object, is_accepted: bool = False) -> LakebaseCluster:
     return manifest
 
 
-def _depends_on_address(line: str) -> bool:
+def _depends_on_address(line: str, everywhere: tuple[str, ...]) -> bool:
     """Whether a valid line of `pg_hba.conf` treats clients differently by where they connect from."""
     match fields_of(line):
         case [kind, _, _, address, method, *_] if kind != "local":
-            return address not in ("all", "0.0.0.0/0", "::/0") or method == "ident"
+            return address not in everywhere or method == "ident"
         case _:
             return False
 

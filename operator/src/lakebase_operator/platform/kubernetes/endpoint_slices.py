@@ -1,13 +1,15 @@
-"""Translates between the planner's `Endpoints` and the three EndpointSlices of a lakebase."""
+"""Translates between the planner's `Endpoints` and the EndpointSlices of a lakebase."""
 
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import IpFamily, family_of
 from lakebase_operator.api.cluster import Services
 from lakebase_operator.plan.model import Endpoints
 from lakebase_operator.platform.kubernetes.ownership import own
-from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata, status_of
-from lakebase_operator.resources.kubernetes.endpoints import endpoints
+from lakebase_operator.platform.kubernetes.pod_status import addresses_of
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
+from lakebase_operator.resources.kubernetes.endpoints import endpoints, slice_name
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, hashed
 from lakebase_operator.resources.site import Port, Role
 
@@ -26,16 +28,42 @@ def destinations(owner: Owner, led: Endpoints) -> dict[str, tuple[tuple[str, ...
     }
 
 
-def read_endpoints(objects: Objects, owner: Owner, declared: Services) -> Endpoints:
-    """Returns the members that the Services lead to."""
-    entries = {
-        name: cast("list[Object]", (own(objects, owner, "EndpointSlice", name) or {}).get("endpoints") or [])
-        for name in destinations(owner, Endpoints())
+def families_of(objects: Objects, owner: Owner, service: str, default: IpFamily) -> list[IpFamily]:
+    """Returns the families that the API server has given a Service; `default` while the Service does not exist."""
+    spec = cast("dict[str, list[str]]", (own(objects, owner, "Service", service) or {}).get("spec") or {})
+    return [IpFamily(each) for each in spec.get("ipFamilies") or [default]]
+
+
+def read_endpoints(objects: Objects, owner: Owner, declared: Services, default: IpFamily) -> Endpoints:
+    """Returns the members that the Services lead to, by any family. default: as for `families_of`."""
+    services = destinations(owner, Endpoints())
+    slices = {
+        (name, family): cast("list[Object]", found.get("endpoints") or [])
+        for name in services
+        for family in IpFamily
+        if (found := own(objects, owner, "EndpointSlice", slice_name(name, family))) is not None
     }
-    pods = {name: [pod for each in listed if (pod := _pod(objects, owner, each))] for name, listed in entries.items()}
+    reached = {key: [pod for each in listed if (pod := _pod(objects, owner, each))] for key, listed in slices.items()}
+    pods = {
+        name: {str(metadata(pod)["name"]): pod for family in IpFamily for pod in reached.get((name, family), ())}
+        for name in services
+    }
 
     def members(service: str, *, are_doors: bool) -> tuple[str, ...]:
-        return _names([pod for pod in pods[service] if (labels(pod).get(naming.LABEL_ROLE) == Role.DOOR) == are_doors])
+        found = pods[service].items()
+        return tuple(name for name, pod in found if (labels(pod).get(naming.LABEL_ROLE) == Role.DOOR) == are_doors)
+
+    def leads(service: str, family: IpFamily, wanted: tuple[str, ...]) -> bool:
+        if family not in families_of(objects, owner, service, default):
+            return (service, family) not in slices
+        if (service, family) not in slices or pods[service].keys() != set(wanted):
+            return False
+        reachable = tuple(name for name in wanted if family in map(family_of, addresses_of(pods[service][name])))
+        return (
+            objects.is_in_place("EndpointSlice", owner.namespace, slice_name(service, family))
+            and len(slices[service, family]) == len(reachable)
+            and _names(reached[service, family]) == reachable
+        )
 
     read_write, door = (
         next(iter(members(naming.read_write(owner.name), are_doors=each)), "") for each in (False, True)
@@ -43,15 +71,14 @@ def read_endpoints(objects: Objects, owner: Owner, declared: Services) -> Endpoi
     read_only = members(naming.read_only(owner.name), are_doors=False)
     # The slices are written one by one, so an operator that ended in between has left them at odds.
     is_led = all(
-        objects.is_in_place("EndpointSlice", owner.namespace, name)
-        and len(entries[name]) == len(wanted)
-        and _names(pods[name]) == wanted
+        leads(name, family, wanted)
         for name, (wanted, _) in destinations(owner, Endpoints(read_write, read_only, door=door)).items()
+        for family in IpFamily
     )
     # The manifest may have changed a Service, for example to a load balancer.
     is_declared = all(objects.has(hashed(service)) for service in endpoints(owner, declared))
     # Earlier versions of the operator did not write `nodeName`.
-    has_nodes = all("nodeName" in each for listed in entries.values() for each in listed)
+    has_nodes = all("nodeName" in each for listed in slices.values() for each in listed)
     return Endpoints(read_write, read_only, is_stale=not (is_led and is_declared and has_nodes), door=door)
 
 
@@ -61,7 +88,7 @@ def _pod(objects: Objects, owner: Owner, entry: Object) -> Object | None:
     pod = objects.get("Pod", owner.namespace, reference.get("name", ""))
     if pod is None or metadata(pod)["uid"] != reference.get("uid"):
         return None
-    has_moved = [status_of(pod).get("podIP")] != entry.get("addresses")
+    has_moved = entry.get("addresses") not in [[address] for address in addresses_of(pod)]
     return None if has_moved and labels(pod).get(naming.LABEL_ROLE) == Role.DOOR else pod
 
 

@@ -18,6 +18,7 @@ from datetime import UTC, datetime
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import split_address
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
 from lakebase_operator.resources.kubernetes.meta import Object, new_object
@@ -152,7 +153,7 @@ class Lease:
 
 async def _accepts(address: str) -> bool:
     """Whether a TCP connection to `HOST:PORT` succeeds."""
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     if not host or not port.isdecimal():
         return False
     try:

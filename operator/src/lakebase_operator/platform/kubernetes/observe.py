@@ -98,7 +98,8 @@ class Observer:
         except (ApiFailed, ProgramFailed) as error:
             raise StatusUnreadable(f"the lakebase's objects cannot be read: {error}") from error
         roles = {name: member.role for name, member in members.items()}
-        site, hint = PodSite(cluster.spec.object_storage.url), self._parts.authority.cluster()
+        family, hint = self._parts.settings.ip_family, self._parts.authority.cluster()
+        site = PodSite(cluster.spec.object_storage.url, cluster.spec.services, family)
         polled = await self.poller.observe(cluster, site, stored, hint, roles, began_at, host=host, declared=declared)
         return replace(
             polled,
@@ -108,7 +109,7 @@ class Observer:
             jobs=self._parts.jobs.seen(),
             password_versions=self._parts.role_secrets.versions(cluster.spec),
             lacks_login=not await self._parts.logins.are_whole(cluster.spec),
-            endpoints=read_endpoints(self._objects, self._owner, cluster.spec.services),
+            endpoints=read_endpoints(self._objects, self._owner, cluster.spec.services, family),
             request=request,
             copy=self._parts.authority.copy,
         )

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
@@ -82,7 +83,7 @@ class _PodAddresses:
         """Returns the admin address of a member's pod. Raises: CallFailed if the pod has no IP address."""
         del role
         target = target_of(self._objects, self._owner.namespace, name)
-        return AdminAddress(f"{target.address}:{PORTS[Port.ADMIN]}", server_name=name)
+        return AdminAddress(join_address(target.address, PORTS[Port.ADMIN]), server_name=name)
 
     def postgres(self, compute: str) -> tuple[str, int]:
         """Returns the IP address and port of a compute's PostgreSQL. Raises: CallFailed if its pod has no address."""

@@ -71,10 +71,16 @@ class Process:
 def target_of(objects: Objects, namespace: str, name: str) -> Target:
     """Returns the address, UID and node of a member's pod. Raises: CallFailed if it has no address."""
     found = objects.get("Pod", namespace, name)
-    address = cast("dict[str, str]", (found or {}).get("status") or {}).get("podIP")
-    if found is None or address is None:
+    if found is None or not (addresses := addresses_of(found)):
         raise CallFailed(CallProblem.UNREACHABLE, f"{name} has no pod with an address")
-    return Target(name, address, str(metadata(found)["uid"]), node_of(found))
+    return Target(name, addresses[0], str(metadata(found)["uid"]), node_of(found), *addresses[1:])
+
+
+def addresses_of(pod: Object) -> list[str]:
+    """Returns a pod's IP addresses: none yet, its first, or in a dual-stack cluster also that of the other family."""
+    status = cast("Object", pod.get("status") or {})
+    listed = [each["ip"] for each in cast("list[dict[str, str]]", status.get("podIPs") or [])]
+    return [str(status["podIP"]), *listed[1:2]] if status.get("podIP") else []
 
 
 def members_of_branches(objects: Objects, lakebase: Owner) -> list[tuple[str, Role]]:

@@ -5,6 +5,7 @@ import shutil
 from dataclasses import dataclass
 from pathlib import Path
 
+from lakebase_operator.addresses import IpFamily, family_of
 from lakebase_operator.resources.kubernetes.pod import OPERATOR_IMAGE, USER, Defaults
 
 _METRICS_PORT = "8080"
@@ -42,6 +43,8 @@ class Settings:
     """Differs from the chart's port only if several operators share a host's network."""
     pod_ip: str = ""
     """Where other replicas of the operator reach the metrics port; empty if unknown."""
+    ip_family: IpFamily = IpFamily.IPV4
+    """IPv6 if the first address of pods, or that of Services, is one. Members then listen on both families."""
 
 
 def read_settings(namespace: str) -> Settings:
@@ -56,6 +59,8 @@ def read_settings(namespace: str) -> Settings:
     if lakebase is None:
         raise SettingMissing("the program lakebase is not on PATH")
     user = os.environ.get("LAKEBASE_POD_USER", str(USER))
+    # The kubelet sets the second to the address of the Service `kubernetes`, which has the first family of all Services.
+    families = {family_of(os.environ.get(name, "")) for name in ("POD_IP", "KUBERNETES_SERVICE_HOST")}
     return Settings(
         pods=Defaults(
             image,
@@ -74,4 +79,5 @@ def read_settings(namespace: str) -> Settings:
         cluster_domain=os.environ.get("LAKEBASE_CLUSTER_DOMAIN") or "cluster.local",
         metrics_port=int(os.environ.get("LAKEBASE_METRICS_PORT") or _METRICS_PORT),
         pod_ip=os.environ.get("POD_IP", ""),
+        ip_family=IpFamily.IPV6 if IpFamily.IPV6 in families else IpFamily.IPV4,
     )

@@ -36,7 +36,7 @@ from lakebase_operator.platform.calls import call, outcome_of
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.declared_entries import declare_entries
 from lakebase_operator.platform.local.backup_store import member_variables
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, MemberNote
+from lakebase_operator.platform.local.directory import READ_WRITE, MemberNote
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.jobs import Jobs
@@ -178,7 +178,7 @@ class Applier:
     async def _declare(self, cluster: Declared, step: DeclareDatabase) -> DatabaseReply:
         port = self._directory.endpoint(READ_WRITE)
         passwords = self._site.passwords
-        login = passwords.login(LOOPBACK, port, step.owner, step.database) if step.owner else None
+        login = passwords.login(self._site.settings.loopback, port, step.owner, step.database) if step.owner else None
         superuser = passwords.superuser() if cluster.spec.postgres.superuser_access else None
         known = passwords.application()
         knows_login = known is not None and known.user == step.owner

@@ -10,7 +10,12 @@ from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.resources.backup import KEYS_PREFIX
+from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.member_manifest import Manifest
+
+STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
+"""The environment variables with the settings and credentials of object storage begin like this."""
+_BACKUP_VARIABLES = tuple(f"{KEYS_PREFIX}{name}" for name in STORAGE_VARIABLES)
 
 
 def check_places(root: Path, object_storage_url: str, spec: ClusterSpec) -> None:
@@ -56,15 +61,23 @@ def backup_directories(spec: ClusterSpec) -> list[Path]:
     return [path for url in urls if url and (path := _path(url))]
 
 
-def job_environment(storage: ObjectStorage) -> dict[str, str]:
-    """Returns the environment of a job that uses this store for backups. Raises: ProgramFailed if keys are missing."""
+def job_environment(storage: ObjectStorage, own_kms_key: str | None = None) -> dict[str, str]:
+    """Returns the environment of a job that uses this store for backups.
+
+    own_kms_key: that of the lakebase's own store, if the job writes there. Raises: ProgramFailed if keys are missing.
+    """
     own = _variables(storage)
     if own and not any(name.startswith(f"{KEYS_PREFIX}AWS_") for name in os.environ):
         raise ProgramFailed(
             f"there are no keys for {storage.endpoint}: set {KEYS_PREFIX}AWS_ACCESS_KEY_ID and "
             f"{KEYS_PREFIX}AWS_SECRET_ACCESS_KEY, then run `down` and `up`"
         )
-    return {**os.environ, **own}
+    encrypting = kms_variables(own_kms_key) | kms_variables(storage.kms_key, KEYS_PREFIX)
+    if encrypting and not any(name.startswith(_BACKUP_VARIABLES) for name in os.environ):
+        # Both stores have the usual variables, but must not share a KMS key. Any variable with the prefix hides the usual ones.
+        usual = {"AWS_PROFILE": "", **os.environ}
+        own |= {f"{KEYS_PREFIX}{name}": value for name, value in usual.items() if name.startswith(STORAGE_VARIABLES)}
+    return {**os.environ, **own, **encrypting}
 
 
 def member_variables(spec: ClusterSpec, manifest: Manifest) -> dict[str, str]:

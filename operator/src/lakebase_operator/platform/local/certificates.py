@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.certificate_validity import lifetime
-from lakebase_operator.platform.local.directory import LOOPBACK, Directory, Settings
+from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.files import write_durably
 from lakebase_operator.platform.programs import ProgramFailed, run
 
@@ -22,6 +22,7 @@ class Authority:
         self._lakebase_directory = directory
         self._directory = directory.authority
         self._lakebase = settings.engine.lakebase
+        self._loopback = settings.loopback
         self._lock = lock or asyncio.Lock()
 
     def seen(self, members: Iterable[str]) -> Certificates:
@@ -80,7 +81,7 @@ class Authority:
                 f"{key} is missing, and certificates are due: put it back. If it is lost, stop the lakebase, and remove "
                 f"{self._directory / 'ca.pem'}: the next `up` makes another authority"
             )
-        hosts = dict.fromkeys([self._lakebase_directory.where(name).host, LOOPBACK, "localhost"])
+        hosts = dict.fromkeys([self._lakebase_directory.where(name).host, self._loopback, "localhost"])
         named = [argument for host in hosts for argument in ("--host", host)]
         await self._ca("issue", "--role", role, "--name", name, *named, *(["--branch", branch] if branch else []))
         # A branch's files lie apart, so that its computes can be kept from all other keys.

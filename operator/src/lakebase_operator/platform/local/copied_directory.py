@@ -97,7 +97,8 @@ def _settle(directory: Directory, settings: Settings, *, port: int | None, origi
         first = each.volume(page_server(each.branch or settings.name, 0))
         for volume in first.parent.glob(f"{first.name[:-1]}*"):
             remove(volume)
-    has_other_ports = original is not None or not all(is_free(number) for number in directory.ports.all().values())
+    are_free = all(is_free(number, settings.loopback) for number in directory.ports.all().values())
+    has_other_ports = original is not None or not are_free
     if has_other_ports:
         _renew_ports(directory, port)
     directory.create(settings)

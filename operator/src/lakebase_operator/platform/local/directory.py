@@ -26,11 +26,12 @@ import weakref
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
+from lakebase_operator.listening import bound_socket
 from lakebase_operator.naming import MEMBER_ENDS, compute
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.directory_fingerprint import is_same, make_mark, mark_of
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
 _PORTS = "15000-31999"
 _PORT_TRIES = 1_000
 LOOPBACK = "127.0.0.1"
+LOOPBACK_IPV6 = "::1"
 # The supervisor's names for the background processes.
 OPERATOR = "operator"
 FORWARDER = "forwarder"
@@ -69,7 +71,7 @@ _BRANCH_PORT = "branch "
 class Placement:
     """A member's host address, and a prefix for its command line (to enter a network namespace, say)."""
 
-    host: str = LOOPBACK
+    host: str = ""
     wrapper: list[str] = field(default_factory=list[str])
 
 
@@ -86,6 +88,8 @@ class Settings:
     """The directory's fingerprint (`directory_fingerprint.py`), which differs in a copy."""
     pgbouncer: str = ""
     """The path of the program; empty without a pooler."""
+    loopback: str = LOOPBACK
+    """The address of all ports. It never changes: certificates and clients know it."""
 
 
 class Directory:
@@ -117,7 +121,9 @@ class Directory:
         self.logs = self.root / "logs"
         self.branches = self.root / "branches"
         self.supervisor = MemberFiles(self.root / "supervisor")
-        self.ports: Ports = host.ports if host else Ports(self.root / "ports.json")
+        self.ports: Ports = (
+            host.ports if host else Ports(self.root / "ports.json", partial(_loopback_in, self.settings_file))
+        )
         # What each of them has of its own.
         self.home = self.branches / branch if branch else self.root
         self.events = self.home / "events.jsonl"
@@ -136,6 +142,11 @@ class Directory:
         from lakebase_operator.platform.local.forwarder import TargetFiles
 
         return TargetFiles(self.endpoints, self.listener)
+
+    @property
+    def loopback(self) -> str:
+        """The address on which the lakebase and its branches listen. Raises: FileDamaged."""
+        return _loopback_in(self.settings_file)
 
     def of_branch(self, name: str) -> "Directory":
         """Returns the directory as a branch uses it. The branch need not exist, but its name must be valid."""
@@ -254,10 +265,13 @@ class Directory:
         from pydantic import ValidationError
 
         content = read_json(self.root / "places.json") or {}
+        if name not in content:
+            return Placement(self.loopback)
         try:
-            return adapter_of(Placement).validate_python(content[name]) if name in content else Placement()
+            placed = adapter_of(Placement).validate_python(content[name])
         except ValidationError as error:
             raise ValueError(f"places.json: {name}: {error.errors()[0]['loc']}: {error.errors()[0]['msg']}") from error
+        return placed if placed.host else replace(placed, host=self.loopback)
 
     def member(self, name: str) -> Path:
         """Configuration and log of a member."""
@@ -289,6 +303,11 @@ def _read_settings(file: Path) -> Settings | None:
     return read_as(file, Settings)
 
 
+def _loopback_in(file: Path) -> str:
+    settings = _read_settings(file)
+    return LOOPBACK if settings is None else settings.loopback
+
+
 def owner_of(member: str) -> str:
     """Returns the name of the lakebase or the branch that a member's name is made of; empty for any other text."""
     found = re.fullmatch(rf"(.+?)({'|'.join(MEMBER_ENDS)})?-[0-9]+", member)
@@ -315,8 +334,10 @@ class Ports:
     member listens, nothing else shows that its port is taken.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, loopback: Callable[[], str] = lambda: LOOPBACK) -> None:
+        """loopback: returns the address on which ports must be free; a new lakebase has none until its settings are written."""
         self._path = path
+        self._loopback = loopback
         self._claims: dict[int, socket.socket] = {}
         weakref.finalize(self, _release, self._claims)
 
@@ -402,14 +423,14 @@ class Ports:
             if port not in taken and self._take(port):
                 return port
         raise NotReady(
-            f"no port from {ports.start} to {ports.stop - 1} is free on {LOOPBACK}: set LAKEBASE_PORTS=first-last"
+            f"no port from {ports.start} to {ports.stop - 1} is free on {self._loopback()}: set LAKEBASE_PORTS=first-last"
         )
 
     def _take(self, port: int) -> bool:
         """Claims a port if no process listens on it and no other lakebase has claimed it."""
         if not self._claim(port):
             return False
-        if not is_free(port):
+        if not is_free(port, self._loopback()):
             self._claims.pop(port).close()
             return False
         return True
@@ -445,14 +466,12 @@ def port_range() -> range:
     return range(int(first), int(last) + 1)
 
 
-def is_free(port: int) -> bool:
+def is_free(port: int, loopback: str = LOOPBACK) -> bool:
     """Whether a loopback port can be bound."""
-    with socket.socket() as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            probe.bind((LOOPBACK, port))
-        except OSError:
-            return False
+    try:
+        bound_socket(loopback, port).close()
+    except OSError:
+        return False
     return True
 
 

@@ -5,7 +5,7 @@ import logging
 import signal
 
 from lakebase_operator.platform.local.branch_homes import branch_names, forwarder_wake, is_deleted
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_ONLY, READ_WRITE, Directory
+from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.forwarder import Forwarder, Port
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.open_files import raise_open_files_limit
@@ -25,7 +25,8 @@ async def forward(directory: Directory) -> None:
     """
     raise_open_files_limit()
     ports = {port: directory.endpoint(which) for port, which in _PORTS.items()}
-    own = asyncio.ensure_future(Forwarder(directory.targets, directory.settings().name, LOOPBACK, ports).run())
+    settings = directory.settings()
+    own = asyncio.ensure_future(Forwarder(directory.targets, settings.name, settings.loopback, ports).run())
     branches = asyncio.ensure_future(BranchEndpoints(directory).run())
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, own.cancel)
@@ -39,6 +40,7 @@ class BranchEndpoints:
 
     def __init__(self, directory: Directory) -> None:
         self._directory = directory
+        self._loopback = directory.loopback
         # By name and ports, which tell a branch from an earlier one of the same name.
         self._tasks: dict[tuple[str, int, int], asyncio.Task[None]] = {}
         self._problem = ""
@@ -84,7 +86,7 @@ class BranchEndpoints:
         ports, problem = {Port.READ_WRITE: read_write, Port.READ_ONLY: read_only}, ""
         while True:
             try:
-                await Forwarder(self._directory.of_branch(name).targets, name, LOOPBACK, ports, "branch").run()
+                await Forwarder(self._directory.of_branch(name).targets, name, self._loopback, ports, "branch").run()
             except OSError as error:
                 if str(error) != problem:
                     _log.error("branch %s cannot be reached: %s", name, error)

@@ -1,6 +1,7 @@
 """The jobs of a lakebase on this machine: the import or the restore that creates it, backups, and proofs."""
 
 import logging
+import os
 import re
 import shutil
 from functools import partial
@@ -27,6 +28,7 @@ from lakebase_operator.resources.backup import (
     prove_arguments,
     restore_arguments,
 )
+from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.initdb import OPTIONS
 
 _log = logging.getLogger("lakebase.operator")
@@ -127,14 +129,12 @@ class Jobs:
         self, job: Job, storage: ObjectStorage, priority: tuple[str, ...], arguments: list[str], **variables: str
     ) -> str:
         report = job.scratch / "report.json"
-        await self._run_on(
-            job, storage, [*priority, self._settings.engine.lakebase, *arguments, f"--report={report}"], **variables
-        )
+        command = [*priority, self._settings.engine.lakebase, *arguments, f"--report={report}"]
+        await self._run_on(job, command, job_environment(storage) | variables)
         return report.read_text(errors="replace")
 
-    async def _run_on(self, job: Job, storage: ObjectStorage, command: list[str], **variables: str) -> None:
+    async def _run_on(self, job: Job, command: list[str], environment: dict[str, str]) -> None:
         """Runs a command that uses a store of backups. Raises: ProgramFailed with the engine's last line, the reason."""
-        environment = {**job_environment(storage), **variables}
         try:
             await run(
                 [*command, f"--scratch={job.scratch}", f"--progress-to={job.progress}"], environment, _JOB_SECONDS
@@ -161,7 +161,8 @@ class Jobs:
         else:
             await self._make_scratch(self._import_job)
             arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url)
-            await self._run_on(self._import_job, restore.storage, [settings.engine.lakebase, *arguments])
+            environment = job_environment(restore.storage, cluster.spec.object_storage.kms_key)
+            await self._run_on(self._import_job, [settings.engine.lakebase, *arguments], environment)
         return ""
 
     async def _import_pgdata(self, cluster: Declared, step: ImportJob) -> None:
@@ -177,7 +178,10 @@ class Jobs:
         files = ["--scratch", str(self._directory.jobs), "--progress-to", str(self._import_job.progress)]
         # Listed while `cluster.json` does not exist: afterwards, other directories are those of branches and restores.
         leftovers = self._leftovers(step)
-        await run([lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files], seconds=_JOB_SECONDS)
+        environment = {**os.environ, **kms_variables(cluster.spec.object_storage.kms_key)}
+        await run(
+            [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files], environment, _JOB_SECONDS
+        )
         shutil.rmtree(self._import_job.scratch, ignore_errors=True)
         for path in filter(Path.exists, leftovers):
             shutil.rmtree(path)

@@ -20,7 +20,7 @@ from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.branch_homes import operator_wake
 from lakebase_operator.platform.local.branch_removal import remove_strays, tear_down
-from lakebase_operator.platform.local.directory import LOOPBACK, METRICS, UI, Directory
+from lakebase_operator.platform.local.directory import METRICS, UI, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
@@ -74,11 +74,12 @@ class Operator:
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._end)
         metrics, ui = self._directory.ports.choose([METRICS, UI])
+        loopback = self._directory.loopback
         with naming(metrics, METRICS):
-            start_http_server(metrics, LOOPBACK, self._registry)
+            start_http_server(metrics, loopback, self._registry)
         if self._has_ui:
             with naming(ui, UI):
-                serve(ui, self._document, history_for_page(self._page_servers))
+                serve(ui, self._document, history_for_page(self._page_servers), loopback)
         branches = asyncio.ensure_future(self._branches.run())
         try:
             with waking(self._directory.listener, self._woken):

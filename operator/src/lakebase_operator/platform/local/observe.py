@@ -15,7 +15,7 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.local.directory import LOOPBACK, Directory, MemberNote
+from lakebase_operator.platform.local.directory import Directory, MemberNote
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line
 from lakebase_operator.platform.local.forwarder import Targets
@@ -159,7 +159,7 @@ class Observer:
         if not self._forwarded().read_write:
             # The forwarder would say the same only after 50 ms, which each round of a start or a restore would wait for.
             raise CallFailed(CallProblem.OTHER, "the read-write endpoint leads to no compute")
-        return await probe(LOOPBACK, self._site.read_write_port)
+        return await probe(self._site.settings.loopback, self._site.read_write_port)
 
     # --- Object storage --------------------------------------------------------------------------------------------------
 

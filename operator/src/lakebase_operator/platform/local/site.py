@@ -9,22 +9,21 @@ from pathlib import Path
 
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.admin_clients import Credentials
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.naming import page_server, pooler, safekeeper
 from lakebase_operator.platform.clients import AdminAddress
-from lakebase_operator.platform.local.backup_store import backup_directories
+from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, backup_directories
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory, Settings, owner_of
+from lakebase_operator.platform.local.directory import READ_WRITE, Directory, Settings, owner_of
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.resources.site import Place, Port, Role
 
-# The environment variables with the credentials of object storage begin like this.
-_STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
 # Where builds of PostgreSQL keep the libraries of extensions, relative to the parent of their `bin`.
 _LIBRARY_DIRECTORIES = ("lib", "lib/postgresql", "lib64", "lib64/pgsql")
 
@@ -63,7 +62,7 @@ class LocalSite:
     @property
     def forwarder(self) -> str:
         """The address of the read-write endpoint."""
-        return f"{LOOPBACK}:{self.read_write_port}"
+        return join_address(self.settings.loopback, self.read_write_port)
 
     @cached_property
     def read_write_port(self) -> int:
@@ -119,7 +118,7 @@ class LocalSite:
             shown=list(map(os.fspath, (directory.member(name), *shared))),
             # Not the whole volume: the operator reads its `identity`.
             writable=os.fspath(directory.volume(name) / "data"),
-            secret_variables=list(_STORAGE_VARIABLES),
+            secret_variables=list(STORAGE_VARIABLES),
         )
 
     def note_removed(self, name: str) -> None:

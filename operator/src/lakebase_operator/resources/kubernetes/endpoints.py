@@ -1,10 +1,14 @@
-"""The endpoints for clients: Services without a selector. The operator sets the targets of each in a single write."""
+"""The endpoints for clients: Services without a selector. The operator sets the targets of each in a single write.
+
+A dual-stack Service takes two, because an EndpointSlice has addresses of one family.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.addresses import IpFamily, family_of
 from lakebase_operator.api.cluster import ReadService, Service, Services, ServiceType, SessionAffinity
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
@@ -26,6 +30,12 @@ class Target:
     """UID of the pod, which tells it from a later pod of the same name."""
     node: str
     """The node of its pod. With `externalTrafficPolicy: Local`, a node sends connections only to its own pods."""
+    other_address: str = ""
+    """The pod's address of the other family, in a dual-stack cluster."""
+
+    def address_in(self, family: IpFamily) -> str:
+        """Returns the pod's address of a family; empty if it has none."""
+        return next((each for each in (self.address, self.other_address) if each and family_of(each) is family), "")
 
 
 def endpoints(owner: Owner, declared: Services) -> list[Object]:
@@ -50,6 +60,7 @@ def endpoint(name: str, owner: Owner, declared: Service) -> Object:
         "type": declared.type.value,
         "ports": [{**_PORT, "port": PORTS[Port.POSTGRES]}],
         **_affinity(declared),
+        **({"ipFamilyPolicy": declared.ip_family_policy.value} if declared.ip_family_policy else {}),
     }
     return new_object("Service", metadata(owner, name, annotations=declared.annotations), spec=spec)
 
@@ -62,23 +73,34 @@ def _affinity(declared: Service) -> Object:
     return {"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": _AFFINITY_SECONDS}}}
 
 
-def targets(name: str, owner: Owner, leads_to: Sequence[Target], port: Port = Port.POSTGRES) -> Object:
-    """Returns the EndpointSlice of an endpoint. Without targets, connections are refused. port: that of the targets."""
-    meta = metadata(owner, name)
+def slice_name(service: str, family: IpFamily) -> str:
+    """Returns the name of a Service's EndpointSlice. Each family has its own name, because a slice cannot change its family."""
+    return service if family is IpFamily.IPV4 else f"{service}-ipv6"
+
+
+def targets(
+    name: str, owner: Owner, leads_to: Sequence[Target], port: Port = Port.POSTGRES, family: IpFamily = IpFamily.IPV4
+) -> Object:
+    """Returns an EndpointSlice of an endpoint. Without targets, connections are refused. port: that of the targets.
+
+    A target without an address of the family is left out, such as a pod from before the cluster became dual-stack.
+    """
+    meta = metadata(owner, slice_name(name, family))
     labels = cast("Object", meta["labels"])
     own = {"kubernetes.io/service-name": name, "endpointslice.kubernetes.io/managed-by": naming.MANAGER}
     return new_object(
         "EndpointSlice",
         {**meta, "labels": {**labels, **own}},
-        addressType="IPv4",
+        addressType=family.value,
         ports=[{**_PORT, "port": PORTS[port]}],
         endpoints=[
             {
-                "addresses": [target.address],
+                "addresses": [address],
                 "conditions": {"ready": True},
                 "nodeName": target.node,
                 "targetRef": {"kind": "Pod", "name": target.name, "namespace": owner.namespace, "uid": target.uid},
             }
             for target in leads_to
+            if (address := target.address_in(family))
         ],
     )

@@ -5,6 +5,7 @@ from typing import cast
 
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.resources.backup import KEYS_PREFIX
+from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import merged
 
@@ -31,6 +32,7 @@ def with_backup_storage(pod: Object, storage: ObjectStorage, *, is_optional: boo
     """
     # Without any variable of the prefix, the engine would take the first store's address and keys. It never reads a profile.
     given = {f"{KEYS_PREFIX}{name}": value for name, value in {"AWS_PROFILE": "", **_address(storage)}.items()}
+    given |= kms_variables(storage.kms_key, KEYS_PREFIX)
     if storage.certificate_authority is not None:
         given["SSL_CERT_DIR"] = f"{_SYSTEM_AUTHORITIES}:{_BACKUP_AUTHORITY}"
     return _with_store(pod, storage, "backup-storage", _BACKUP_AUTHORITY, given, KEYS_PREFIX, is_optional=is_optional)
@@ -41,7 +43,7 @@ def variables(storage: ObjectStorage, authority: str) -> dict[str, str]:
 
     authority: path of the file with the store's certificate authority, used if the manifest declares one.
     """
-    found = _address(storage)
+    found = _address(storage) | kms_variables(storage.kms_key)
     if storage.certificate_authority is not None:
         # Trust the system's authorities, too: the cloud's own services, such as Amazon's STS, have certificates from these.
         found |= {"SSL_CERT_FILE": authority, "SSL_CERT_DIR": _SYSTEM_AUTHORITIES}

@@ -2,6 +2,8 @@
 
 from collections.abc import Mapping
 
+from lakebase_operator.addresses import ANY_ADDRESS, ANY_IPV4, IpFamily
+from lakebase_operator.api.cluster import Services
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.resources.site import PORTS_OF, Place, Port, Role
 
@@ -37,8 +39,14 @@ class PodSite:
     ends_with_term = True
     """A node that is cut off from the API server keeps sending clients to the old pod, which must not answer as a replica."""
 
-    def __init__(self, object_storage_url: str) -> None:
+    def __init__(
+        self, object_storage_url: str, services: Services | None = None, family: IpFamily = IpFamily.IPV4
+    ) -> None:
+        """family: the one by which the cluster's pods or Services are reached, unless a Service asks for both."""
         self.object_storage_url = object_storage_url
+        self._services = services or Services()
+        # Not `::` everywhere: the engine could not listen on a kernel without IPv6, and existing members would restart.
+        self._listen_host = ANY_ADDRESS if family is IpFamily.IPV6 else ANY_IPV4
         # Clients may use TLS, and the operator needs it.
         self.postgres_parameters: Mapping[str, str] = {
             "ssl": "on",
@@ -55,12 +63,13 @@ class PodSite:
         """Returns the member's Service as its place, which stays while pods change."""
         return Place(
             host=name,
-            listen_host="0.0.0.0",
+            listen_host=self._listen_host,
             ports={port: PORTS[port] for port in PORTS_OF[role]},
             data_dir=DATA,
             certificate=f"{CERTIFICATES}/tls.crt",
             key=f"{CERTIFICATES}/tls.key",
             authority=f"{CERTIFICATES}/ca.crt",
+            is_dual_stack=self._services.pooler.is_dual_stack if role is Role.POOLER else self._services.is_dual_stack,
         )
 
 

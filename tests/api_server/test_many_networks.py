@@ -1,0 +1,150 @@
+"""IPv6 and dual-stack clusters. The operator reaches the simulated members at their pods' and Services' addresses.
+
+Each kind of network needs an API server of its own. That takes minutes, so `make test` leaves this module out, by its name.
+"""
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from lakebase_operator.addresses import IpFamily, family_of
+from lakebase_testing.kubernetes import Lakebase, Namespace, wait_for
+from lakebase_testing.postgres import remove_templates
+from lakebase_testing.waiting import hold
+from simulated_nodes.api_server import ApiServer
+from simulated_nodes.operator_process import OperatorProcess
+from simulated_nodes.simulation import Simulation
+
+Families = list[IpFamily]
+_ROUNDS_SECONDS = 3.0
+
+
+@pytest.fixture(scope="module", params=["IPv4,IPv6", "IPv6,IPv4", "IPv6", "IPv4"])
+def families(request: pytest.FixtureRequest) -> Families:
+    """The families of the cluster's pods and Services, the first one first."""
+    return [IpFamily(each) for each in request.param.split(",")]
+
+
+@pytest.fixture(scope="module", autouse=True)
+def api_server(families: Families) -> Iterator[ApiServer]:
+    """Takes the place of the session's, whose Services have only IPv4."""
+    with ApiServer(families) as found:
+        yield found
+
+
+@pytest.fixture(scope="module")
+def simulation(api_server: ApiServer, families: Families) -> Iterator[Simulation]:
+    """Nodes that give each pod an address of each family."""
+    del api_server  # Requested only so that the API server runs.
+    with Simulation(families) as found:
+        yield found
+    remove_templates()
+
+
+@pytest.fixture(scope="module")
+def namespace(api_server: ApiServer) -> Namespace:
+    """Not deleted: it goes with the API server."""
+    del api_server
+    return Namespace("families", has_object_store=False)
+
+
+def read(lakebase: Lakebase, *what: str) -> Any:
+    """Returns what `kubectl get` finds."""
+    return json.loads(lakebase.namespace.kubectl("get", *what, "-o", "json"))
+
+
+def slices_of(lakebase: Lakebase, service: str) -> list[tuple[str, list[str]]]:
+    """Returns the family and the addresses of each EndpointSlice that kube-proxy would find for a Service."""
+    path = 'jsonpath={range .items[*]}{.addressType} {.endpoints[*].addresses[*]}{"\\n"}{end}'
+    text = lakebase.namespace.kubectl(
+        "get", "endpointslices", f"--selector=kubernetes.io/service-name={service}", "-o", path
+    )
+    return sorted((family, sorted(addresses)) for family, *addresses in map(str.split, text.splitlines()))
+
+
+def wait_led(lakebase: Lakebase, families: Families) -> None:
+    """Waits until each Service has these families, and for each of them a slice with the addresses of the right computes."""
+
+    def led(service: str) -> tuple[Families, list[tuple[str, list[str]]]]:
+        return read(lakebase, "service", service)["spec"]["ipFamilies"], slices_of(lakebase, service)
+
+    def wanted(computes: list[str]) -> tuple[Families, list[tuple[str, list[str]]]]:
+        addresses = sorted(each["ip"] for name in computes for each in read(lakebase, "pod", name)["status"]["podIPs"])
+        return families, [
+            (family, [each for each in addresses if family_of(each) is family]) for family in sorted(families)
+        ]
+
+    lakebase.wait_ready()
+    primary, replicas = [lakebase.primary()], lakebase.replicas()
+    expected = {"demo-rw": wanted(primary), "demo-ro": wanted(replicas), "demo-r": wanted(primary + replicas)}
+    assert all(addresses for _, slices in expected.values() for _, addresses in slices)
+    wait_for(f"{expected}", lambda: {name: led(name) for name in expected} == expected, 30, lambda: str(led("demo-r")))
+
+
+def fail_over(lakebase: Lakebase, simulation: Simulation) -> None:
+    """Kills the primary, and waits for the next."""
+    primary = lakebase.primary()
+    simulation.kill(primary)
+    wait_for("another primary", lambda: lakebase.status().get("primary") not in (primary, None, ""), 60)
+
+
+def test_endpoints_have_the_clusters_first_family_and_follow_a_failover(
+    lakebase: Lakebase, simulation: Simulation, operator: OperatorProcess, families: Families
+) -> None:
+    """Without a word in the manifest. In an IPv4 cluster, members keep the files that earlier releases gave them."""
+    wait_led(lakebase, families[:1])
+
+    fail_over(lakebase, simulation)
+
+    wait_led(lakebase, families[:1])
+    admin = 'admin = "[::]:7004"' if families[0] is IpFamily.IPV6 else 'admin = "0.0.0.0:7004"'
+    assert admin in read(lakebase, "configmap", "demo-sk-0")["data"]["safekeeper.toml"]
+    assert "lakebase_operator_" in operator.metrics()
+
+
+def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: Simulation, families: Families) -> None:
+    """The API server keeps a Service's policy if the field is merely left out. Only computes of an IPv4 cluster restart."""
+    both = {"ipFamilyPolicy": "PreferDualStack"}
+    storage, computes = (lakebase.pods("safekeeper"), lakebase.pods("pageserver")), lakebase.pods("compute")
+
+    lakebase.change(services={"rw": both, "ro": both})
+
+    wait_led(lakebase, families)
+    assert (lakebase.pods("compute") == computes) == (families[0] is IpFamily.IPV6)
+    assert 'listen_addresses = "*"' in read(lakebase, "configmap", lakebase.primary())["data"]["compute.toml"]
+    fail_over(lakebase, simulation)
+    wait_led(lakebase, families)
+    hold(_ROUNDS_SECONDS)
+    settled = read(lakebase, "services,endpointslices")["items"]
+    hold(_ROUNDS_SECONDS)
+    assert read(lakebase, "services,endpointslices")["items"] == settled
+
+    lakebase.change(services=None)
+
+    wait_led(lakebase, families[:1])
+    assert (lakebase.pods("safekeeper"), lakebase.pods("pageserver")) == storage
+
+
+def test_required_dual_stack_is_met_or_named_and_holds_no_failover_up(
+    lakebase: Lakebase, simulation: Simulation, families: Families
+) -> None:
+    """A single-stack cluster refuses such a Service."""
+    both = {"ipFamilyPolicy": "RequireDualStack"}
+
+    lakebase.change(services={"rw": both, "ro": both})
+
+    if len(families) == 1:
+        words = "not configured for dual-stack"
+        wait_for(
+            "the refusal", lambda: words in json.dumps(lakebase.status()), 60, lambda: json.dumps(lakebase.status())
+        )
+        wait_for(
+            "the rollout", lambda: not lakebase.status().get("notInForce"), 60, lambda: json.dumps(lakebase.status())
+        )
+        fail_over(lakebase, simulation)
+        wanted = [(families[0], [read(lakebase, "pod", lakebase.primary())["status"]["podIP"]])]
+        wait_for("the endpoint to follow", lambda: slices_of(lakebase, "demo-rw") == wanted, 30)
+        lakebase.change(services=None)
+    wait_led(lakebase, families)
