@@ -17,7 +17,7 @@ pub mod text;
 mod unread;
 
 pub use error::ApiError;
-pub use metrics::serve_metrics;
+pub use metrics::{metrics_routes, serve_metrics};
 pub use notices::Notices;
 pub use server::{Server, serve};
 pub use unread::Unread;

@@ -22,11 +22,15 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 /// # Errors
 /// Those of [`serve`].
 pub fn serve_metrics(listen: &str, registry: impl Into<Arc<Registry>>) -> io::Result<Server> {
-    let router = Router::new()
+    serve(listen, None, metrics_routes(registry))
+}
+
+/// The routes of [`serve_metrics`], for a member that serves further ones on that port.
+pub fn metrics_routes(registry: impl Into<Arc<Registry>>) -> Router {
+    Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
-        .with_state(registry.into());
-    serve(listen, None, router)
+        .with_state(registry.into())
 }
 
 async fn metrics(State(registry): State<Arc<Registry>>) -> Response {

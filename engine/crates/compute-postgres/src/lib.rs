@@ -14,7 +14,7 @@
 //! 2. Shared memory: `area.rs` (WAL positions and the lease), `block_map.rs` (which blocks are on the local disk).
 //! 3. Settings: `settings.rs`, `standby_settings.rs`, `program.rs`.
 //! 4. Files: `data_dir.rs`, then `recovery.rs` and `restore.rs` (PGDATA from a base backup).
-//! 5. SQL: `session.rs`, then `local_standby.rs` and `activity.rs`.
+//! 5. SQL: `session.rs`, then `local_standby.rs`, `activity.rs` and `sql_metrics.rs`.
 
 mod activity;
 mod area;
@@ -25,6 +25,7 @@ mod descriptor;
 pub mod exit_reason;
 mod file_rights;
 mod isolation;
+mod json_log;
 mod local_standby;
 mod postgres;
 mod postgres_log;
@@ -35,6 +36,7 @@ pub mod restore;
 pub mod session;
 pub mod settings;
 mod shared_memory;
+mod sql_metrics;
 mod stamp;
 pub mod standby_settings;
 #[cfg(test)]
@@ -53,6 +55,7 @@ pub use crate::{
     local_standby::{LocalStandby, LocalStandbyError},
     postgres::{Ended, KillSwitch, Launch, LogTarget, Postgres, PostgresEvent, choose_isolation, postmaster_status},
     shared_memory::remove_stale_shared_memory,
+    sql_metrics::SqlMetrics,
     stamp::{Stamp, stamp},
     user::{User, find_user},
     write_back::WriteBack,

@@ -22,6 +22,7 @@ use crate::{
     isolation::{
         FAST, IMMEDIATE, InitSpec, Isolation, IsolationChoice, KILL, PROMOTE, RELOAD, SPEC_BYTES_MAX, isolation_name,
     },
+    json_log::JsonLog,
     postgres_log::{self, LOG_BYTES_MAX},
     process_tree,
     restore::{RestoreError, write_as_user},
@@ -90,8 +91,8 @@ pub struct Launch {
 /// Where PostgreSQL's standard output and error go.
 #[derive(Clone, Debug)]
 pub enum LogTarget {
-    /// Appended to a file of limited size.
-    File(PathBuf),
+    /// Appended to a file of limited size, and with `copies_json` also written to the agent's standard output as JSON.
+    File { path: PathBuf, copies_json: bool },
     /// The agent's standard error.
     Stderr,
 }
@@ -162,9 +163,10 @@ impl Postgres {
         (&agent_end).write_all(&(spec.len() as u32).to_ne_bytes())?;
         (&agent_end).write_all(&spec)?;
         let (stdout, stderr) = match &launch.log {
-            LogTarget::File(path) => {
+            LogTarget::File { path, copies_json } => {
+                let json = copies_json.then(JsonLog::start).transpose()?;
                 // The thread ends with the last process of PostgreSQL.
-                let (write, _thread) = postgres_log::start(path, LOG_BYTES_MAX)?;
+                let (write, _thread) = postgres_log::start(path, LOG_BYTES_MAX, json)?;
                 (Stdio::from(write.try_clone()?), Stdio::from(write))
             }
             LogTarget::Stderr => {

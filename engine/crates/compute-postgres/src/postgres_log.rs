@@ -16,7 +16,7 @@ use std::{
     thread::{self, JoinHandle},
 };
 
-use crate::descriptor::pipe;
+use crate::{descriptor::pipe, json_log::JsonLog};
 
 /// Size at which `postgres.log` replaces `postgres.log.1`, so both together take at most twice as much. At ten lines a second it
 /// is a day's log.
@@ -28,11 +28,11 @@ const PIPE_BYTES: i32 = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
 
 /// Starts the thread that appends to the file at `path`. Returns the pipe for PostgreSQL. The thread ends when the last writer
-/// closes it.
+/// closes it. `json` gets a copy of all bytes.
 ///
 /// # Errors
 /// The file cannot be opened, or the system has no descriptor or thread left.
-pub fn start(path: &Path, bytes_max: u64) -> io::Result<(OwnedFd, JoinHandle<()>)> {
+pub fn start(path: &Path, bytes_max: u64, mut json: Option<JsonLog>) -> io::Result<(OwnedFd, JoinHandle<()>)> {
     let mut log = BoundedFile::open(path, bytes_max)?;
     let (read, write) = pipe()?;
     // SAFETY: no pointers. The kernel refuses if the user has many pipes; then the pipe is smaller.
@@ -48,6 +48,9 @@ pub fn start(path: &Path, bytes_max: u64) -> io::Result<(OwnedFd, JoinHandle<()>
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return tracing::warn!(%error, "PostgreSQL's log cannot be read any more"),
             };
+            if let Some(json) = &mut json {
+                json.copy(&buffer[..count]);
+            }
             // Drop lines that cannot be written: PostgreSQL must not wait because the disk of its log is full.
             let result = log.append(&buffer[..count]);
             if let Err(error) = &result
@@ -123,7 +126,7 @@ mod tests {
         fs::create_dir_all(&directory).expect("created");
         let path = directory.join("postgres.log");
         for run in 0..2 {
-            let (write, thread) = start(&path, MAX).expect("started");
+            let (write, thread) = start(&path, MAX, None).expect("started");
             let mut write = File::from(write);
             // More lines than a pipe and one read can hold, so that the file is filled however late the reader is.
             for line in 0..LINES {

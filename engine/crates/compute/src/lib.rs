@@ -22,6 +22,7 @@ mod config_values;
 mod feedback_window;
 mod metrics;
 mod page_service_config;
+mod postgres_metrics;
 mod replay_lag;
 mod routes;
 mod shard_map;
@@ -175,7 +176,11 @@ pub fn run(config: Config) -> Result<(), Error> {
     let routes = routes::routes(config.log_id(), status.clone(), activity, ask);
     let tls_of_agent = tls.clone();
     let admin_server = admin::serve(&config.listen.admin, tls, routes).map_err(io_error("listen.admin"))?;
-    let metrics_server = admin::serve_metrics(&config.listen.metrics, registry).map_err(io_error("listen.metrics"))?;
+    let of_postgres =
+        postgres_metrics::route(&config, status.clone()).map_err(io_error("start the metrics' thread"))?;
+    let metrics_routes = admin::metrics_routes(registry).merge(of_postgres);
+    let metrics_server =
+        admin::serve(&config.listen.metrics, None, metrics_routes).map_err(io_error("listen.metrics"))?;
 
     let pages = match &source {
         Source::BaseBackup(_) => None,

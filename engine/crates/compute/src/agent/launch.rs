@@ -11,6 +11,10 @@ use pgtypes::{Ballot, Incarnation, MemberId};
 use super::{Agent, AttemptError, Prepared, random};
 use crate::config::{PostgresLog, SafekeeperConfig};
 
+/// With the value `json`, PostgreSQL's log is also copied to standard output. No key of the configuration file, which an older
+/// engine would refuse.
+const LOG_VARIABLE: &str = "LAKEBASE_POSTGRES_LOG";
+
 impl Agent {
     pub(super) fn launch(
         &mut self,
@@ -92,7 +96,10 @@ impl Agent {
             inherited: inherited.iter().map(|(_, fd)| *fd).collect(),
             watched: access.chain(certificate.filter(|path| path.is_absolute())).chain([config_file.clone()]).collect(),
             log: match config.postgres.log {
-                PostgresLog::File => LogTarget::File(self.data_dir.postgres_log()),
+                PostgresLog::File => LogTarget::File {
+                    path: self.data_dir.postgres_log(),
+                    copies_json: std::env::var_os(LOG_VARIABLE).is_some_and(|value| value == "json"),
+                },
                 PostgresLog::Stderr => LogTarget::Stderr,
             },
         };
