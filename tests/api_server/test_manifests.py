@@ -60,6 +60,11 @@ def example(**changes: object) -> Document:
         ("spec.postgres.parameters", {"max_connections": 200}, "must be of type string"),
         ("spec.postgres.parameters", {"wal_level": "minimal"}, "wal_level must be replica or logical"),
         ("spec.postgres.parameters", {"synchronous_standby_names": "*"}, "synchronous_standby_names: leave it out"),
+        (
+            "spec.postgres.metrics.queries",
+            [{"name": "one", "database": "app", "role": "postgres", "sql": "select 1 as one"}],
+            "write a role that is no superuser",
+        ),
         ("spec.bootstrap.initdb.database", "other", "it is read once, when the lakebase is made"),
         (
             "spec.bootstrap.import",

@@ -12,6 +12,7 @@ from lakebase_testing.local import LocalLakebase
 def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
     """Under load, the WAL positions on the page move. After the kill, it shows the new primary, the record and the event."""
     with LocalLakebase(replicas=2, up=False) as lakebase:
+        lakebase.change(databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}])
         lakebase.up("--ui")
         before = lakebase.wait_ready()
         with lakebase.connect() as connection:
@@ -39,4 +40,8 @@ def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
             expect(page.get_by_role("listitem").filter(has_text="FailoverFinished").first).to_be_visible()
             page.get_by_role("button", name="Search the history").click()
             expect(page.get_by_role("table", name="Drops")).to_contain_text('app: dropped public."<b>"')
+            with lakebase.connect() as connection:
+                connection.execute('SELECT pg_sleep(0.2) AS "<i>"')
+            page.get_by_role("button", name="Read the statements").click()
+            expect(page.get_by_role("table", name="Statements")).to_contain_text('SELECT pg_sleep($1) AS "<i>"')
             page.screenshot(path=pictures / "lakebase.png", full_page=True)

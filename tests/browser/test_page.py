@@ -31,7 +31,7 @@ class Seen(Server):
     def __init__(self) -> None:
         self.looks: dict[str, Snapshot] = {}
         # The page is drawn 100 ms after the observation, in the time of the scene.
-        super().__init__(0, lambda chosen: document(self.looks, chosen, observations.NOW_MS + 100), str)
+        super().__init__(0, {"state": lambda chosen: document(self.looks, chosen, observations.NOW_MS + 100)})
         self.address = f"http://127.0.0.1:{self.port}{PATH}"
         self._thread = threading.Thread(target=self.serve_forever)
         self._thread.start()

@@ -5,16 +5,21 @@
 
 import math
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
 
 import promql_parser
+import psycopg
 import pytest
 
 from lakebase_operator.naming import page_server, safekeeper
 from lakebase_testing.clients import create_table, stored_ids
-from lakebase_testing.local import NAME, LocalLakebase, load
+from lakebase_testing.local import NAME, LocalLakebase, load, superuser_dsn
 from lakebase_testing.monitoring import Expression, filled_in, of_alerts, of_dashboard, selectors
 from lakebase_testing.prometheus import NAMESPACE, Alert, Prometheus, watching
 from lakebase_testing.waiting import wait_for
+
+PARAMETERS = {"max_connections": "60", "autovacuum_freeze_max_age": "100000"}
 
 
 def wait_well(lakebase: LocalLakebase) -> None:
@@ -26,7 +31,8 @@ def wait_well(lakebase: LocalLakebase) -> None:
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase with a replica and a pooler for all tests."""
     with LocalLakebase(replicas=1, up=False) as lakebase:
-        lakebase.change(pooler={})
+        # Low limits, which the tests of alerts can reach quickly.
+        lakebase.change(pooler={}, postgres={"parameters": PARAMETERS})
         lakebase.up()
         with lakebase.connect() as connection:
             create_table(connection)
@@ -49,7 +55,10 @@ def prometheus(lakebase: LocalLakebase, tmp_path_factory: pytest.TempPathFactory
         # The replica has just started with an empty cache, so these reads go to page servers.
         with lakebase.connect(read_only=True) as connection:
             assert stored_ids(connection)
-        yield prometheus
+        # Only a slot has series for slots. A temporary one counts as active while its session lasts.
+        with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as reader:
+            reader.execute("select pg_create_physical_replication_slot('reader', true, true)")
+            yield prometheus
 
 
 @pytest.mark.parametrize("expression", list(of_dashboard()), ids=lambda expression: expression.name)
@@ -111,3 +120,55 @@ def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakeba
 
     assert alert.annotations["summary"] == f"{NAMESPACE}/{NAME} would not survive the loss of one node or zone"
     assert "survives no loss of a node: all members run on this machine" in lakebase.command("status").stdout
+
+
+def test_trouble_in_postgresql_raises_its_alerts_until_it_is_repaired(
+    lakebase: LocalLakebase, prometheus: Prometheus
+) -> None:
+    """A forgotten transaction causes most of them: it blocks a session, and keeps vacuum from removing and freezing rows."""
+    expected = {
+        "LakebaseConnectionsNearLimit": "uses more than 80% of max_connections",
+        "LakebaseLockWaits": "has waited minutes for a lock",
+        "LakebaseTransactionOld": "has been open for an hour",
+        "LakebaseTransactionIdsOld": "vacuum does not freeze",
+        "LakebaseDeadRows": "churned in app has more dead rows",
+        "LakebaseSlotInactive": "the replication slot forgotten",
+        "LakebaseMetricsQueryFails": "the query broken",
+    }
+    primary = lakebase.status().primary
+    broken = {"name": "broken", "database": "app", "role": "app", "sql": "select 1 / 0 as never"}
+    assert not expected.keys() & prometheus.firing().keys()
+
+    with psycopg.connect(superuser_dsn(lakebase.directory, primary), autocommit=True) as superuser:
+        with ThreadPoolExecutor() as threads, ExitStack() as sessions:
+            blocked, forgotten = (sessions.enter_context(lakebase.connect()) for _ in range(2))
+            forgotten.execute("begin; select pg_current_xact_id(), pg_advisory_xact_lock(1)")
+            waiting = threads.submit(blocked.execute, "select pg_advisory_xact_lock(1)")
+            lakebase.change(postgres={"parameters": PARAMETERS, "metrics": {"queries": [broken]}})
+            lakebase.up()
+            superuser.execute("select pg_create_physical_replication_slot('forgotten')")
+            superuser.execute(
+                "create unlogged table churned as select from generate_series(1, 100001); delete from churned"
+            )
+            # Each subtransaction that writes takes a transaction id, and needs no commit.
+            superuser.execute(
+                "create temporary table burnt (); do $$ begin for i in 1..200001 loop "
+                "begin insert into burnt default values; raise division_by_zero; exception when others then end; "
+                "end loop; end $$; drop table burnt"
+            )
+            superuser.execute("select pg_stat_force_next_flush()")
+            for _ in range(46):
+                sessions.enter_context(lakebase.connect())
+            for name, summary in expected.items():
+                alert: Alert = wait_for(name, lambda name=name: prometheus.firing().get(name))
+                assert summary in alert.annotations["summary"]
+                assert (alert.labels["cluster"], alert.labels["pod"]) == (NAME, primary)
+            forgotten.execute("rollback")
+            waiting.result()
+        superuser.execute("select pg_drop_replication_slot('forgotten'); drop table churned")
+    lakebase.change(postgres={"parameters": PARAMETERS})
+    lakebase.up()
+
+    # Freezing all databases takes autovacuum longer than this test may.
+    ended = expected.keys() - {"LakebaseTransactionIdsOld"}
+    wait_for("their end", lambda: not ended & prometheus.firing().keys())

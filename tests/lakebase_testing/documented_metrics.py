@@ -41,6 +41,15 @@ def documented() -> list[Metric]:
     return [metric for program in PAGES for metrics, _ in rows(program) for metric in metrics]
 
 
+def of_postgresql() -> dict[str, frozenset[str]]:
+    """Returns the labels of each of PostgreSQL's own metrics, whose tables have a column for labels."""
+    text = (TOP / "docs" / "guides" / "postgres-metrics.md").read_text()
+    found = re.findall(r"^\| (`pg_[^|]+)\|([^|]*)\|", text, re.MULTILINE)
+    return {
+        name: frozenset(re.findall(r"\w+", labels)) for names, labels in found for name in re.findall(r"\w+", names)
+    }
+
+
 def rows(program: str) -> Iterator[tuple[list[Metric], str]]:
     """Yields the rows of a program's tables: the metrics of the row, and their common description."""
     text = (TOP / "docs" / PAGES[program]).read_text()

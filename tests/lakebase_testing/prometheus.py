@@ -11,7 +11,7 @@ import http.client
 import json
 import re
 import subprocess
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Container, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -21,7 +21,7 @@ from urllib.parse import urlencode
 
 import yaml
 
-from lakebase_operator.naming import LABEL_CLUSTER
+from lakebase_operator.naming import LABEL_CLUSTER, LABEL_ROLE
 from lakebase_operator.platform.local.directory import METRICS as OPERATOR
 from lakebase_operator.resources.site import Port
 from lakebase_testing.local import NAME, LocalLakebase
@@ -118,7 +118,8 @@ def watching(lakebase: LocalLakebase, directory: Path) -> Generator[Prometheus]:
     configuration, port = directory / "prometheus.yaml", free_port()
     (directory / "alerts.yaml").write_text(_impatient(ALERTS.read_text()))
     ports = _ports(lakebase)
-    configuration.write_text(json.dumps(_configuration(ports)))
+    computes = lakebase.computes()
+    configuration.write_text(json.dumps(_configuration(ports, computes)))
     options = [f"--config.file={configuration}", f"--storage.tsdb.path={directory / 'data'}"]
     # At the level `debug`, Prometheus logs why it rejects the metrics of a target.
     command = [_program(), *options, f"--web.listen-address=127.0.0.1:{port}", "--log.level=debug"]
@@ -128,7 +129,7 @@ def watching(lakebase: LocalLakebase, directory: Path) -> Generator[Prometheus]:
     try:
         wait_for("Prometheus", lambda: prometheus.answers() or not process.is_running)
         assert process.is_running, "Prometheus ended"
-        wait_for("figures of everybody", lambda: len(prometheus.ask("up == 1")) == len(ports))
+        wait_for("figures of everybody", lambda: len(prometheus.ask("up == 1")) == len(ports) + len(computes))
         yield prometheus
     except BaseException:
         print(f"--- Prometheus\n{process.log_text()[-_LOG_CHARACTERS:]}")
@@ -145,7 +146,10 @@ def _program() -> str:
 
 
 def _impatient(rules: str) -> str:
-    """Shortens the time for which an alert's condition must last: ten minutes become one second. Nothing else changes."""
+    """Shortens the time for which an alert's condition must last, and ages that are written as `> MINUTES * 60`: ten minutes
+    become one second. Nothing else changes.
+    """
+    rules = re.sub(r"(_seconds > \d+) \* 60\b", r"\1 * 0.1", rules)
     return re.sub(r"\bfor: (\d+)m$", r"for: \g<1>00ms", rules, flags=re.MULTILINE)
 
 
@@ -156,23 +160,29 @@ def _ports(lakebase: LocalLakebase) -> dict[str, int]:
     return {what.removesuffix(ending): port for what, port in ports.items() if what.endswith(ending)}
 
 
-def _configuration(ports: Mapping[str, int]) -> Json:
+def _configuration(ports: Mapping[str, int], computes: Container[str]) -> Json:
     """Returns the configuration that Prometheus' operator would make from the PodMonitors."""
     documents = cast("Iterator[Json]", yaml.safe_load_all(_RENDERED.read_text()))
     return {
         "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
         "rule_files": ["alerts.yaml"],
-        "scrape_configs": [_job(document, ports) for document in documents if document["kind"] == "PodMonitor"],
+        "scrape_configs": [
+            _job(document, ports, computes) for document in documents if document["kind"] == "PodMonitor"
+        ],
     }
 
 
-def _job(monitor: Json, ports: Mapping[str, int]) -> Json:
+def _job(monitor: Json, ports: Mapping[str, int], computes: Container[str]) -> Json:
     name = cast("dict[str, str]", monitor["metadata"])["name"]
     (endpoint,) = cast("dict[str, list[Json]]", monitor["spec"])["podMetricsEndpoints"]
     relabelings = cast("list[Json]", endpoint.get("relabelings", []))
     is_of_operator = name == "lakebase-operator"
+    is_of_computes = (
+        cast("dict[str, dict[str, Json]]", monitor["spec"])["selector"]["matchLabels"].get(LABEL_ROLE) == "compute"
+    )
     return {
         "job_name": name,
+        "metrics_path": endpoint.get("path", "/metrics"),
         "honor_labels": endpoint.get("honorLabels", False),
         "relabel_configs": [*_OF_EVERY_POD, *map(_as_prometheus_spells, relabelings)],
         "static_configs": [
@@ -181,7 +191,7 @@ def _job(monitor: Json, ports: Mapping[str, int]) -> Json:
                 "labels": _known_of(pod) | (_NAMED_BY_OPERATOR if is_of_operator else {}),
             }
             for pod, port in ports.items()
-            if (pod == _OPERATOR) == is_of_operator
+            if (pod == _OPERATOR) == is_of_operator and (pod in computes or not is_of_computes)
         ],
     }
 

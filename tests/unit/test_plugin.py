@@ -115,7 +115,7 @@ def test_logs_of_all_members_are_one_text_in_order_of_time() -> None:
     """kubectl prints pod after pod, each in its node's time zone. Error lines have no timestamp."""
     printed = [
         "[pod/demo-0/compute] 2026-01-01T10:00:01.000000001Z electing\n",
-        "[pod/demo-0/compute] 2026-01-01T10:00:03.5Z running\n",
+        "[pod/demo-0/compute] 2026-01-01T10:00:03.5Z running\x9b\n",
         "unable to retrieve container logs\n",
         "[pod/demo-sk-0/safekeeper] 2026-01-01T12:00:02.123456789+02:00 fenced [term 7]\n",
         "[pod/demo-sk-0/safekeeper] 2026-01-01T12:00:04+02:00 \n",
@@ -124,7 +124,7 @@ def test_logs_of_all_members_are_one_text_in_order_of_time() -> None:
     assert merged(printed) == [
         "demo-0  electing",
         "demo-sk-0  fenced [term 7]",
-        "demo-0  running",
+        "demo-0  running?",
         "unable to retrieve container logs",
         "demo-sk-0  ",
     ]

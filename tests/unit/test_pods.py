@@ -50,6 +50,16 @@ def test_exit_reported_by_the_kubelet_is_proof_and_has_a_reason() -> None:
     assert process.exit == "exit status 1: safekeeper.toml: unknown key"
 
 
+def test_postgresqls_log_is_no_reason_for_an_exit() -> None:
+    """The kubelet reports the end of the container's log, whose last line may be a user's statement."""
+    message = 'the disk is full\n{"message":"syntax error","statement":"secret","logger":"postgres"}\n'
+
+    assert (
+        seen("Failed", {"terminated": ENDED["terminated"] | {"message": message}}).exit
+        == "exit status 1: the disk is full"
+    )
+
+
 def test_sidecar_states_prove_nothing() -> None:
     """Mistaking a sidecar's exit for the primary's would start a failover that does not wait for the primary's read leases."""
     assert seen("Running", RUNNING, beside=ENDED).running

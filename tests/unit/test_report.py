@@ -13,7 +13,7 @@ from lakebase_operator.resources.kubernetes.meta import Object
 PASSWORD = "Drawn-by the/operator@1"
 KEY = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqGSM49AgEGCCqGSM49AwEHBG0w\n-----END PRIVATE KEY-----\n"
 BUCKET = "wJalrXUtnFEMI/K7MDENG"
-OTHERS = ["of-an-overlay", "of-a-statement", "of-a-setting", "of-a-uri", "of-a-log", "of-a-token"]
+OTHERS = ["of-an-overlay", "of-a-statement", "of-a-setting", "of-a-uri", "of-a-log", "of-a-token", "of-a-row"]
 """Secret values that appear in no Secret object, so only patterns can find them."""
 
 
@@ -64,6 +64,7 @@ LOG = f"""
 2026-01-01T10:00:03Z Authorization: Bearer of-a-token
 2026-01-01T10:00:04Z S3 refuses {BUCKET}
 2026-01-01T10:00:05Z wrong login: {PASSWORD}
+2026-01-01T10:00:05Z {{"detail":"Key (name)=(of-a-row) already exists.","logger":"postgres"}}
 {KEY}
 2026-01-01T10:00:06Z term 7 is ours
 """

@@ -75,6 +75,62 @@ spec:
                       rule: '!(''wal_level'' in self) || self[''wal_level''] != ''minimal'''
                     - message: 'synchronous_standby_names: leave it out, the safekeepers are the synchronous copies'
                       rule: '!(''synchronous_standby_names'' in self) || self[''synchronous_standby_names''] == '''''
+                  metrics:
+                    description: What computes serve at `/metrics/postgres`. A change restarts nothing.
+                    properties:
+                      enabled:
+                        description: False serves nothing. The metrics name databases and tables, and their port needs no login.
+                        type: boolean
+                        default: true
+                      queries:
+                        items:
+                          description: A query that runs at each scrape, read-only and for at most 3 s.
+                          properties:
+                            name:
+                              description: 'Each column that is no label becomes the metric `NAME_COLUMN`: a counter if it ends with
+                                `_total`, else a gauge.'
+                              maxLength: 63
+                              pattern: ^[a-zA-Z][a-zA-Z0-9_]*$
+                              type: string
+                            database:
+                              maxLength: 63
+                              pattern: ^[a-zA-Z0-9_][-a-zA-Z0-9_.]*$
+                              type: string
+                            role:
+                              description: The role that runs the query. It needs `login` but no password, and may not be a superuser.
+                              maxLength: 63
+                              pattern: ^[a-zA-Z0-9_][-a-zA-Z0-9_.]*$
+                              type: string
+                              x-kubernetes-validations:
+                              - message: write a role that is no superuser, and whose name begins neither with pg_ nor with lakebase_
+                                rule: self != 'postgres' && !self.startsWith('pg_') && !self.startsWith('lakebase_')
+                            sql:
+                              maxLength: 10000
+                              minLength: 1
+                              type: string
+                            labels:
+                              description: The columns that are labels.
+                              items:
+                                maxLength: 63
+                                pattern: ^[a-zA-Z][a-zA-Z0-9_]*$
+                                type: string
+                              maxItems: 10
+                              type: array
+                            onReplicas:
+                              description: Whether replicas run the query, too.
+                              type: boolean
+                          required:
+                          - name
+                          - database
+                          - role
+                          - sql
+                          type: object
+                        maxItems: 20
+                        type: array
+                        x-kubernetes-list-map-keys:
+                        - name
+                        x-kubernetes-list-type: map
+                    type: object
                 type: object
                 default: {}
               bootstrap:

@@ -141,3 +141,63 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no pooler takes clients"
           runbook_url: docs/operations/monitoring.md#lakebasepoolersaway
+      # PostgreSQL's own metrics. Other exporters use the same names, so each rule is limited to the pods of computes.
+      - alert: LakebaseConnectionsNearLimit
+        expr: |-
+          sum by (namespace, cluster, pod) (pg_stat_activity_count)
+          > 0.8 * max by (namespace, cluster, pod) (pg_settings_max_connections)
+          and on (namespace, pod) lakebase_compute_term
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} uses more than 80% of max_connections"
+          runbook_url: docs/operations/monitoring.md#lakebaseconnectionsnearlimit
+      - alert: LakebaseLockWaits
+        expr: pg_lock_waits_longest_seconds > 1 * 60 and on (namespace, pod) lakebase_compute_term
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A session of {{ $labels.namespace }}/{{ $labels.pod }} has waited minutes for a lock"
+          runbook_url: docs/operations/monitoring.md#lakebaselockwaits
+      - alert: LakebaseTransactionOld
+        expr: |-
+          pg_long_running_transactions_oldest_timestamp_seconds > 60 * 60
+          and on (namespace, pod) lakebase_compute_term
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction of {{ $labels.namespace }}/{{ $labels.pod }} has been open for an hour"
+          runbook_url: docs/operations/monitoring.md#lakebasetransactionold
+      - alert: LakebaseTransactionIdsOld
+        expr: |-
+          max by (namespace, cluster, pod) (pg_database_wraparound_age_datfrozenxid_seconds)
+          > clamp_max(2 * max by (namespace, cluster, pod) (pg_settings_autovacuum_freeze_max_age), 1.5e9)
+          and on (namespace, pod) lakebase_compute_term
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: vacuum does not freeze old transaction ids, writes will stop"
+          runbook_url: docs/operations/monitoring.md#lakebasetransactionidsold
+      - alert: LakebaseDeadRows
+        expr: |-
+          pg_stat_user_tables_n_dead_tup > 100000 + pg_stat_user_tables_n_live_tup
+          and on (namespace, pod) lakebase_compute_term
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.relname }} in {{ $labels.datname }} has more dead rows than live ones"
+          runbook_url: docs/operations/monitoring.md#lakebasedeadrows
+      - alert: LakebaseSlotInactive
+        expr: pg_replication_slots_active == 0 and on (namespace, pod) lakebase_compute_term
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: nobody reads the replication slot {{ $labels.slot_name }}"
+          runbook_url: docs/operations/monitoring.md#lakebaseslotinactive
+      - alert: LakebaseMetricsQueryFails
+        expr: pg_exporter_query_failed == 1 and on (namespace, pod) lakebase_compute_term
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.pod }} lacks the metrics of the query {{ $labels.query }}"
+          runbook_url: docs/operations/monitoring.md#lakebasemetricsqueryfails

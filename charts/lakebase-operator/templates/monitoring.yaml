@@ -17,24 +17,32 @@ spec:
   podMetricsEndpoints:
     # Keep the labels `namespace` and `cluster` that the operator sets for each lakebase.
     - {port: metrics, honorLabels: true}
+{{- range $name := list "members" "postgres" }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
-  name: lakebase-members
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "lakebase-operator.monitored" . | nindent 4 }}
+  name: lakebase-{{ $name }}
+  namespace: {{ $.Release.Namespace }}
+  labels: {{- include "lakebase-operator.monitored" $ | nindent 4 }}
 spec:
   namespaceSelector:
-    {{- if .Values.namespaces }}
-    matchNames: {{- toYaml .Values.namespaces | nindent 6 }}
+    {{- if $.Values.namespaces }}
+    matchNames: {{- toYaml $.Values.namespaces | nindent 6 }}
     {{- else }}
     any: true
     {{- end }}
   selector:
-    matchLabels: {app.kubernetes.io/name: lakebase}
+    matchLabels:
+      app.kubernetes.io/name: lakebase
+      {{- if eq $name "postgres" }}
+      app.kubernetes.io/component: compute
+      {{- end }}
   podMetricsEndpoints:
     - port: metrics
+      {{- if eq $name "postgres" }}
+      path: /metrics/postgres
+      {{- end }}
       relabelings:
         # Sets `cluster` to the lakebase's name, as in the operator's metrics. The safekeepers' own label, a UUID, becomes
         # exported_cluster.
@@ -44,6 +52,7 @@ spec:
           separator: /
           regex: (.+/.+)
           targetLabel: cluster
+{{- end }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

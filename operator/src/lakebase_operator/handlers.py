@@ -39,9 +39,11 @@ from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import TimeShare
+from lakebase_operator.platform.top_statements import statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
 from lakebase_operator.ui.loopback_listener import serve
+from lakebase_operator.ui.routes_and_headers import Documents
 from lakebase_operator.ui.state_json import document
 from lakebase_operator.view_model import Snapshot
 
@@ -230,9 +232,16 @@ class Fleet(Collector):
 
     def page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:
         """Returns the page servers of a lakebase or a branch, named as in `snapshots`. Raises: CommandFailed."""
+        return nullcontext(self._named(name).page_servers())
+
+    def primary(self, name: str) -> str:
+        """Returns the operator's connection string for a lakebase's or branch's primary. Raises: CommandFailed, CallFailed."""
+        return self._named(name).primary()
+
+    def _named(self, name: str) -> ClusterReconciler:
         for key, reconciler in self._running().items():
             if "/".join(key) == name:
-                return nullcontext(reconciler.page_servers())
+                return reconciler
         raise CommandFailed(f"there is no lakebase or branch {name}")
 
     async def close(self) -> None:
@@ -288,9 +297,12 @@ async def _run() -> int:
     MetricsServer(settings.metrics_port, registry).start("metrics")
     try:
         if settings.has_ui:
-            serve(
-                UI_PORT, lambda chosen: _document(fleet, lease, settings, chosen), history_for_page(fleet.page_servers)
-            )
+            documents: Documents = {
+                "state": lambda chosen: _document(fleet, lease, settings, chosen),
+                "history": history_for_page(fleet.page_servers),
+                "statements": statements_for_page(fleet.primary),
+            }
+            serve(UI_PORT, documents)
         if not await _until(ending, lease.acquire()):
             return 0
         registry.register(fleet)

@@ -644,6 +644,39 @@ spec:
     honorLabels: true
 ---
 apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: lakebase-postgres
+  namespace: lakebase-system
+  labels:
+    app.kubernetes.io/name: lakebase-operator
+    app.kubernetes.io/instance: lakebase-operator
+    app.kubernetes.io/version: dev
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: lakebase-operator-0.1.0
+    release: prometheus
+spec:
+  namespaceSelector:
+    any: true
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: lakebase
+      app.kubernetes.io/component: compute
+  podMetricsEndpoints:
+  - port: metrics
+    path: /metrics/postgres
+    relabelings:
+    - sourceLabels:
+      - __meta_kubernetes_pod_label_lakebase_dev_cluster
+      targetLabel: cluster
+    - sourceLabels:
+      - __meta_kubernetes_pod_label_lakebase_dev_branch_of
+      - __meta_kubernetes_pod_label_lakebase_dev_branch
+      separator: /
+      regex: (.+/.+)
+      targetLabel: cluster
+---
+apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: lakebase
@@ -814,6 +847,73 @@ spec:
       annotations:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: no pooler takes clients'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasepoolersaway
+    - alert: LakebaseConnectionsNearLimit
+      expr: |-
+        sum by (namespace, cluster, pod) (pg_stat_activity_count)
+        > 0.8 * max by (namespace, cluster, pod) (pg_settings_max_connections)
+        and on (namespace, pod) lakebase_compute_term
+      for: 5m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.pod }} uses more than 80% of max_connections'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaseconnectionsnearlimit
+    - alert: LakebaseLockWaits
+      expr: pg_lock_waits_longest_seconds > 1 * 60 and on (namespace, pod) lakebase_compute_term
+      for: 2m
+      labels:
+        severity: warning
+      annotations:
+        summary: A session of {{ $labels.namespace }}/{{ $labels.pod }} has waited minutes for a lock
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaselockwaits
+    - alert: LakebaseTransactionOld
+      expr: |-
+        pg_long_running_transactions_oldest_timestamp_seconds > 60 * 60
+        and on (namespace, pod) lakebase_compute_term
+      for: 1m
+      labels:
+        severity: warning
+      annotations:
+        summary: A transaction of {{ $labels.namespace }}/{{ $labels.pod }} has been open for an hour
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasetransactionold
+    - alert: LakebaseTransactionIdsOld
+      expr: |-
+        max by (namespace, cluster, pod) (pg_database_wraparound_age_datfrozenxid_seconds)
+        > clamp_max(2 * max by (namespace, cluster, pod) (pg_settings_autovacuum_freeze_max_age), 1.5e9)
+        and on (namespace, pod) lakebase_compute_term
+      for: 15m
+      labels:
+        severity: critical
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: vacuum does not freeze old transaction ids, writes will stop'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasetransactionidsold
+    - alert: LakebaseDeadRows
+      expr: |-
+        pg_stat_user_tables_n_dead_tup > 100000 + pg_stat_user_tables_n_live_tup
+        and on (namespace, pod) lakebase_compute_term
+      for: 30m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: {{ $labels.relname }} in {{ $labels.datname }} has more dead rows than
+          live ones'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasedeadrows
+    - alert: LakebaseSlotInactive
+      expr: pg_replication_slots_active == 0 and on (namespace, pod) lakebase_compute_term
+      for: 30m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: nobody reads the replication slot {{ $labels.slot_name }}'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaseslotinactive
+    - alert: LakebaseMetricsQueryFails
+      expr: pg_exporter_query_failed == 1 and on (namespace, pod) lakebase_compute_term
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.pod }} lacks the metrics of the query {{ $labels.query }}'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasemetricsqueryfails
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

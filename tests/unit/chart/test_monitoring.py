@@ -10,13 +10,14 @@ import promql_parser
 import pytest
 
 from lakebase_operator.view_model import ALARMS
-from lakebase_testing.documented_metrics import documented
+from lakebase_testing.documented_metrics import documented, of_postgresql
 from lakebase_testing.monitoring import DASHBOARD, Expression, Rule, filled_in, of_alerts, of_dashboard, rules
 
 TOP = Path(__file__).parents[3]
 # Labels that Prometheus adds to every series. `cluster` comes from the chart's PodMonitor or from the operator.
 OF_TARGETS = {"namespace", "cluster", "pod"}
-SAMPLES = {name: labels | OF_TARGETS for metric in documented() for name, labels in metric.samples()}
+_OWN = {name: labels for metric in documented() for name, labels in metric.samples()}
+SAMPLES = {name: labels | OF_TARGETS for name, labels in (_OWN | of_postgresql()).items()}
 
 
 def labels_of(node: promql_parser.Expr) -> set[str]:
@@ -30,7 +31,7 @@ def labels_of(node: promql_parser.Expr) -> set[str]:
         case promql_parser.AggregateExpr():
             present, kept = labels_of(node.expr), set(node.modifier.labels if node.modifier is not None else ())
             assert kept <= present, f"{node.prettify()}: there is no label {kept - present}"
-            return kept
+            return present if str(node.op) == "topk" else kept
         case promql_parser.BinaryExpr():
             return labels_of(node.lhs) | labels_of(node.rhs)
         case promql_parser.Call():

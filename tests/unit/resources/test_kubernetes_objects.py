@@ -492,7 +492,7 @@ def test_an_overlay_adds_to_a_pod_and_takes_nothing_away() -> None:
     assert found["spec"]["tolerations"] == [*plain["spec"]["tolerations"], {"key": "dedicated", "operator": "Exists"}]
     ours = cast("Object", plain["spec"]["containers"][0])
     assert found["spec"]["containers"] == [
-        {**ours, "env": [{"name": "TZ", "value": "UTC"}]},
+        {**ours, "env": [*cast("list[object]", ours["env"]), {"name": "TZ", "value": "UTC"}]},
         {"name": "beside", "image": "i"},
     ]
     assert {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "1Gi"}} in found["spec"]["volumes"]

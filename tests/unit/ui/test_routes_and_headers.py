@@ -24,7 +24,7 @@ FILES = Path(lakebase_operator.ui.routes_and_headers.__file__).parent
 
 def ask(target: str, host: str = "localhost:8081") -> Answer:
     """Requests a path; the returned state contains the name of the requested lakebase."""
-    return answer(target, host, lambda chosen: f"state of {chosen!r}", "history of {!r}".format)
+    return answer(target, host, {"state": "state of {!r}".format})
 
 
 @pytest.mark.parametrize("host", ["localhost", "localhost:8081", "127.0.0.1:21000", "[::1]:8081", "LOCALHOST:1"])
@@ -119,7 +119,7 @@ def test_an_operator_that_does_not_lead_says_who_does() -> None:
 @pytest.fixture
 def server() -> Iterator[Server]:
     """A server on a free port."""
-    with Server(0, lambda chosen: f"state of {chosen!r}", str) as server:
+    with Server(0, {"state": "state of {!r}".format}) as server:
         thread = threading.Thread(target=server.serve_forever)
         thread.start()
         yield server
@@ -157,6 +157,6 @@ def test_connections_that_say_nothing_do_not_shut_others_out(server: Server) -> 
 
 def test_a_port_that_is_taken_costs_the_page_and_nothing_else(server: Server, caplog: pytest.LogCaptureFixture) -> None:
     """An operator that ended for this reason could not fail over any lakebase."""
-    serve(server.port, str, str)
+    serve(server.port, {})
 
     assert f"there is no page for browsers: port {server.port}" in caplog.text

@@ -36,6 +36,7 @@ from lakebase_operator.api.parameters import REFUSED, check_parameter, check_tog
 from lakebase_operator.api.pgbouncer_hba import check_behind_pooler
 from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
 from lakebase_operator.api.pooler import Pooler
+from lakebase_operator.api.postgres_metrics import PostgresMetrics
 from lakebase_operator.api.quantities import SELF_MS, DurationMs, SizeBytes, size_in, within
 from lakebase_operator.api.roles import DeclaredDatabases, DeclaredRoles, check_against_bootstrap
 from lakebase_operator.api.status import ClusterStatus
@@ -151,6 +152,7 @@ class Postgres(Model):
     """PostgreSQL settings; write each value as a string. Changing a setting that PostgreSQL reads only at its start restarts
     the computes one by one.
     """
+    metrics: PostgresMetrics | None = Field(default=None, exclude_if=lambda value: value is None)
 
     @field_validator("major_version", mode="before")
     @classmethod

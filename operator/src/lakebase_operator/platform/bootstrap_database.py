@@ -69,6 +69,7 @@ _OPERATOR_SETTINGS: Mapping[str, str] = {
     "log_min_duration_statement": "-1",
     "log_min_duration_sample": "-1",
     "log_transaction_sample_rate": "0",
+    "pg_stat_statements.track": "none",
 }
 # For `postInitSQL`: settings that affect the statements' meaning, such as the time zone, stay as the user set them.
 _USER_SQL_SETTINGS: Mapping[str, str] = {**_OVERRIDES, "search_path": '"$user", public'}

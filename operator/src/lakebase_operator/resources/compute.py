@@ -10,6 +10,7 @@ from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.resources.member_manifest import Manifest, Value, digest, listen, table, tables, tls
 from lakebase_operator.resources.pg_hba import hba, ident
+from lakebase_operator.resources.postgres_metrics import metrics_files
 from lakebase_operator.resources.preloads import CRON, LIBRARIES, libraries_of, preload_settings
 from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
@@ -108,7 +109,7 @@ def compute(
         "pg_hba.conf": hba(cluster, site, lacks_operator=lacks_operator, is_sealed=is_sealed),
         "pg_ident.conf": ident(site, cluster),
     }
-    files = {"compute.toml": text, **access}
+    files = {"compute.toml": text, **access, **metrics_files(spec, is_sealed=is_sealed)}
     if site.has_volumes and (is_sealed or (spec.compute.count == 1 and spec.pooler is None)):
         files[NO_HAND_OVER] = "true\n"
     return Manifest(

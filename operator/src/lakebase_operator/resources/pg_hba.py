@@ -9,6 +9,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pgbouncer_hba import pooler_line
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
 from lakebase_operator.naming import POOLER_ROLE, pooler_service
+from lakebase_operator.resources.postgres_metrics import user_queries
 from lakebase_operator.resources.site import Site
 
 IDENT_MAP = "lakebase"
@@ -36,6 +37,8 @@ def hba(cluster: Declared, site: Site, *, lacks_operator: bool = False, is_seale
     ]
     for_clients = [
         *(_pooler(site) if cluster.spec.pooler else ()),
+        # The agent runs the user's queries for metrics. A user who may be `postgres` here gains nothing by these lines.
+        *dict.fromkeys(f'local "{it.database}" "{it.role}" {local_method}' for it in user_queries(cluster.spec)),
         *postgres.hba,
         "local all all scram-sha-256",
         *superuser,
@@ -61,6 +64,8 @@ def pooler_hba(cluster: Declared, site: Site) -> str:
 def ident(site: Site, cluster: Declared) -> str:
     """Returns `pg_ident.conf`, which maps system users, the operator and the cluster's poolers to PostgreSQL roles."""
     lines = [f"{IDENT_MAP} {user} postgres\n" for user in site.superusers]
+    roles = dict.fromkeys(query.role for query in user_queries(cluster.spec))
+    lines += [f'{IDENT_MAP} {user} "{role}"\n' for user in site.superusers for role in roles]
     if site.operator_role:
         lines += [f"{IDENT_MAP} operator {site.operator_role}\n", f"{_FIRST_MAP} operator postgres\n"]
     if cluster.spec.pooler and not site.forwarder:

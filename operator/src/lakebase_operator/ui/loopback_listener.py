@@ -1,12 +1,11 @@
 """Serves the page on loopback."""
 
 import logging
-from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler
 from typing import cast
 
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
-from lakebase_operator.ui.routes_and_headers import answer
+from lakebase_operator.ui.routes_and_headers import Documents, answer
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -16,15 +15,12 @@ _LOOPBACK = "127.0.0.1"
 class Server(BoundedServer):
     """The web page's HTTP server."""
 
-    def __init__(
-        self, port: int, state: Callable[[str], str], history: Callable[[str], str], loopback: str = _LOOPBACK
-    ) -> None:
-        """port: 0 picks a free port; state, history: as for `answer`, called from any thread.
+    def __init__(self, port: int, documents: Documents, loopback: str = _LOOPBACK) -> None:
+        """port: 0 picks a free port; documents: called from any thread.
 
         Raises: OSError if the port is in use.
         """
-        self.state = state
-        self.history = history
+        self.documents = documents
         super().__init__((loopback, port), _Handler)
 
 
@@ -35,7 +31,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         server = cast("Server", self.server)
-        found = answer(self.path, self.headers.get("Host", ""), server.state, server.history)
+        found = answer(self.path, self.headers.get("Host", ""), server.documents)
         self.send_response(found.status)
         for name, value in found.headers.items():
             self.send_header(name, value)
@@ -47,10 +43,10 @@ class _Handler(BaseHTTPRequestHandler):
         """Logs nothing, because an open page polls every second."""
 
 
-def serve(port: int, state: Callable[[str], str], history: Callable[[str], str], loopback: str = _LOOPBACK) -> None:
+def serve(port: int, documents: Documents, loopback: str = _LOOPBACK) -> None:
     """Serves the page in the background. If the port is in use, only warns: the operator works without the page."""
     try:
-        server = Server(port, state, history, loopback)
+        server = Server(port, documents, loopback)
     except OSError as error:
         _log.warning("there is no page for browsers: port %d: %s", port, error)
         return

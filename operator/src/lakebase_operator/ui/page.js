@@ -335,6 +335,7 @@ function show(state) {
     // A different lakebase: start over, so that differences are not highlighted as changes.
     [drawn, before, measured] = [state.shown, null, []];
     showMoments([], "");
+    showStatements([], "");
     for (const id of ["compute", "safekeeper", "pageserver", "doors", "changes", "commit"]) byId(id).replaceChildren();
   }
   // Pin the choice, so that the page stays on this lakebase when other lakebases are created or deleted.
@@ -401,6 +402,29 @@ async function searchHistory() {
   }
 }
 
+function showStatements(statements, note) {
+  const milliseconds = (count) => `${count.toLocaleString("en", { maximumFractionDigits: count < 10 ? 2 : 0 })} ms`;
+  const cells = ({ text: statement, database, role, calls, total_ms, rows }) => [
+    ...[statement, database ?? "–", role ?? "–"].map((value) => element("td", "", value)),
+    ...[number(calls), milliseconds(total_ms), milliseconds(total_ms / (calls || 1)), number(rows)].map((value) => element("td", "number", value)),
+  ];
+  byId("statements").replaceChildren(...statements.map((statement) => element("tr", "", ...cells(statement))));
+  byId("statements-table").hidden = statements.length === 0;
+  text(byId("statements-note"), note);
+}
+
+/** Runs only on request: it costs a session on the primary. */
+async function readStatements() {
+  const asked = drawn;
+  text(byId("statements-note"), "Reading…");
+  try {
+    const { statements, remark } = await (await fetch(`/ui/statements?lakebase=${encodeURIComponent(asked)}`)).json();
+    if (asked === drawn) showStatements(statements, remark || `Read from the primary at ${timeOf(Date.now())}.`);
+  } catch {
+    text(byId("statements-note"), "The operator does not answer.");
+  }
+}
+
 let next = 0;
 
 async function poll() {
@@ -421,6 +445,7 @@ async function poll() {
 }
 
 byId("search").addEventListener("click", searchHistory);
+byId("read-statements").addEventListener("click", readStatements);
 byId("pause").addEventListener("click", () => {
   isPaused = !isPaused;
   byId("pause").setAttribute("aria-pressed", String(isPaused));

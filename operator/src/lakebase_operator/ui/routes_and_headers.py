@@ -13,14 +13,15 @@ from urllib.parse import parse_qs, urlsplit
 
 PATH = "/ui"
 
+Documents = Mapping[str, Callable[[str], str]]
+"""The JSON documents by their path below `PATH`; each is a function of a lakebase's name."""
+
 _FILES = {
     PATH: ("page.html", "text/html; charset=utf-8"),
     f"{PATH}/page.css": ("page.css", "text/css; charset=utf-8"),
     f"{PATH}/page.js": ("page.js", "text/javascript; charset=utf-8"),
     f"{PATH}/icon.svg": ("icon.svg", "image/svg+xml"),
 }
-_STATE = f"{PATH}/state"
-_HISTORY = f"{PATH}/history"
 _HOSTS = frozenset({"localhost", "127.0.0.1", "::1"})
 _SECURITY = {
     # No external resources, no HTML injected by scripts, no framing.
@@ -43,11 +44,8 @@ class Answer:
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-def answer(target: str, host: str, state: Callable[[str], str], history: Callable[[str], str]) -> Answer:
-    """Returns the answer to a GET.
-
-    target: path and query; host: the `Host` header; state, history: return the JSON documents for a lakebase's name.
-    """
+def answer(target: str, host: str, documents: Documents) -> Answer:
+    """Returns the answer to a GET. target: path and query; host: the `Host` header."""
     if not _is_loopback(host):
         return _text(HTTPStatus.MISDIRECTED_REQUEST, "This page is for http://localhost and http://127.0.0.1 only.\n")
     asked = urlsplit(target)
@@ -55,12 +53,13 @@ def answer(target: str, host: str, state: Callable[[str], str], history: Callabl
     if path in _FILES:
         name, kind = _FILES[path]
         return _found(kind, _file(name))
-    if path in (_STATE, _HISTORY):
+    by_path = {f"{PATH}/{name}": document for name, document in documents.items()}
+    if path in by_path:
         chosen = parse_qs(asked.query).get("lakebase", [""])[0]
-        return _found("application/json", (state if path == _STATE else history)(chosen).encode())
+        return _found("application/json", by_path[path](chosen).encode())
     if not path:
         return Answer(HTTPStatus.FOUND, b"", {**_SECURITY, "Location": PATH})
-    return _text(HTTPStatus.NOT_FOUND, f"There is {PATH}, {_STATE} and {_HISTORY}.\n")
+    return _text(HTTPStatus.NOT_FOUND, f"There is {', '.join([PATH, *by_path])}.\n")
 
 
 def _is_loopback(host: str) -> bool:

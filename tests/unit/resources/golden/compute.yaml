@@ -286,6 +286,9 @@ spec:
       readOnly: true
     - name: tmp
       mountPath: /tmp
+    env:
+    - name: LAKEBASE_POSTGRES_LOG
+      value: json
     lifecycle:
       preStop:
         exec:

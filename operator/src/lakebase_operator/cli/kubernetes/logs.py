@@ -15,6 +15,8 @@ LINES_MAX = 10_000
 _STREAMS_MAX = 512
 """More than any lakebase has members; by default kubectl follows at most 5 pods."""
 _LINE = re.compile(r"\[pod/([^/]+)/[^\]]*\] (\S+) ?(.*)", re.DOTALL)
+_CONTROL = re.compile(r"[\x7f-\x9f]")
+"""Clients' SQL gets into PostgreSQL's log, and must not steer the terminal. JSON escapes only the other control characters."""
 
 
 def logs(lakebase: KubernetesTarget, *, member: str, since: str | None, follow: bool) -> None:
@@ -53,4 +55,4 @@ def merged(lines: Iterable[str]) -> list[str]:
 def _shown(line: str) -> str:
     """Formats a line without kubectl's timestamp, because the engine logs its own."""
     match = _LINE.match(line)
-    return (f"{match[1]}  {match[3]}" if match is not None else line).rstrip("\n")
+    return _CONTROL.sub("?", f"{match[1]}  {match[3]}" if match is not None else line).rstrip("\n")

@@ -21,6 +21,7 @@ from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, KINDS, LAKEBASE, Object
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
+from lakebase_operator.resources.postgres_metrics import without_postgres_log
 from lakebase_operator.resources.site import ENGINE_ROLES, Port, Role
 
 _OWNED = (
@@ -81,7 +82,7 @@ def write(path: Path, findings: Findings) -> None:
     redaction = Redaction(findings.secrets)
     files = {name: as_yaml(map(redaction.document, documents)) for name, documents in findings.documents.items()}
     files["secrets.yaml"] = as_yaml(map(redaction.document, findings.secrets))
-    files |= {name: redaction.text(text) for name, text in findings.texts.items()}
+    files |= {name: redaction.text(without_postgres_log(text)) for name, text in findings.texts.items()}
     files["missing.txt"] = redaction.text("\n".join(findings.missing))
     with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, text in sorted(files.items()):

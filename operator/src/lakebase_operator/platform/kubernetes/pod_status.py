@@ -19,6 +19,7 @@ from lakebase_operator.platform.kubernetes.watch_cache import (
 )
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
+from lakebase_operator.resources.postgres_metrics import without_postgres_log
 from lakebase_operator.resources.site import DOOR_ROLES, Role
 
 QUICK_SECONDS = 5.0
@@ -219,7 +220,7 @@ def _ended(uid: str, instance: str, end: Mapping[str, str], before: int, now: da
         and finished is not None
         and since(started, datetime.fromisoformat(finished)) < QUICK_SECONDS
     )
-    message = str(end.get("message") or "").strip().splitlines()
+    message = without_postgres_log(str(end.get("message") or "")).strip().splitlines()
     text = f"exit status {end.get('exitCode')}" + (f": {message[-1][:_MESSAGE_CHARACTERS]}" if message else "")
     ended_ms = max(1, round(since(finished, now) * 1000)) if finished else 1
     return Process(uid, instance, False, ended_ms=ended_ms, quick_ends=before + 1 if was_quick else 0, exit=text)

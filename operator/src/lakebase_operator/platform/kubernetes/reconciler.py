@@ -23,6 +23,7 @@ from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.settings import Settings
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, metadata
 from lakebase_operator.platform.rounds import Rounds, TimeShare
+from lakebase_operator.platform.top_statements import running_primary
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.view_model import Snapshot
 
@@ -81,6 +82,11 @@ class ClusterReconciler:
         """Returns the serving page servers, for one search in the history. Raises: CommandFailed."""
         stored = self.snapshot.observed.stored if self.snapshot is not None else None
         return Servers(self._owner.name, stored.status if stored else None, self._platform.parts.clients.ask_history)
+
+    def primary(self) -> str:
+        """Returns the operator's connection string for the primary. Raises: CommandFailed, CallFailed."""
+        stored = self.snapshot.observed.stored if self.snapshot is not None else None
+        return self._platform.parts.superuser_at(running_primary(stored.status if stored else None))
 
     def manifest(self) -> Declared:
         """Returns a lakebase's manifest in force, for its branches. Raises: ManifestError if none was ever valid."""

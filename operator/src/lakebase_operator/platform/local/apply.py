@@ -47,6 +47,7 @@ from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest
+from lakebase_operator.resources.postgres_metrics import METRICS_FILE
 from lakebase_operator.resources.site import Port, Role
 
 # At a shutdown, each role stops before the roles that it depends on.
@@ -143,6 +144,8 @@ class Applier:
             # PostgreSQL reads its own configuration files; the main file is the agent's.
             group = None if file == _main_file(manifest) else self._postgres_group(manifest.role)
             write_durably(directory / file, content, group=group)
+        if METRICS_FILE not in manifest.files:
+            (directory / METRICS_FILE).unlink(missing_ok=True)
         note.write(directory)
 
     def _postgres_group(self, role: Role) -> int | None:

@@ -24,11 +24,14 @@ from lakebase_operator.platform.local.directory import METRICS, UI, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
+from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
+from lakebase_operator.platform.top_statements import running_primary, statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.tasks import cancel
 from lakebase_operator.ui.loopback_listener import serve
@@ -79,7 +82,8 @@ class Operator:
             start_http_server(metrics, loopback, self._registry)
         if self._has_ui:
             with naming(ui, UI):
-                serve(ui, self._document, history_for_page(self._page_servers), loopback)
+                history, statements = history_for_page(self._page_servers), statements_for_page(self._primary)
+                serve(ui, {"state": self._document, "history": history, "statements": statements}, loopback)
         branches = asyncio.ensure_future(self._branches.run())
         try:
             with waking(self._directory.listener, self._woken):
@@ -98,11 +102,21 @@ class Operator:
         return document(by_name, chosen if chosen in by_name else own, time.time_ns() // 1_000_000)
 
     def _page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:
+        return page_servers(self._directory_of(name))
+
+    def _primary(self, name: str) -> str:
+        directory = self._directory_of(name)
+        stored = read_status(directory)
+        return LocalSite(directory, directory.settings()).superuser_at(
+            running_primary(stored.status if stored else None)
+        )
+
+    def _directory_of(self, name: str) -> Directory:
         if name in self._family.branches:
-            return page_servers(self._directory.of_branch(name))
+            return self._directory.of_branch(name)
         if name not in ("", self._directory.settings().name):
             raise CommandFailed(f"there is no lakebase or branch {name}")
-        return page_servers(self._directory)
+        return self._directory
 
     def _woken(self) -> None:
         self._rounds.wake()

@@ -18,6 +18,7 @@ from lakebase_operator.resources.kubernetes.object_storage import started_with, 
 from lakebase_operator.resources.kubernetes.overlay import overlaid, with_shortest_quantities
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
 from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest, digest
+from lakebase_operator.resources.postgres_metrics import JSON_LOG
 from lakebase_operator.resources.site import DOOR_ROLES, PORTS_OF, Port, Role
 
 USER = 10001
@@ -190,6 +191,7 @@ def pod(
         ],
     }
     if role is Role.COMPUTE:
+        container["env"] = [dict(JSON_LOG)]
         container["lifecycle"] = {"preStop": {"exec": {"command": ["sh", "-c", _HAND_OVER]}}}
     else:
         # Restart a member that has not answered for a minute. Computes have no such probe: only the plan may end them.

@@ -1,0 +1,85 @@
+"""Reads the statements that took the most time from a primary's `pg_stat_statements`, for the page in a browser."""
+
+import asyncio
+import json
+import re
+import threading
+from collections.abc import Callable
+
+import psycopg
+from psycopg import sql
+
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.platform import CallFailed
+from lakebase_operator.platform.bootstrap_database import session
+from lakebase_operator.platform.init_sql import Connection
+from lakebase_operator.platform.user_messages import CommandFailed
+
+_DATABASES = """
+SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2
+ORDER BY pg_stat_get_db_xact_commit(oid) DESC LIMIT 20
+"""
+_SCHEMA = "SELECT nspname FROM pg_extension JOIN pg_namespace AS n ON n.oid = extnamespace WHERE extname = 'pg_stat_statements'"
+_LIMITS = "SET statement_timeout = '5s'; SET lock_timeout = '500ms'; SET idle_in_transaction_session_timeout = '5s'"
+_TOP = sql.SQL("""
+SELECT datname, rolname, calls, total_exec_time, rows, left(query, 1000)
+FROM {}.pg_stat_statements LEFT JOIN pg_database AS d ON d.oid = dbid LEFT JOIN pg_roles AS r ON r.oid = userid
+ORDER BY total_exec_time DESC LIMIT 20
+""")
+_COLUMNS = ("database", "role", "calls", "total_ms", "rows", "text")
+# PostgreSQL replaces the constants of queries by $1, but not those of `ALTER ROLE … PASSWORD` or `DO`. The page has no login.
+_FROM_FIRST_LITERAL = re.compile(r"('|\$(?!\d)).*", re.DOTALL)
+
+
+def statements_for_page(primary_of: Callable[[str], str]) -> Callable[[str], str]:
+    """Returns a function for other threads, from a lakebase's name to its statements as JSON.
+
+    primary_of: returns the superuser's connection string, on the event loop. Raises: CommandFailed, CallFailed.
+    """
+    loop, turn = asyncio.get_running_loop(), threading.Lock()
+
+    async def find(name: str) -> str:
+        return primary_of(name)
+
+    def document(name: str) -> str:
+        try:
+            # On the page's thread, and one at a time: the event loop and its threads carry out failovers.
+            with turn:
+                found = _read(asyncio.run_coroutine_threadsafe(find(name), loop).result())
+        except (CommandFailed, CallFailed, psycopg.Error) as error:
+            return json.dumps({"statements": [], "remark": str(error).strip()})
+        return json.dumps({"statements": found, "remark": ""})
+
+    return document
+
+
+def running_primary(status: ClusterStatus | None) -> str:
+    """Returns the name of the primary. Raises: CommandFailed if there is none; a sleeping lakebase is not woken."""
+    if status is not None and status.is_asleep:
+        raise CommandFailed("The lakebase sleeps.")
+    if status is None or not status.primary:
+        raise CommandFailed("There is no primary.")
+    return status.primary
+
+
+def _read(where: str) -> list[dict[str, object]]:
+    with session(where, "postgres") as connection:
+        databases = [str(row[0]) for row in connection.execute(_DATABASES)]
+    # The view shows all databases, but exists only in those that have the extension.
+    for database in databases:
+        with session(where, database) as connection:
+            if connection.execute(_SCHEMA).fetchone():
+                return _read_view(connection)
+    raise CommandFailed("No database has the extension pg_stat_statements: declare it in spec.databases.")
+
+
+def _read_view(connection: Connection) -> list[dict[str, object]]:
+    connection.execute(_LIMITS)
+    with connection.transaction():
+        # Otherwise the schema's owner could swap it for one with a view of their own, which the superuser would then run.
+        connection.execute("LOCK pg_namespace IN SHARE MODE")
+        schema = connection.execute(_SCHEMA).fetchone()
+        rows = connection.execute(_TOP.format(sql.Identifier(str(schema[0])))).fetchall() if schema else []
+    return [
+        dict(zip(_COLUMNS, (*row[:-1], _FROM_FIRST_LITERAL.sub("…", str(row[-1] or ""))), strict=True)) for row in rows
+    ]
