@@ -20,6 +20,7 @@ class CloudBucket(ThreadingHTTPServer):
         self.objects: dict[str, bytes] = {}
         self.archived: set[str] = set()
         self.locked: set[str] = set()
+        self.honours_conditions = True
         self.requests: list[str] = []
         """The path of each request, with its query."""
         self.endpoint = f"http://127.0.0.1:{self.server_port}"
@@ -65,7 +66,8 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_PUT(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        is_taken = "If-None-Match" in self.headers and self._key in self._bucket.objects
+        is_conditional = "If-None-Match" in self.headers and self._bucket.honours_conditions
+        is_taken = is_conditional and self._key in self._bucket.objects
         if not is_taken:
             self._bucket.objects[self._key] = body
         self._answer(412 if is_taken else 200, b"")

@@ -9,6 +9,7 @@ mod backup_command;
 mod branch_command;
 mod ca;
 mod check_postgres_command;
+mod check_store;
 mod config_keys;
 mod export_command;
 mod fence;
@@ -105,6 +106,9 @@ enum Command {
     /// For `kubectl lakebase history`
     #[command(hide = true)]
     HistoryRelay(history_relay::Arguments),
+    /// For `lakebase drill`
+    #[command(hide = true)]
+    CheckStore(check_store::Arguments),
 }
 
 /// Which log.
@@ -152,6 +156,7 @@ fn main() -> ExitCode {
         Command::Inspect(command) => inspect::run(&command),
         Command::Membership(command) => membership::run(&command),
         Command::HistoryRelay(arguments) => history_relay::run(arguments),
+        Command::CheckStore(arguments) => check_store::run(&arguments),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
