@@ -1,27 +1,28 @@
 """`make demo`: shows a lakebase with the commands that a user has, `lakebase-operator local` alone.
 
-The demo kills the primary under load; it comes back as a replica. The client counts the acknowledged commits and finds them
-again. The demo checks every claim before it prints it. Ctrl-C stops and removes everything.
+The demo kills the primary under load; it comes back as a replica. The clients, those of `drill`, remember their commits.
+The demo checks every claim before it prints it. Ctrl-C stops and removes everything.
 """
 
 import subprocess
 import sys
 import time
-from itertools import pairwise
 from pathlib import Path
 
 from rich.console import Console
+from rich.padding import Padding
 from rich.status import Status
 from rich.table import Table
 
-from lakebase_operator.api.status import ClusterStatus, FailoverRecord
-from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.local.target import LocalTarget
+from lakebase_operator.cli.verbs.drill.load import Load
+from lakebase_operator.cli.verbs.drill.report import steps
+from lakebase_operator.view_model import finished
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.waiting import hold, wait_for
 
 MANIFEST = Path("examples/cluster.yaml")
-# The longest bar: a line with it fits into 80 characters.
-_BAR_CHARACTERS = 24
 _started = time.monotonic()
 _console = Console(highlight=False, soft_wrap=True)
 
@@ -59,56 +60,61 @@ def main() -> int:
     """Runs the demo."""
     with Shown(up=False) as lakebase:
         lakebase.manifest_file.write_text((Path(__file__).parent.parent / MANIFEST).read_text())
-        begin(lakebase)
-        dsn = lakebase.dsn()
-        with Inserters(lambda: dsn) as inserters:
+        load = Load("app")
+        target = begin(lakebase, load)
+        with load.running(target):
+            wait_for("the first commits", load.count)
             hold(4)
-            lose_the_primary(lakebase, inserters)
-            switch_over(lakebase, inserters)
-            lose_a_page_server(lakebase, inserters)
-        with lakebase.connect() as connection:
-            missing = inserters.ids() - stored_ids(connection)
-        assert not missing, f"lost: {sorted(missing)[:10]}"
-        say(f"{inserters.count():,} commits were acknowledged to clients. All are there: [green]0 lost[/].")
+            lose_the_primary(lakebase, target, load)
+            switch_over(lakebase, load)
+            lose_a_page_server(lakebase, load)
+        acknowledged, lost = load.verify(target)
+        assert not lost, f"lost: {lost[:10]}"
+        say(f"{acknowledged:,} commits were acknowledged to clients. All are there: [green]0 lost[/].")
     tell("Everything was stopped and removed. One of your own: [cyan]docs/guides/local.md[/]")
     return 0
 
 
-def begin(lakebase: Shown) -> None:
+def begin(lakebase: Shown, load: Load) -> LocalTarget:
     """Creates the lakebase from the manifest, and a table in it."""
     say("From a manifest to a database: one primary, two read replicas, three safekeepers, two page servers.")
     lakebase.show_up()
     with wait("the replicas"):
         lakebase.wait_ready()
-    with lakebase.connect() as connection:
-        create_table(connection)
-        version = connection.execute("show server_version").fetchone()
-    assert version is not None
-    tell(f"It is a stock PostgreSQL {version[0]}. Four clients insert rows, and remember each whose COMMIT came back.")
+    target = LocalTarget(lakebase.directory)
+    with target.superuser() as ask:
+        version = ask("app", ";".join([*load.statements, "SHOW server_version"]))
+    tell(f"It is a stock PostgreSQL {version}. Four clients insert rows, and remember each whose COMMIT came back.")
+    return target
 
 
-def lose_the_primary(lakebase: Shown, inserters: Inserters) -> None:
+def wait_commits(load: Load) -> None:
+    """Waits until writes go on."""
+    wanted = load.count() + 50
+    wait_for("50 more commits", lambda: load.count() >= wanted)
+
+
+def lose_the_primary(lakebase: Shown, target: LocalTarget, load: Load) -> None:
     """Kills the primary with kill -9; prints the steps of the failover, and the roles before and after it."""
     before = lakebase.status()
-    acknowledged = inserters.ids()
-    say(f"{len(acknowledged):,} commits are acknowledged. Now the primary is killed.")
+    say(f"{load.count():,} commits are acknowledged. Now the primary is killed.")
+    since = load.count()
     lakebase.show("kill", "primary")
     record = lakebase.wait_failover(before.term)
-    wait_for("commits of the new primary", lambda: inserters.count() > len(acknowledged) + 50)
+    wait_commits(load)
     after = lakebase.status()
-    with lakebase.connect() as connection:
-        missing = acknowledged - stored_ids(connection)
-    assert not missing, f"lost: {sorted(missing)[:10]}"
+    _, lost = load.verify(target)
+    assert not lost, f"lost: {lost[:10]}"
     what = "the old primary to be a replica"
     with wait(what):
         lakebase.wait_status(what, lambda s: s.phase == "Ready" and s.members.replicas == "2/2")
     _console.print()
     _console.print(roles(before, after, lakebase.status()))
     _console.print()
-    _console.print(steps(record))
+    _console.print(Padding(steps(finished(record)), (0, 0, 0, 6), expand=False))
     assert record.acknowledged_commits_lost == 0, record
     tell("acknowledged commits lost: [green]0[/]")
-    tell(f"Clients were without a commit for {longest_pause(inserters, len(acknowledged)):.1f} s.")
+    tell(f"Clients were without a commit for {load.longest_pause_ms(since) / 1000:.1f} s.")
 
 
 def roles(before: ClusterStatus, after: ClusterStatus, now: ClusterStatus) -> Table:
@@ -125,51 +131,24 @@ def roles(before: ClusterStatus, after: ClusterStatus, now: ClusterStatus) -> Ta
     return table
 
 
-def steps(record: FailoverRecord) -> Table:
-    """How long each step of the failover took."""
-    what = {
-        "detect": "two signals agree",
-        "fence": "the old one cannot write",
-        "promote": "a replica takes over",
-        "switch": "clients follow",
-        "total": "",
-    }
-    table = Table(box=None, padding=(0, 2, 0, 0), show_header=False)
-    for justify in ("left", "left", "right", "left", "left"):
-        table.add_column("", justify=justify, no_wrap=True)
-    longest = max(1, *(record.milliseconds[phase] for phase in what if phase != "total"))
-    for phase, meaning in what.items():
-        milliseconds = record.milliseconds[phase]
-        bar = "" if phase == "total" else "█" * round(_BAR_CHARACTERS * milliseconds / longest)
-        table.add_row("      ", phase, f"{milliseconds:,} ms", f"[yellow]{bar}[/]", meaning)
-    return table
-
-
-def switch_over(lakebase: Shown, inserters: Inserters) -> None:
+def switch_over(lakebase: Shown, load: Load) -> None:
     """Moves the primary to another compute in a planned switchover."""
     target = next(grant.name for grant in lakebase.status().computes if grant.name != lakebase.status().primary)
     say("A planned change of the primary.")
-    count = inserters.count()
+    since = load.count()
     lakebase.show("switchover", "--to", target)
-    wait_for("commits of the new primary", lambda: inserters.count() > count + 20)
-    tell(f"Clients were without a commit for {longest_pause(inserters, count):.1f} s.")
+    wait_commits(load)
+    tell(f"Clients were without a commit for {load.longest_pause_ms(since) / 1000:.1f} s.")
 
 
-def longest_pause(inserters: Inserters, since: int) -> float:
-    """The longest time in seconds between two acknowledged commits, starting with commit number `since`."""
-    times = [acknowledgement.received_at for acknowledgement in inserters.acknowledged()[max(0, since - 1) :]]
-    return max(after - before for before, after in pairwise(times))
-
-
-def lose_a_page_server(lakebase: Shown, inserters: Inserters) -> None:
+def lose_a_page_server(lakebase: Shown, load: Load) -> None:
     """Kills a page server and deletes its disk: its pages are in object storage and the log."""
     say("A page server dies, and its disk with it.")
     before = lakebase.status().shards[0].generation
     lakebase.show("kill", "demo-ps-0", "--lose-disk")
     with wait("another one"):
         lakebase.wait_page_server(0, before)
-        wanted = inserters.count() + 50
-        wait_for("50 more ids", lambda: inserters.count() >= wanted)
+        wait_commits(load)
         lakebase.wait_ready()
     tell("Another one serves its pages, from object storage and the log.")
 

@@ -9,10 +9,13 @@ import shutil
 import signal
 import socket
 import stat
+import subprocess
 import sys
 import threading
+import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import chdir, contextmanager
+from contextlib import ExitStack, chdir, contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import cast
 
 import pytest
@@ -36,14 +39,17 @@ from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform import bootstrap_database
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.kubernetes.watch_cache import labels
+from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.branch_homes import all_branches, is_deleted
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import Engine
+from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.login import Login
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.site import Port, Role
 from lakebase_testing.api_in_memory import ApiInMemory, as_current_cluster
 from lakebase_testing.waiting import PATIENCE_SECONDS
 
@@ -82,6 +88,8 @@ class Scene:
         self.monkeypatch = cast("pytest.MonkeyPatch", request.getfixturevalue("monkeypatch"))
         self._capsys = cast("pytest.CaptureFixture[str]", request.getfixturevalue("capsys"))
         self.seconds = 0.0
+        self.cleanup = ExitStack()
+        request.addfinalizer(self.cleanup.close)
         self.operator: Callable[[str], Object] = lambda _: {}
         """Returns how the status differs from READY, given the id of the stored request."""
 
@@ -521,6 +529,121 @@ def play_log(scene: Scene) -> None:
     scene.program("kubectl", f"echo '[pod/demo-0/compute] {MADE} ready'")
 
 
+def play_member(scene: Scene, name: str, role: Role, branch: str = "") -> Callable[[], bool]:
+    """Has a member of the lakebase or of a branch run, as a process or a pod. Returns whether it still does."""
+    if not scene.is_local:
+        owner = {naming.LABEL_BRANCH: branch} if branch else {naming.LABEL_CLUSTER: "demo"}
+        scene.api.write(f"{PODS}/{name}", {"metadata": {"labels": {**owner, naming.LABEL_ROLE: role.value}}})
+        return lambda: f"{PODS}/{name}" in scene.api.objects
+    process = scene.cleanup.enter_context(subprocess.Popen(["/bin/cat"], stdin=subprocess.PIPE))
+    found = procfs.find(process.pid)
+    assert found is not None
+    scene.directory.supervisor.report(
+        MemberState(name, Phase.RUNNING, 1, 1, "", found.pid, found.start_ticks, 0, None, None)
+    )
+    (scene.directory.of_branch(branch) if branch else scene.directory).member(name).mkdir()
+    return lambda: process.poll() is None
+
+
+def play_drill(scene: Scene, *, honours_conditions: bool = True) -> None:
+    """Has the operator replace the primary of the drill's branch twice, while a psql stores and prints ids in real time."""
+    name, root = "drill-abcdef", scene.directory.root
+    store = json.dumps({"conditional_writes": honours_conditions, "write_seconds": [0.1], "read_seconds": [0.1]})
+    (root / "server").write_text("0")
+    row = f"read -r id </proc/sys/kernel/random/uuid; read -r server <{root}/server; echo $id >>{root}/rows"
+    scene.program("psql", f'while :; do {row}; echo "$id|$server"; /bin/sleep 0.02; done')
+    scene.program("lakebase", f"echo '{store}'")
+    scene.program(
+        "kubectl",
+        f"""case "$*" in *check-store*) lakebase;; *string_agg*) /bin/cat {root}/rows;; *INSERT*) psql;; esac""",
+    )
+    scene.monkeypatch.setattr("secrets.token_hex", lambda _=0: "abcdef")
+    scene.monkeypatch.setattr(bootstrap_database, "ask", lambda *_: (root / "rows").read_text())  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]  # It reads none of them.
+    scene.monkeypatch.setattr(Person, "seconds", staticmethod(time.monotonic))
+    primary: list[Callable[[], bool]] = []
+
+    def begin() -> None:
+        primary.append(play_member(scene, f"{name}-0", Role.COMPUTE, name))
+        play_member(scene, f"{name}-ps-0", Role.PAGE_SERVER, name)
+        if scene.is_local:
+            site = LocalSite(scene.directory.of_branch(name), scene.directory.settings())
+            site.socket_of(f"{name}-0").parent.mkdir(parents=True)
+            os.mknod(site.socket_of(f"{name}-0"), stat.S_IFSOCK | 0o600)
+            port = site.place(f"{name}-0", Role.COMPUTE).ports[Port.METRICS]
+            metrics = scene.cleanup.enter_context(HTTPServer(("127.0.0.1", port), BaseHTTPRequestHandler))
+            threading.Thread(target=metrics.serve_forever, args=(0.02,), daemon=True).start()
+            scene.cleanup.callback(metrics.shutdown)
+        else:
+            scene.api.write(f"{SHOP}/branches/{name}", {"metadata": {"generation": 1}})
+
+    def operator(_: str) -> Object:
+        time.sleep(0.05)
+        with scene.target() as target:
+            if target.branches.find(name) is None:
+                return {"shards": [SHARD]}
+            asked = target.named(name).read_request()
+        if not primary:
+            begin()
+        changes = [] if primary[0]() else [record("PrimaryUnreachable")]
+        changes = [record("Forced", asked.id), *changes] if asked else changes
+        (root / "server").write_text(str(len(changes)))
+        return {"shards": [SHARD], "primary": f"{name}-0", "failovers": changes}
+
+    scene.write(shards=[SHARD])
+    scene.operator = operator
+
+
+def test_drill_fails_on_a_bucket_that_ignores_conditions(scene: Scene) -> None:
+    """It reports all the same, names what it could not measure, and deletes its branch."""
+    play_drill(scene, honours_conditions=False)
+
+    shown = scene.type("drill", "--seconds 1", 1)
+
+    for part in ("conditional writes: IGNORED", "not measured: commit on a quorum: ", "drill-abcdef is deleted"):
+        assert part in shown
+
+
+def test_only_a_compute_of_the_branch_can_be_killed(scene: Scene) -> None:
+    """Even if a branch's status named a member of its lakebase as the primary."""
+    scene.type("branch create", "dev")
+    members = [("demo-0", Role.COMPUTE, ""), ("demo-sk-0", Role.SAFEKEEPER, ""), ("dev-ps-0", Role.PAGE_SERVER, "dev")]
+    runs = [play_member(scene, *member) for member in members]
+
+    with scene.target() as target:
+        for owner in (target, target.named("dev")):
+            for name, _, _ in members:
+                with pytest.raises(CommandFailed, match="is left alone"):
+                    owner.kill_compute(name)
+
+    assert all(each() for each in runs)
+
+
+@pytest.mark.parametrize(
+    ("status", "said"),
+    [
+        ({}, "demo has no page servers yet"),
+        ({"shards": [SHARD], "phase": "Degraded", "summary": "a disk is full"}, "demo is Degraded (a disk is full)"),
+    ],
+)
+def test_drill_refuses_a_lakebase_that_is_not_healthy(scene: Scene, status: Object, said: str) -> None:
+    """It declares no branch."""
+    scene.write(**status)
+
+    assert said in (shown := scene.type("drill", expected=1))
+    assert "making the branch" not in shown
+
+
+def test_drill_gives_the_reason_why_its_branch_is_refused(scene: Scene) -> None:
+    """On one machine the command counts the branches, and on Kubernetes the operator."""
+    scene.monkeypatch.setattr("lakebase_operator.platform.local.branches.BRANCHES_MAX", 0)
+    scene.write(shards=[SHARD])
+    refusal = {"type": "Ready", "status": "False", "reason": "Refused", "message": "it can have no more"}
+    scene.operator = lambda _: {"phase": "Refused", "conditions": [refusal]}
+
+    assert "can have no more" in scene.type("drill", expected=1)
+    assert not [path for path in scene.api.objects if "/branches/" in path]
+
+
 FENCED: Object = {"conditions": [{"type": "Fenced", "status": "True", "reason": "MajorityFenced"}]}
 SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "psql": (Scene.write, "", "PGDATABASE=app"),
@@ -546,6 +669,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "failover": (play_failover, "--force", "demo-0, term 3 -> demo-1, term 4"),
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
     "fence": (lambda scene: scene.write(**FENCED), "", "fenced in term 3"),
+    "drill": (play_drill, "--seconds 1", "conditional writes: honoured acknowledged commits lost: 0 of"),
     "reshard": (lambda scene: scene.write(shards=[SHARD]), "1", "1 page server serves"),
     "reconnect": (play_pooler, "", f"{naming.pooler('demo', 0)} {RECONNECTED}"),
     "orphans": (play_orphans, "--json", '[ { "database": "app", "file": 7, "bytes": 16384 } ]'),

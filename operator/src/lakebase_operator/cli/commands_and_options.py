@@ -304,6 +304,15 @@ def _operations(on: _Platform) -> list[Verb]:
         on.verb("cancel", "requests:cancel", "Withdraw a switchover, failover, restore or backup that has not begun"),
         on.verb("fence", "verbs.fence:fence", "Stop all writes, until `fence --release`", release, branches=False),
         on.verb(
+            "drill",
+            "verbs.drill.exercise:drill",
+            "Kill and fence the primary of a throw-away branch under load, and report",
+            option("--seconds", "N", "of load before, between and after (5)", type=value("load_seconds"), default=5),
+            _TIMEOUT,
+            _JSON,
+            branches=False,
+        ),
+        on.verb(
             "reshard",
             "verbs.reshard:reshard",
             "Change the number of page servers while clients work, and wait for it",

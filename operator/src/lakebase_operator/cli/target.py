@@ -1,5 +1,6 @@
 """What the verbs in `verbs/` need of a platform. `local/target.py` and `kubernetes/target.py` implement it."""
 
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
 from typing import Protocol
@@ -31,6 +32,22 @@ class FoundBranch:
     def is_over(self) -> bool:
         """Whether the branch has no data, and never will again."""
         return self.status is not None and self.status.phase in ENDED_PHASES
+
+
+@dataclass(frozen=True)
+class PageServerShell:
+    """How to run a program with the network and the environment of a page server, and what the program finds there."""
+
+    prefix: Sequence[str]
+    """The words before the program's own."""
+    environment: Mapping[str, str] | None
+    """None: that of this command."""
+    psql: str
+    engine: str
+    host: str
+    port: int
+    """The read-write endpoint."""
+    object_storage_url: str
 
 
 class Branches(Protocol):
@@ -115,6 +132,18 @@ class Target(Protocol):
 
     def superuser(self) -> AbstractContextManager[Ask]:
         """Returns a way to run SQL on the primary."""
+        ...
+
+    def page_server_shell(self) -> PageServerShell:
+        """Returns a way to run programs beside the first page server."""
+        ...
+
+    def read_metrics(self, member: str) -> str:
+        """Returns what a member serves as `/metrics`."""
+        ...
+
+    def kill_compute(self, name: str) -> None:
+        """Ends a compute of this branch without a handover. Refuses every other member, and so all those of a lakebase."""
         ...
 
     def list_backups(self, declared: Backup, cluster: str, *, as_json: bool) -> str:

@@ -4,6 +4,7 @@ import base64
 import hashlib
 import hmac
 import re
+import secrets
 import unicodedata
 
 from psycopg import sql
@@ -44,12 +45,24 @@ def set_password(connection: Connection, role: str, password: str | None) -> Non
     connection.execute(sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(role), verifier))
 
 
+def new_verifier(password: str) -> str:
+    """Returns a verifier with a random salt and PostgreSQL's default number of iterations."""
+    salt, iterations = secrets.token_bytes(16), 4096
+    parts = (base64.b64encode(part).decode() for part in (salt, *_keys(password, salt, iterations)))
+    return "SCRAM-SHA-256${}:{}${}:{}".format(iterations, *parts)
+
+
 def _fits(verifier: str, password: str) -> bool:
     found = _VERIFIER.fullmatch(verifier)
     if found is None or int(found[1]) > _ITERATIONS_MAX:
         return False
     salt, stored_key, server_key = (base64.b64decode(part) for part in found.groups()[1:])
+    return hmac.compare_digest(b"".join(_keys(password, salt, int(found[1]))), stored_key + server_key)
+
+
+def _keys(password: str, salt: bytes, iterations: int) -> tuple[bytes, bytes]:
+    """Returns the stored key and the server key."""
     # SASLprep does more than this to a few rare characters. Passwords with those get a new verifier each time.
-    salted = hashlib.pbkdf2_hmac("sha256", unicodedata.normalize("NFKC", password).encode(), salt, int(found[1]))
-    keys = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
-    return hmac.compare_digest(keys + hmac.digest(salted, b"Server Key", "sha256"), stored_key + server_key)
+    salted = hashlib.pbkdf2_hmac("sha256", unicodedata.normalize("NFKC", password).encode(), salt, iterations)
+    stored_key = hashlib.sha256(hmac.digest(salted, b"Client Key", "sha256")).digest()
+    return stored_key, hmac.digest(salted, b"Server Key", "sha256")

@@ -14,7 +14,7 @@ from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.logs import LINES_MAX
 from lakebase_operator.cli.kubernetes.redaction import Redaction
 from lakebase_operator.cli.kubernetes.status import as_text
-from lakebase_operator.cli.kubernetes.target import KubernetesTarget
+from lakebase_operator.cli.kubernetes.target import KubernetesTarget, metrics_call
 from lakebase_operator.cli.kubernetes.yaml_output import as_yaml
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
@@ -168,8 +168,7 @@ def _kubectl_calls(pod: Object) -> dict[str, list[str]]:
                 role,
                 name,
             ]
-        port = f"/api/v1/namespaces/{namespace}/pods/{name}:{PORTS[Port.METRICS]}"
-        found[f"metrics/{name}.txt"] = ["get", "--raw", f"{port}/proxy/metrics"]
+        found[f"metrics/{name}.txt"] = metrics_call(namespace, name)
     return found
 
 

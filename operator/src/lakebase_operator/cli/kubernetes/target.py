@@ -18,9 +18,9 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.kubernetes.branches import KubernetesBranches, host_of
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.history import page_servers
-from lakebase_operator.cli.kubernetes.kubectl import read
+from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
-from lakebase_operator.cli.target import Target, living
+from lakebase_operator.cli.target import PageServerShell, Target, living
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.bootstrap_database import shield
@@ -32,13 +32,15 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     read_request,
     read_status,
 )
-from lakebase_operator.platform.kubernetes.watch_cache import metadata
+from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
 from lakebase_operator.platform.orphans import Ask
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
-from lakebase_operator.resources.kubernetes.site import DATA
+from lakebase_operator.resources.kubernetes.site import DATA, PORTS, POSTGRES_BIN
+from lakebase_operator.resources.site import Port, Role
 
+_METRICS_SECONDS = 15.0
 _SQL_SECONDS = 120.0
 """Timeout per psql call; longer than the SQL of `orphans` waits for running transactions."""
 
@@ -171,6 +173,22 @@ class KubernetesTarget(Target):
 
         return nullcontext(ask)
 
+    def page_server_shell(self) -> PageServerShell:
+        pod = naming.page_server(self.name, self.read_status().shards[0].shard)
+        prefix = ["kubectl", *inside(self.namespace, pod, Role.PAGE_SERVER, "--stdin")]
+        service, url = naming.read_write(self.name), self.declared_spec().object_storage.url
+        return PageServerShell(prefix, None, f"{POSTGRES_BIN}/psql", "lakebase", service, PORTS[Port.POSTGRES], url)
+
+    def read_metrics(self, member: str) -> str:
+        return read(metrics_call(self.namespace, member), _METRICS_SECONDS)
+
+    def kill_compute(self, name: str) -> None:
+        """Deletes its pod by force: the first process of a container ignores a SIGKILL from within."""
+        pod = self.session.get("Pod", name) or {"metadata": {}}
+        if [labels(pod).get(label) for label in (naming.LABEL_BRANCH, naming.LABEL_ROLE)] != [self.name, Role.COMPUTE]:
+            raise CommandFailed(f"{name} is no compute of a branch {self.name}, and is left alone")
+        self.session.wait(self.session.api.delete("Pod", self.namespace, name, str(metadata(pod)["uid"]), force=True))
+
     def list_backups(self, declared: Backup, cluster: str, *, as_json: bool) -> str:
         """Only the pods of backups have the store's keys, so this shows what the status has."""
         command = shlex.join(["lakebase", "engine", *list_arguments(declared, cluster)])
@@ -190,6 +208,11 @@ class KubernetesTarget(Target):
 def superuser_psql(database: str, *variables: str) -> list[str]:
     """Returns the command for psql in the primary's pod. As an argument, a database with `=` would be a connection string."""
     return ["env", f"PGDATABASE={database}", *variables, "psql", "--host", f"{DATA}/run", "--username", "postgres"]
+
+
+def metrics_call(namespace: str, pod: str) -> list[str]:
+    """Returns kubectl's arguments for reading a member's metrics through the API server."""
+    return ["get", "--raw", f"/api/v1/namespaces/{namespace}/pods/{pod}:{PORTS[Port.METRICS]}/proxy/metrics"]
 
 
 def status_of(found: Object) -> ClusterStatus:

@@ -35,7 +35,8 @@ def _member(directory: Directory, selector: str) -> str:
     return selector
 
 
-def _running(directory: Directory, name: str) -> tuple[MemberState, procfs.Process]:
+def running(directory: Directory, name: str) -> tuple[MemberState, procfs.Process]:
+    """Returns a member's state and process. Raises: NotReady."""
     state = directory.supervisor.state(name)
     if state is None or state.phase is Phase.ENDED or state.pid is None or state.start_ticks is None:
         raise NotReady(f"{name} does not run")
@@ -45,7 +46,7 @@ def _running(directory: Directory, name: str) -> tuple[MemberState, procfs.Proce
 def kill(directory: Directory, *, member: str, lose_disk: bool) -> None:
     """Kills a member's process. Raises: NotReady."""
     name = _member(directory, member)
-    state, process = _running(directory, name)
+    state, process = running(directory, name)
     files = directory.supervisor
     if lose_disk:
         files.hold(name)
@@ -77,7 +78,7 @@ def _wait_ended(directory: Directory, name: str, before: MemberState) -> None:
 def freeze(directory: Directory, *, member: str, seconds: float) -> None:
     """Suspends a member's processes for a time, or until Ctrl-C. Raises: NotReady."""
     name = _member(directory, member)
-    _, process = _running(directory, name)
+    _, process = running(directory, name)
     frozen: list[procfs.Process] = []
     try:
         # Repeat until no new process appears: a process may fork before it is stopped.

@@ -1,9 +1,11 @@
 """The `Target` on this machine: the files of a directory."""
 
 import json
+import re
+import signal
 import subprocess
 from collections.abc import Callable, Generator
-from contextlib import AbstractAsyncContextManager, contextmanager
+from contextlib import AbstractAsyncContextManager, closing, contextmanager
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -16,25 +18,30 @@ from lakebase_operator.api.cluster import ClusterSpec, LakebaseCluster
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.local.branches import LocalBranches, apply_branches
 from lakebase_operator.cli.local.directories import existing
+from lakebase_operator.cli.local.faults import running
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import Target, living
+from lakebase_operator.cli.target import PageServerShell, Target, living
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.door.sockets import pinned_directory
+from lakebase_operator.naming import page_server
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
-from lakebase_operator.platform.local import state_files
+from lakebase_operator.platform.local import procfs, state_files
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.branches import change_branch, read_branch
-from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
+from lakebase_operator.platform.local.members import MARK
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.orphans import Ask
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
+from lakebase_operator.resources.site import Port
 
 _POLL_SECONDS = 0.03
+_METRICS_SECONDS = 10
 _Manifest = TypeVar("_Manifest", LakebaseCluster, Branch)
 
 
@@ -131,6 +138,39 @@ class LocalTarget(Target):
                 yield host, socket.suffix.removeprefix(".")
         except OSError as error:
             raise CommandFailed(f"{primary} cannot be reached at {socket}: {error.strerror}") from error
+
+    def page_server_shell(self) -> PageServerShell:
+        settings = self._directory.settings()
+        if (psql := settings.engine.psql) is None:
+            raise CommandFailed(f"psql is neither in {settings.engine.postgres_bin_dir} nor on PATH: install it")
+        _, process = running(self._directory, page_server(self.name, self.read_status().shards[0].shard))
+        # The page server has the store's keys from `up`, which this shell may lack. PGHOSTADDR would lead psql elsewhere.
+        inherited = procfs.environment(process.pid)
+        environment = {name: it for name, it in inherited.items() if name != MARK and not name.startswith("PG")}
+        port = self._directory.endpoint(READ_WRITE)
+        return PageServerShell(
+            (), environment, psql, settings.engine.lakebase, LOOPBACK, port, settings.object_storage_url
+        )
+
+    def read_metrics(self, member: str) -> str:
+        from http.client import HTTPConnection, HTTPException
+
+        host, port = self._directory.where(member).host, self._directory.ports.all()[f"{member} {Port.METRICS}"]
+        try:
+            with closing(HTTPConnection(host, port, timeout=_METRICS_SECONDS)) as connection:
+                connection.request("GET", "/metrics")
+                return connection.getresponse().read().decode(errors="replace")
+        except (OSError, HTTPException) as error:
+            raise CommandFailed(f"port {port}: {error}") from error
+
+    def kill_compute(self, name: str) -> None:
+        if (
+            not self._directory.branch
+            or not re.fullmatch(rf"{self.name}-\d+", name)
+            or not self._directory.member(name).exists()
+        ):
+            raise CommandFailed(f"{name} is no compute of a branch {self.name}, and is left alone")
+        procfs.send(running(self._directory, name)[1], signal.SIGKILL)
 
     def list_backups(self, declared: Backup, cluster: str, *, as_json: bool) -> str:
         command = [self._directory.settings().engine.lakebase, *list_arguments(declared, cluster)]

@@ -95,12 +95,16 @@ def create(target: Target, person: Person, *, name: str, timeout: float, **makin
         "expiresAfter": None if lifetime_ms == NEVER else format_duration(lifetime_ms),
         "onCreateSQL": list(making["on_create_sql"]) or None,
     }
+    _make(host, person, branch_manifest(name, spec), timeout)
+
+
+def branch_manifest(name: str, spec: object) -> Branch:
+    """Returns the manifest of a new branch. Raises: CommandFailed."""
     version = f"{naming.API_GROUP}/{naming.API_VERSION}"
     try:
-        branch = parse_branch({"apiVersion": version, "kind": "Branch", "metadata": {"name": name}, "spec": spec})
+        return parse_branch({"apiVersion": version, "kind": "Branch", "metadata": {"name": name}, "spec": spec})
     except ManifestError as error:
         raise CommandFailed("; ".join(error.problems)) from error
-    _make(host, person, branch, timeout)
 
 
 def delete(target: Target, person: Person, *, name: str, timeout: float) -> None:

@@ -17,29 +17,32 @@ _REQUESTED = (FailoverCause.SWITCHOVER, FailoverCause.FORCED, FailoverCause.TARG
 
 def switchover(target: Target, person: Person, *, to: str) -> None:
     """Returns when another compute has become the primary. Raises: CommandFailed."""
-    _carry_out(target, person, Request(str(uuid.uuid4()), RequestKind.SWITCHOVER, to, asked_ms=person.now_ms()))
+    request = Request(str(uuid.uuid4()), RequestKind.SWITCHOVER, to, asked_ms=person.now_ms())
+    record = carry_out(target, person, request)
+    person.tell(finished_change(finished(record)))
+    if to not in ("", record.to.primary):
+        person.remark(f"{to} failed to take over, and {record.to.primary} is the primary")
 
 
 def failover(target: Target, person: Person, *, to: str, accept_lost_commits: bool) -> None:
     """Returns when there is a primary in a new term. Raises: CommandFailed."""
     request = Request(str(uuid.uuid4()), RequestKind.FAILOVER, to, accept_lost_commits, person.now_ms())
-    _carry_out(target, person, request)
+    person.tell(finished_change(finished(carry_out(target, person, request))))
 
 
-def _carry_out(target: Target, person: Person, request: Request) -> None:
+def carry_out(target: Target, person: Person, request: Request) -> FailoverRecord:
+    """Asks for a change of the primary, and returns its record. Raises: CommandFailed."""
     target.check_running()
     before = target.read_status()
     submit(target, person, request)
     deadline = person.seconds() + _REQUEST_SECONDS
     for status, is_taken in follow(target, person, request):
         if record := _outcome(target, request, before, status, is_taken=is_taken):
-            person.tell(finished_change(finished(record)))
-            if request.kind is RequestKind.SWITCHOVER and request.to not in ("", record.to.primary):
-                person.remark(f"{request.to} failed to take over, and {record.to.primary} is the primary")
-            return
+            return record
         if person.seconds() > deadline:
             why = "; ".join(status.waiting) or "does the operator run?"
             raise CommandFailed(f"not done within {_REQUEST_SECONDS:g} s, but still asked for: {why}")
+    raise AssertionError("`follow` yields for ever")
 
 
 def _outcome(
