@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.scenes import acts, cluster, conditions, ended, look, ready, silent, with_compute
+from control_plane.scenes import acts, cluster, conditions, ended, look, ready, silent, with_compute, with_status
+from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.postgres_check import NO_ROOM_MS_MAX
 from lakebase_operator.plan.model import EnsureMember, Observed, Plan
 from lakebase_operator.plan.planner import plan
@@ -96,19 +97,48 @@ def test_trial_ends_with_a_switchover_and_one_compute() -> None:
     assert len(after.status.computes) == 1
 
 
-@pytest.mark.parametrize(
-    ("machine", "silent_ms", "restarts"),
-    [("", NO_ROOM_MS_MAX - 1, False), ("", NO_ROOM_MS_MAX, True), ("node-1", NO_ROOM_MS_MAX, False)],
-)
-def test_trial_without_a_node_does_not_hold_the_rollout_for_ever(machine: str, silent_ms: int, restarts: bool) -> None:
-    """A replica that has a node and does not start, as without its image, shows what would become of the primary."""
+def with_silent_trial(machine: str, problem: str, silent_ms: int) -> Observed:
+    """The only declared compute has the old image, and the replica that is to try the new one has never answered."""
     observed = with_other_image(look(ready(compute={"replicas": 1})), "demo-0")
     observed = silent(with_compute(observed, "demo-1", role=ComputeRole.NONE), "demo-1", silent_ms)
-    pending = replace(observed.members["demo-1"], machine=machine, running_ms=1)
+    pending = replace(observed.members["demo-1"], machine=machine, running_ms=1, start_problem=problem)
+    return replace(observed, members={**observed.members, "demo-1": pending})
 
-    decided = plan(cluster(compute=ALONE), replace(observed, members={**observed.members, "demo-1": pending}))
+
+@pytest.mark.parametrize(
+    ("machine", "problem", "silent_ms", "restarts"),
+    [
+        ("", "Unschedulable", NO_ROOM_MS_MAX - 1, False),
+        ("", "Unschedulable", NO_ROOM_MS_MAX, True),
+        ("node-1", "ErrImagePull", NO_ROOM_MS_MAX, False),
+        ("", "", NO_ROOM_MS_MAX, False),
+    ],
+)
+def test_trial_without_a_node_does_not_hold_the_rollout_for_ever(
+    machine: str, problem: str, silent_ms: int, restarts: bool
+) -> None:
+    """A replica that lacks its image, or crashes and is made again, shows what would become of the primary."""
+    decided = plan(cluster(compute=ALONE), with_silent_trial(machine, problem, silent_ms))
 
     assert ("demo-0" in started(decided)) == restarts
+
+
+def test_failed_trial_counts_after_its_compute_is_lost() -> None:
+    """The next trial may find no node, and the primary would then restart with an image that is known to fail."""
+    observed = with_silent_trial("", "Unschedulable", NO_ROOM_MS_MAX)
+    failed = Condition.of("PostgresChecked", False, "CheckFailed", WHY)
+
+    decided = plan(cluster(compute=ALONE), with_status(observed, conditions=(failed,)))
+
+    assert ("demo-0" in started(decided), conditions(decided)["PostgresChecked"].reason) == (False, "CheckFailed")
+
+
+def test_lost_call_does_not_restart_the_primary_after_a_failed_check() -> None:
+    """The failed spare is no target of a switchover, so the primary would restart in place, and start no PostgreSQL."""
+    compute = {"replicas": 0, "spares": 1}
+    observed = checked(with_other_image(look(ready(compute=compute)), "demo-0"), "demo-1", PostgresCheck.FAILED)
+
+    assert started(plan(cluster(compute=compute), silent(observed, "demo-0", 100))) == []
 
 
 def test_lakebase_stays_awake_if_it_could_not_wake() -> None:

@@ -34,7 +34,12 @@ from lakebase_operator.plan.core.computes import (
     silent_ms,
 )
 from lakebase_operator.plan.core.draft import Draft, Kind
-from lakebase_operator.plan.core.postgres_check import is_trial_without_room, may_not_start, needs_trial, open_check
+from lakebase_operator.plan.core.postgres_check import (
+    has_postgres_to_lose,
+    is_trial_without_room,
+    needs_trial,
+    open_check,
+)
 from lakebase_operator.plan.core.promotion_candidates import (
     candidates,
     page_server_lags,
@@ -322,9 +327,7 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
     if first.role is Role.SAFEKEEPER and not _is_quorum_without(draft, log, first.name):
         return "the others, which are no quorum without it"
     if first.role is Role.COMPUTE:
-        # A compute that cannot start PostgreSQL anyway has nothing to lose, and its new manifest may be the cure.
-        report = draft.compute(first.name)
-        if (why := open_check(draft)) and report and (report.state == "running" or not may_not_start(report)):
+        if (why := open_check(draft)) and has_postgres_to_lose(draft, first.name):
             return why
         # A restarted replica begins at the last checkpoint. Until one has caught up, another restart could leave clients without
         # a replica to read from, or without a compute that can take over writes.

@@ -25,8 +25,6 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
-from lakebase_operator.plan.model import EnsureMember, Result
-from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.resources.site import Role
 
 START_MS_MAX = 300_000
@@ -100,7 +98,7 @@ def makes_way(draft: Draft, log: Log, new: SafekeeperGrant, *, is_in_the_way: bo
         _give_up(draft, new, f"{new.name} was put in {across.noun} {place}, which is no better")
     elif place and "" not in crowd and draft.safekeeper(new.name) and len(log.acceptors) == len(members):
         return most_crowded(draft, members, across)
-    elif refusal := _refusal(draft, new.name):
+    elif refusal := draft.start_refusal(new.name):
         _give_up(draft, new, f"{new.name} was refused: {refusal}")
     elif draft.since_ms(attempts.started_ms) >= START_MS_MAX:
         member = draft.observed.members.get(new.name)
@@ -158,12 +156,6 @@ def _pause_ms(last: MoveAttempts) -> int:
 def _is_pausing(draft: Draft) -> bool:
     last = _attempts(draft)
     return last is not None and draft.since_ms(last.started_ms) < _pause_ms(last)
-
-
-def _refusal(draft: Draft, name: str) -> str:
-    """The platform's words if it has refused to start the safekeeper, as for a quota."""
-    outcomes = (outcome for step, outcome in draft.outcomes(EnsureMember) if step.manifest.name == name)
-    return next((it.message for it in outcomes if it.result is Result.REFUSED and it.word not in set(CallProblem)), "")
 
 
 def _give_up(draft: Draft, new: SafekeeperGrant, why: str) -> None:

@@ -12,7 +12,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, Topic
 from lakebase_operator.plan.core.states import own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
-from lakebase_operator.plan.reports import ComputeReport, LastReport, PageServerReport, SafekeeperReport
+from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport, PageServerReport, SafekeeperReport
 from lakebase_operator.resources.member_manifest import Manifest
 
 MESSAGE_CHARACTERS = 300
@@ -171,6 +171,13 @@ class Draft:
     def outcomes(self, kind: type[_Step]) -> list[tuple[_Step, Outcome]]:
         """The steps of this kind since the last observation, with their outcomes."""
         return [(it.step, it.outcome) for it in self.observed.outcomes if isinstance(it.step, kind)]
+
+    def start_refusal(self, name: str) -> str:
+        """The platform's words if it has just refused to start this member, as for a quota."""
+        outcomes = (outcome for step, outcome in self.outcomes(EnsureMember) if step.manifest.name == name)
+        return next(
+            (it.message for it in outcomes if it.result is Result.REFUSED and it.word not in set(CallProblem)), ""
+        )
 
     def outcomes_of(self, step: Step) -> list[Outcome]:
         """The outcomes of exactly this step since the last observation."""

@@ -28,6 +28,14 @@ def open_check(draft: Draft) -> str:
     return "a PostgreSQL that passes its check" if is_failed else "the check of PostgreSQL"
 
 
+def has_postgres_to_lose(draft: Draft, name: str) -> bool:
+    """False for a compute that cannot start PostgreSQL anyway: its new manifest may be the cure. A lost call changes nothing."""
+    last = draft.observed.computes.get(name)
+    if last is None or last.report is None:
+        return name == draft.stored.primary
+    return last.report.state == "running" or not may_not_start(last.report)
+
+
 def needs_trial(draft: Draft) -> bool:
     """Whether the only compute gets a replica for a while, which tries another image while the primary serves."""
     primary = draft.observed.members.get(draft.stored.primary)
@@ -40,7 +48,9 @@ def is_trial_without_room(draft: Draft, name: str) -> bool:
     member, last = draft.observed.members.get(name), draft.observed.computes.get(name)
     if name == draft.stored.primary or member is None or last is None:
         return False
-    return needs_trial(draft) and not member.machine and last.silent_ms >= NO_ROOM_MS_MAX
+    # A pod that crashes is without a node, too, each time that it is made again. So the platform must have given a reason.
+    has_no_room = not member.machine and bool(member.start_problem or draft.start_refusal(name))
+    return needs_trial(draft) and has_no_room and last.silent_ms >= NO_ROOM_MS_MAX and not _stored_failure(draft)
 
 
 def failure(draft: Draft) -> str:
@@ -58,10 +68,15 @@ def _worst(draft: Draft) -> ComputeReport | None:
     return next((report for check in _WORST_FIRST for report in reports if report.postgres_check is check), None)
 
 
+def _stored_failure(draft: Draft) -> list[Condition]:
+    return [it for it in draft.stored.conditions if (it.type, it.reason) == ("PostgresChecked", "CheckFailed")]
+
+
 def _conditions(draft: Draft) -> list[Condition]:
     report = _worst(draft)
     if report is None:
-        return []
+        # A failed trial counts until the next verdict, even if its compute is lost.
+        return _stored_failure(draft) if needs_trial(draft) else []
     message = report.postgres_check_message[:MESSAGE_CHARACTERS]
     match report.postgres_check:
         case PostgresCheck.PASSED:
