@@ -20,10 +20,11 @@ SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate AND dat
 ORDER BY pg_stat_get_db_xact_commit(oid) DESC LIMIT 20
 """
 _SCHEMA = "SELECT nspname FROM pg_extension JOIN pg_namespace AS n ON n.oid = extnamespace WHERE extname = 'pg_stat_statements'"
+_IS_SUPERUSERS = "SELECT rolsuper FROM pg_class AS c JOIN pg_roles AS r ON r.oid = relowner WHERE c.oid = %s::regclass"
 _LIMITS = "SET statement_timeout = '5s'; SET lock_timeout = '500ms'; SET idle_in_transaction_session_timeout = '5s'"
 _TOP = sql.SQL("""
 SELECT datname, rolname, calls, total_exec_time, rows, left(query, 1000)
-FROM {}.pg_stat_statements LEFT JOIN pg_database AS d ON d.oid = dbid LEFT JOIN pg_roles AS r ON r.oid = userid
+FROM {} LEFT JOIN pg_database AS d ON d.oid = dbid LEFT JOIN pg_roles AS r ON r.oid = userid
 ORDER BY total_exec_time DESC LIMIT 20
 """)
 _COLUMNS = ("database", "role", "calls", "total_ms", "rows", "text")
@@ -79,7 +80,14 @@ def _read_view(connection: Connection) -> list[dict[str, object]]:
         # Otherwise the schema's owner could swap it for one with a view of their own, which the superuser would then run.
         connection.execute("LOCK pg_namespace IN SHARE MODE")
         schema = connection.execute(_SCHEMA).fetchone()
-        rows = connection.execute(_TOP.format(sql.Identifier(str(schema[0])))).fetchall() if schema else []
+        if schema is None:
+            return []
+        view = sql.Identifier(str(schema[0]), "pg_stat_statements")
+        # A swap that began earlier has released its lock on pg_namespace, and ends before this lock is granted.
+        connection.execute(sql.SQL("LOCK {} IN ACCESS SHARE MODE").format(view))
+        if connection.execute(_IS_SUPERUSERS, [view.as_string(connection)]).fetchone() != (True,):
+            raise CommandFailed("The view pg_stat_statements does not belong to a superuser, so it is not read.")
+        rows = connection.execute(_TOP.format(view)).fetchall()
     return [
         dict(zip(_COLUMNS, (*row[:-1], _FROM_FIRST_LITERAL.sub("…", str(row[-1] or ""))), strict=True)) for row in rows
     ]
