@@ -120,3 +120,11 @@ def test_report_keeps_the_information_that_support_needs(files: dict[str, str]) 
 def test_what_looks_like_a_password_is_removed_and_what_does_not_stays(text: str, left: str) -> None:
     """Redaction by pattern also covers passwords that no Secret of the lakebase contains."""
     assert Redaction([]).text(text) == left
+
+
+def test_documents_lose_postgresqls_log_and_the_queries_for_metrics() -> None:
+    """The status of an ended pod has the end of its log, and a compute's ConfigMap has the user's SQL."""
+    log = 'WARN a query for PostgreSQL\'s metrics fails error=of-a-row\n{"statement":"of-a-row","logger":"postgres"}\nfull'
+    document: Object = {"message": log, "data": {"postgres-metrics.toml": 'sql = "select 1"'}}
+
+    assert Redaction([]).document(document) == {"message": "full", "data": {"postgres-metrics.toml": REMOVED}}

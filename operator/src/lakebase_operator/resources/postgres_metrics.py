@@ -13,6 +13,8 @@ METRICS_FILE = "postgres-metrics.toml"
 JSON_LOG = {"name": "LAKEBASE_POSTGRES_LOG", "value": "json"}
 """The variable that makes an agent copy PostgreSQL's log to standard output."""
 _JSON_LINE_END = '"logger":"postgres"}'
+_QUERY_FAILS = "a query for PostgreSQL's metrics fails"
+"""The agent's line that repeats an error of PostgreSQL."""
 
 
 def metrics_files(spec: ClusterSpec, *, is_sealed: bool) -> dict[str, str]:
@@ -36,4 +38,4 @@ def user_queries(spec: ClusterSpec) -> tuple[MetricsQuery, ...]:
 
 def without_postgres_log(log: str) -> str:
     """Returns a container's log without PostgreSQL's lines, which quote the users' statements and data."""
-    return "\n".join(line for line in log.split("\n") if not line.endswith(_JSON_LINE_END))
+    return "\n".join(line for line in log.split("\n") if not line.endswith(_JSON_LINE_END) and _QUERY_FAILS not in line)

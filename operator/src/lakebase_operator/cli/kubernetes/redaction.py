@@ -13,6 +13,7 @@ from urllib.parse import quote
 
 from lakebase_operator.resources.kubernetes.backup_pods import ANNOTATION_SQL
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.postgres_metrics import METRICS_FILE, without_postgres_log
 
 REMOVED = "(removed)"
 
@@ -25,7 +26,7 @@ _PUBLIC = {
 """Keys of Secrets whose values are public. Redacting them would remove all member names from a report."""
 _NOISE = {"managedFields", "kubectl.kubernetes.io/last-applied-configuration"}
 """Fields that are left out of a report, because they repeat the object's contents in another format."""
-_STATEMENTS = {"postInitSQL", "onCreateSQL", "sql", ANNOTATION_SQL}
+_STATEMENTS = {"postInitSQL", "onCreateSQL", "sql", ANNOTATION_SQL, METRICS_FILE}
 """Fields with a user's SQL, which are removed entirely: passwords can take too many forms there."""
 
 _WORD = (
@@ -62,7 +63,8 @@ class Redaction:
         self._contents = sorted(found, key=len, reverse=True)
 
     def text(self, text: str) -> str:
-        """Returns the text with secrets removed."""
+        """Returns the text with secrets removed, and without PostgreSQL's log, which the status of an ended pod quotes, too."""
+        text = without_postgres_log(text)
         for content in self._contents:
             text = text.replace(content, REMOVED)
         for pattern, replacement in _PATTERNS:

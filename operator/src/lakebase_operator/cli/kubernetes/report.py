@@ -82,7 +82,7 @@ def write(path: Path, findings: Findings) -> None:
     redaction = Redaction(findings.secrets)
     files = {name: as_yaml(map(redaction.document, documents)) for name, documents in findings.documents.items()}
     files["secrets.yaml"] = as_yaml(map(redaction.document, findings.secrets))
-    files |= {name: redaction.text(without_postgres_log(text)) for name, text in findings.texts.items()}
+    files |= {name: redaction.text(text) for name, text in findings.texts.items()}
     files["missing.txt"] = redaction.text("\n".join(findings.missing))
     with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as archive:
         for name, text in sorted(files.items()):
@@ -138,7 +138,10 @@ def _collect_branches(lakebase: KubernetesTarget, findings: Findings) -> None:
 def _collect_from_pods(findings: Findings, pods: Sequence[Object]) -> None:
     def ask(file: str) -> None:
         try:
-            findings.texts[file] = read(calls[file], _CALL_SECONDS)
+            text = without_postgres_log(read(calls[file], _CALL_SECONDS))
+            findings.texts[file] = (
+                "".join(text.splitlines(keepends=True)[-LINES_MAX:]) if file.endswith(".log") else text
+            )
         except CommandFailed as error:
             findings.missing.append(f"{file}: {error}")
 
@@ -151,7 +154,8 @@ def _kubectl_calls(pod: Object) -> dict[str, list[str]]:
     """Returns kubectl's arguments by file name: a pod's current and previous log, and a member's status and metrics."""
     meta, status = metadata(pod), cast("Object", pod.get("status") or {})
     name, namespace = str(meta["name"]), str(meta["namespace"])
-    log = f"logs --namespace {namespace} {name} --all-containers --timestamps --tail {LINES_MAX}".split()
+    # More lines than are kept, because most lines of a compute may be PostgreSQL's, which are left out.
+    log = f"logs --namespace {namespace} {name} --all-containers --timestamps --tail {10 * LINES_MAX}".split()
     found = {f"logs/{name}.log": log}
     if any(entry["restartCount"] for entry in cast("list[dict[str, int]]", status.get("containerStatuses") or [])):
         found[f"logs/{name}.before.log"] = [*log, "--previous"]
