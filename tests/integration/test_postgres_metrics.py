@@ -175,6 +175,20 @@ def test_top_statements_have_no_password(lakebase: LocalLakebase) -> None:
     }  # fmt: skip
 
 
+def test_top_statements_are_not_read_from_a_view_of_a_user(lakebase: LocalLakebase) -> None:
+    """The superuser would run the functions that its owner has put into it."""
+    with superuser(lakebase) as connection:
+        connection.execute("create role mallory; alter view pg_stat_statements owner to mallory")
+        try:
+            url = f"{lakebase.command('ui').stdout.strip()}/statements"
+            with urllib.request.urlopen(url, timeout=30) as answer:
+                found = json.load(answer)
+        finally:
+            connection.execute("alter view pg_stat_statements owner to postgres; drop role mallory")
+
+    assert (found["statements"], "does not belong to a superuser" in found["remark"]) == ([], True)
+
+
 def test_the_log_is_copied_as_json_and_stays_in_its_file(lakebase: LocalLakebase) -> None:
     """A statement with line breaks stays within one line of JSON."""
     statement = "select 1 / 0 /*\nFATAL:  forged */"
