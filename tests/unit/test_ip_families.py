@@ -15,7 +15,7 @@ from lakebase_operator.cli.local.up import loopback_for
 from lakebase_operator.metrics import MetricsServer
 from lakebase_operator.naming import ANNOTATION_REVISION
 from lakebase_operator.plan.model import Endpoints, PointEndpoints, Result
-from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
+from lakebase_operator.platform.kubernetes.custom_resources import AcceptedBranch, read_manifest
 from lakebase_operator.platform.kubernetes.settings import read_settings
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels
 from lakebase_operator.platform.local.directory import LOOPBACK_IPV6, Directory, Settings, is_free
@@ -24,6 +24,7 @@ from lakebase_operator.resources.kubernetes.meta import Object, metadata
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.examples import example_manifest
+from lakebase_testing.operator_family import write_branch
 from lakebase_testing.operator_scene import OWNER, SHOP, scene
 
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices"
@@ -89,6 +90,15 @@ def test_sleep_is_refused_with_a_rule_about_one_of_two_families() -> None:
     read_manifest(demo(**spec))
     with pytest.raises(ManifestError, match="depends on the client's address"):
         read_manifest(demo(**spec, services={"rw": BOTH}))
+
+
+def test_sleeping_branch_is_refused_with_its_lakebases_rule_about_one_of_two_families(store: ApiInMemory) -> None:
+    """A branch has its own Services and its own door."""
+    host = read_manifest(demo(compute={"sleepAfter": "10m"}, postgres={"hba": ["host all staff ::/0 reject"]}))
+    branch = write_branch(store, "pr-1", services={"rw": BOTH})
+
+    with pytest.raises(ManifestError, match="depends on the client's address"):
+        AcceptedBranch(lambda _: None, lambda: host).read(branch)
 
 
 def test_each_family_has_a_slice_with_the_pods_that_have_such_an_address(store: ApiInMemory) -> None:

@@ -11,7 +11,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch, hosted
-from lakebase_operator.api.cluster import Declared, DeletionPolicy, HostedBranch, LakebaseCluster
+from lakebase_operator.api.cluster import ClusterSpec, Declared, DeletionPolicy, HostedBranch, LakebaseCluster
 from lakebase_operator.api.hba import fields_of
 from lakebase_operator.api.manifest import ManifestError, parse_branch, parse_cluster
 from lakebase_operator.api.status import UNSEEN, ClusterStatus, Condition, MemberCounts
@@ -71,9 +71,15 @@ def read_manifest(found: Object, is_accepted: bool = False) -> LakebaseCluster:
     for field, url in urls.items():
         if url.startswith("file:"):
             raise ManifestError([f"spec.{field}: pods do not see the directories of a machine: write a bucket's URL"])
-    lines = manifest.spec.postgres.hba if manifest.spec.compute.sleep_after is not None else ()
+    _check_access_rules(manifest.spec)
+    return manifest
+
+
+def _check_access_rules(spec: ClusterSpec) -> None:
+    """Raises: ManifestError if a door would get a client past a line of `pg_hba.conf`."""
+    lines = spec.postgres.hba if spec.compute.sleep_after is not None else ()
     # A door reaches the computes by one family, whichever its client has used.
-    everywhere = ("all",) if manifest.spec.services.is_dual_stack else ("all", "0.0.0.0/0", "::/0")
+    everywhere = ("all",) if spec.services.is_dual_stack else ("all", "0.0.0.0/0", "::/0")
     for line in (line for line in lines if _depends_on_address(line, everywhere)):
         # The options of a method may hold a password.
         beginning = " ".join(fields_of(line)[:4])
@@ -83,7 +89,6 @@ def read_manifest(found: Object, is_accepted: bool = False) -> LakebaseCluster:
                 "the door's: write `all`, and a method other than ident; or leave compute.sleepAfter out"
             ]
         )
-    return manifest
 
 
 def _depends_on_address(line: str, everywhere: tuple[str, ...]) -> bool:
@@ -196,8 +201,15 @@ class AcceptedBranch(_Accepted[Branch]):
 
     def __init__(self, record: Callable[[Event], None], host: Callable[[], Declared]) -> None:
         """host: returns the manifest in force of the branch's lakebase; raises ManifestError."""
-        super().__init__(record, read_branch)
+        super().__init__(record, self._read_checked)
         self._host = host
+
+    def _read_checked(self, found: Object, is_accepted: bool) -> Branch:
+        branch = read_branch(found, is_accepted)
+        # The rules are the lakebase's. Branches with one family are not checked, because released versions accepted them.
+        if branch.spec.services.is_dual_stack and not is_accepted:
+            _check_access_rules(hosted(branch, self._host().spec).spec)
+        return branch
 
     def read(self, found: Object) -> HostedBranch:
         """Returns the manifest in force as the planner takes it. Raises: ManifestError if none was ever valid."""
