@@ -30,7 +30,7 @@ from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local import procfs, state_files
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.branches import change_branch, read_branch
-from lakebase_operator.platform.local.directory import LOOPBACK, READ_WRITE, Directory
+from lakebase_operator.platform.local.directory import READ_WRITE, Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
@@ -149,7 +149,7 @@ class LocalTarget(Target):
         environment = {name: it for name, it in inherited.items() if name != MARK and not name.startswith("PG")}
         port = self._directory.endpoint(READ_WRITE)
         return PageServerShell(
-            (), environment, psql, settings.engine.lakebase, LOOPBACK, port, settings.object_storage_url
+            (), environment, psql, settings.engine.lakebase, settings.loopback, port, settings.object_storage_url
         )
 
     def read_metrics(self, member: str) -> str:
