@@ -192,8 +192,8 @@ class Writer:
         """The file with PostgreSQL's log."""
         return self.data / "postgres.log"
 
-    def configuration(self) -> str:
-        """The text of compute.toml."""
+    def configuration(self, tls: str = "") -> str:
+        """The text of compute.toml. tls: that section, if no new certificate is wanted."""
         cluster = self._cluster
         parameters, reloadable = (
             "\n".join(f'"{key}" = "{value}"' for key, value in settings.items())
@@ -238,13 +238,15 @@ admin = "127.0.0.1:{self.admin_port}"
 metrics = "127.0.0.1:{self.metrics_port}"
 
 [tls]
-{cluster.tls("compute", self.name)}
+{tls or cluster.tls("compute", self.name)}
 """
 
     def change_settings(self, reloadable: Mapping[str, str]) -> None:
         """Writes the configuration file with other reloadable settings, which a running PostgreSQL takes over."""
         self._reloadable = reloadable
-        self.config.write_text(self.configuration())
+        # A new certificate would be written in two steps, between which the agent may read it.
+        tls = self.config.read_text().partition("[tls]\n")[2].rstrip("\n")
+        self.config.write_text(self.configuration(tls))
 
     def dsn(self, database: str = "postgres") -> str:
         """The connection string of the superuser."""
