@@ -140,8 +140,10 @@ def test_a_query_has_its_roles_rights_and_fails_alone(lakebase: LocalLakebase) -
     assert not by_label(found, "orders_absent")
     failed = {name for name, value in by_label(found, "pg_exporter_query_failed", "query").items() if value}
     assert failed == {entry["name"] for entry in failing.values()}
-    log = without_postgres_log(lakebase.directory.log(primary).read_text())
-    assert [cause for cause in failing if cause not in log] == []
+    lines = lakebase.directory.log(primary).read_text().splitlines()
+    warnings = "\n".join(line for line in lines if "a query for PostgreSQL's metrics fails" in line)
+    assert [cause for cause in failing if cause not in warnings] == []
+    assert without_postgres_log(warnings) == "", "an error may quote a row, so reports leave it out"
     assert by_label(of_replica, "recovery_active") == {"": 1}
     assert by_label(of_replica, "pg_exporter_last_scrape_error") == {"": 0}
     assert lakebase.postmaster(primary).pid == before
