@@ -76,6 +76,18 @@ def test_only_an_outdated_compute_has_another_image(store: ApiInMemory) -> None:
     cast("dict[str, list[Object]]", store.objects[POD]["spec"])["containers"][0]["image"] = "mirror.example.org/engine"
 
     assert not seen(store, SMALL).has_other_image
+    assert not seen(store, LARGE).has_other_image
+
+
+def test_image_of_an_overlay_counts_as_the_declared_one(store: ApiInMemory) -> None:
+    """Regression: the only primary was restarted with such an image without a trial."""
+    overlay = {"spec": {"containers": [{"name": "compute", "image": "engine:new"}]}}
+
+    assert seen(store, SMALL, overlay=overlay).has_other_image
+
+    cast("dict[str, list[Object]]", store.objects[POD]["spec"])["containers"][0]["image"] = "engine:new"
+
+    assert not seen(store, SMALL, overlay=overlay).has_other_image
 
 
 def test_compute_is_current_once_its_node_has_applied_the_size(store: ApiInMemory) -> None:

@@ -35,7 +35,7 @@ from lakebase_operator.platform.kubernetes.pod_status import (
     since,
     waits_for_dead_node,
 )
-from lakebase_operator.platform.kubernetes.resize import is_as_declared, resize_of
+from lakebase_operator.platform.kubernetes.resize import compute_container, is_as_declared, resize_of
 from lakebase_operator.platform.kubernetes.storage import environment
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
 from lakebase_operator.platform.member_poller import Description, MemberPoller
@@ -259,10 +259,10 @@ class Observer:
 
 
 def _has_other_image(pod: Object, declared: Template, now: datetime) -> bool:
-    """Whether an outdated compute has another image than declared. Overlays and webhooks change that of current pods, too."""
-    containers = cast("dict[str, list[Object]]", pod.get("spec") or {}).get("containers", [])
-    images = {each.get("image") for each in containers if each["name"] == Role.COMPUTE.value}
-    return bool(images - {declared.image}) and not is_as_declared(pod, declared, now)
+    """Whether a restart gives a compute another image. A webhook may change that of a pod that needs no restart, too."""
+    wanted = compute_container(declared.overlay).get("image") or declared.image
+    needs_restart = not is_as_declared(pod, declared, now) and resize_of(pod, declared, now) is None
+    return needs_restart and compute_container(pod).get("image", wanted) != wanted
 
 
 def _trouble(process: Process | None, claim: Object | None, now: datetime) -> str:

@@ -65,7 +65,7 @@ def resize_of(pod: Object, declared: Template, now: datetime) -> ObservedResize 
     if started is None or (note is None and started == declared.resources):
         return None
     revision = annotations(pod).get(naming.ANNOTATION_REVISION, "")
-    wanted, specified = _declared_size(declared.resources), _size(_container(pod))
+    wanted, specified = _declared_size(declared.resources), _size(compute_container(pod))
     if note is None or note.answered_at is None or note.asked != declared.resources:
         limit, before = wanted.get(_MEMORY_LIMIT), specified.get(_MEMORY_LIMIT)
         lowers = limit is not None and (before is None or parse_quantity(limit) < parse_quantity(before))
@@ -96,7 +96,7 @@ async def resize(writer: ObjectWriter, step: ResizeMember, declared: Template) -
     before = _note(pod) or _Note(started=started, asked=started)
     pod = await _write_note(writer, pod, _Note(started=started, asked=before.asked))
     resized, refusal = _resized(pod, before, declared.resources), ""
-    wanted, specified = _size(_container(resized)), _size(_container(pod))
+    wanted, specified = _size(compute_container(resized)), _size(compute_container(pod))
     try:
         # A refused change that is taken back needs no request, which an old Kubernetes would refuse again.
         if not (_has(wanted, specified) and _has(specified, wanted)):
@@ -132,12 +132,12 @@ def _note(pod: Object) -> _Note | None:
 
 def _started_with(pod: Object, declared: Template) -> Resources | None:
     """Returns the resources that were declared when a compute's pod was created; None if no resize leads to the template."""
-    if labels(pod).get(naming.LABEL_ROLE) != Role.COMPUTE or _container(declared.overlay).get("resources"):
+    if labels(pod).get(naming.LABEL_ROLE) != Role.COMPUTE or compute_container(declared.overlay).get("resources"):
         return None
     note, digest = _note(pod), annotations(pod).get(naming.ANNOTATION_TEMPLATE, "")
     if note is None and declared.is_noted_as(digest):
         return declared.resources
-    possible = [note.started] if note is not None else _possibly_declared(_size(_container(pod)))
+    possible = [note.started] if note is not None else _possibly_declared(_size(compute_container(pod)))
     return next((each for each in possible if replace(declared, resources=each).is_noted_as(digest)), None)
 
 
@@ -156,7 +156,7 @@ def _possibly_declared(size: _Size) -> list[Resources]:
 
 def _resized(pod: Object, before: _Note, declared: Resources) -> Object:
     """Returns the pod with the declared quantities in place of those that were declared before."""
-    container, spec = _container(pod), cast("Object", pod["spec"])
+    container, spec = compute_container(pod), cast("Object", pod["spec"])
     earlier = {*_declared_size(before.started), *_declared_size(before.asked)}
     size = {**{key: value for key, value in _size(container).items() if key not in earlier}, **_declared_size(declared)}
     changed = {kind: {name: value for (of, name), value in size.items() if of == kind} for kind in _KINDS}
@@ -167,7 +167,7 @@ def _resized(pod: Object, before: _Note, declared: Resources) -> Object:
     return {**pod, "spec": {**spec, "containers": containers}}
 
 
-def _container(pod: Mapping[str, object]) -> Object:
+def compute_container(pod: Mapping[str, object]) -> Object:
     """Returns the compute's container in a pod or in an overlay, which may be malformed; empty if there is none."""
     spec = pod.get("spec")
     listed = cast("Object", spec).get("containers") if isinstance(spec, dict) else None
