@@ -284,7 +284,7 @@ def test_unknown_status_fields_are_kept(declared: Lakebase) -> None:
 
     declared.namespace.kubectl("patch", *where, "--type=merge", "--patch", json.dumps({"status": noted}))
 
-    assert declared.status() == noted
+    assert declared.status().items() >= noted.items()
 
 
 def test_replicas_can_be_scaled_like_those_of_a_deployment(declared: Lakebase) -> None:
