@@ -2053,6 +2053,12 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              auditedDatabases:
+                items:
+                  type: string
+                type: array
+                description: 'The databases that have declared pgaudit, and have not removed it with `ensure: absent`. They keep its
+                  library loaded.'
               replicas:
                 description: Number of read replicas that serve queries; for the `scale` subresource.
                 type: integer

@@ -88,6 +88,19 @@ def test_computes_without_the_libraries_restart_only_for_a_changed_entry(monkeyp
     world.cluster = cluster(databases=shop("pgaudit", "vector"))
     until(world, lambda: libraries(world) == ["pgaudit"] * 3)
 
+
+def test_pgaudit_stays_loaded_until_it_was_dropped() -> None:
+    """Regression: a misspelt or deleted entry unloaded the library, and all DDL failed in a lakebase that said `Ready`."""
+    world = ready(databases=shop("pgaudit"))
+
+    for databases in (shop("pg_audit"), []):
+        world.cluster = cluster(databases=databases)
+        world.converge()
+        assert libraries(world) == ["pgaudit"] * 3
+
+    absent = [{"name": "pgaudit", "ensure": "absent"}]
+    world.cluster = cluster(databases=[{"name": "shop", "owner": "app", "extensions": absent}])
+    until(world, lambda: status_of(world).audited_databases is None)
     world.cluster = cluster(databases=shop("vector"))
     until(world, lambda: libraries(world) == [""] * 3)
 

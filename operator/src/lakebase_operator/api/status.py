@@ -529,6 +529,8 @@ class ClusterStatus(Grants):
     spreads: bool = False
     """Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status was rebuilt."""
     move_attempts: MoveAttempts | None = None
+    audited_databases: tuple[str, ...] | None = None
+    """The databases that have declared pgaudit, and have not removed it with `ensure: absent`. They keep its library loaded."""
     replicas: int = 0
     """Number of read replicas that serve queries; for the `scale` subresource."""
     waiting: tuple[str, ...] = ()

@@ -35,14 +35,14 @@ def compute(
     lacks_operator: bool = False,
     is_sealed: bool = False,
     holds_jobs: bool = False,
-    preloads: bool = True,
+    preloaded: Mapping[str, str] | None = None,
 ) -> Manifest:
     """Returns the manifest of a compute. It never names the primary: an agent is a replica or a spare until it has a term.
 
     lacks_operator: the database was imported, and may not have the operator's role yet.
     is_sealed: PostgreSQL admits only the operator, and starts neither subscriptions nor scheduled jobs.
     holds_jobs: a pg_cron that the database's own configuration files load starts no job. Unlike a seal, this ends by a reload.
-    preloads: the libraries of declared extensions are loaded.
+    preloaded: the settings that load the libraries of extensions, if not those that the spec alone asks for.
 
     The shard map, the safekeepers' addresses and the limits derived from the safekeepers' disks are not part of the revision,
     so changing them restarts nothing. Neither are the access rules and the reloadable settings, which PostgreSQL reads again.
@@ -73,7 +73,7 @@ def compute(
     if site.ends_with_term:
         agent["end_with_term"] = True
     disk_size = spec.safekeepers.storage.size if site.has_volumes else None
-    loaded = preload_settings(spec, site) if preloads else {}
+    loaded = preload_settings(spec, site) if preloaded is None else preloaded
     parameters = {name: value for name, value in spec.postgres.parameters.items() if name.lower() not in loaded}
     parameters |= {**loaded, **site.postgres_parameters}
     if is_sealed:

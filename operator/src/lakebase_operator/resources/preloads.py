@@ -6,14 +6,15 @@ from lakebase_operator.resources.site import Site
 
 LIBRARIES = "shared_preload_libraries"
 CRON = "pg_cron"
-_PRELOADED = ("pg_stat_statements", "pgaudit", CRON)
+AUDIT = "pgaudit"
+_PRELOADED = ("pg_stat_statements", AUDIT, CRON)
 """The extensions that work only if their library, which has the same name, is loaded at the start."""
 
 
-def preload_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
+def preload_settings(spec: ClusterSpec, site: Site, *, is_audited: bool = False) -> dict[str, str]:
     """Returns `LIBRARIES` with the manifest's own libraries and those of declared extensions, and what pg_cron needs.
 
-    Empty if there is no library to add.
+    Empty if there is no library to add. is_audited: a database has pgaudit, whether the manifest still says so or not.
     """
     parameters = {name.lower(): value for name, value in spec.postgres.parameters.items()}
     own = parameters.get(LIBRARIES, "").strip()
@@ -23,7 +24,8 @@ def preload_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
     listed = {entry.strip().strip('"').rpartition("/")[2].removesuffix(".so") for entry in own.split(",")}
     declared = {name for database in spec.databases for name in libraries_of(database)}
     # Branches keep an extension that their lakebase drops, and an unloaded pgaudit makes all DDL fail.
-    declared |= {it.name for database in spec.databases for it in database.extensions if it.name == "pgaudit"}
+    if is_audited or any(it.name == AUDIT for database in spec.databases for it in database.extensions):
+        declared.add(AUDIT)
     added = [name for name in _PRELOADED if name in declared - listed and site.has_library(name)]
     if not added:
         return {}

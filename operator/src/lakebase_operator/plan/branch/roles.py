@@ -24,7 +24,7 @@ from lakebase_operator.plan.roles_model import (
     secret_of,
 )
 from lakebase_operator.resources.member_manifest import digest
-from lakebase_operator.resources.preloads import LIBRARIES, libraries_of, preload_settings
+from lakebase_operator.resources.preloads import AUDIT, LIBRARIES, libraries_of, preload_settings
 
 RETRY_MS = (2000, 10_000, 30_000, 60_000, 300_000)
 """The pauses after an entry's failures in a row; the last one repeats. Each attempt costs a write of the status."""
@@ -32,6 +32,8 @@ _NAMED_MAX = 5
 """A message names this many entries. The status has the records of all."""
 _DATABASE_PROBLEM_CHARACTERS = 900
 """Room for the list of available extensions, which has some 550 characters."""
+_AUDITED_MAX = 100
+"""The status names this many databases with pgaudit. One is enough to keep the library loaded."""
 _POOLER = label(PoolerRole())
 
 
@@ -42,6 +44,7 @@ def keep_roles(draft: Draft, _log: Log) -> None:
         return
     _note_outcomes(draft)
     records, pending = _records(draft), pending_entries(draft)
+    _note_audited(draft, pending)
     waiting = _waiting_for_libraries(draft)
     pending = [name for name in pending if name not in waiting]
     # A pending entry may be what a failed one lacks.
@@ -85,13 +88,32 @@ def needs_libraries(draft: Draft) -> bool:
     return not _with_libraries(draft).isdisjoint(pending_entries(draft))
 
 
+def wanted_preloads(draft: Draft) -> dict[str, str]:
+    """The settings that load the libraries of extensions. A branch gets those of its lakebase."""
+    status = draft.status if draft.observed.host is None else draft.observed.host.status
+    return preload_settings(draft.spec, draft.site, is_audited=bool(status.audited_databases))
+
+
+def _note_audited(draft: Draft, pending: list[str]) -> None:
+    """Remembers where pgaudit is. Deleting or misspelling its entry leaves its event triggers, which fail without the library."""
+    audited = set(draft.status.audited_databases or ())
+    for database in (it for it in _entries(draft) if isinstance(it, DeclaredDatabase)):
+        is_named = database.ensure is Ensure.ABSENT or any(it.name == AUDIT for it in database.extensions)
+        if AUDIT in libraries_of(database):
+            audited.add(database.name)
+        elif is_named and label(database) not in pending and not _records(draft)[label(database)].problem:
+            audited.discard(database.name)
+    if (names := tuple(sorted(audited)[:_AUDITED_MAX]) or None) != draft.status.audited_databases:
+        draft.note(audited_databases=names)
+
+
 def _with_libraries(draft: Draft) -> set[str]:
     return {label(it) for it in _entries(draft) if isinstance(it, DeclaredDatabase) and libraries_of(it)}
 
 
 def _waiting_for_libraries(draft: Draft) -> set[str]:
     """The labels of the entries that would fail, because the primary is yet to restart with their libraries."""
-    wanted, report = preload_settings(draft.spec, draft.site).get(LIBRARIES), draft.compute(draft.stored.primary)
+    wanted, report = wanted_preloads(draft).get(LIBRARIES), draft.compute(draft.stored.primary)
     if wanted is None or report is None or report.followed_settings is None:
         return set()
     # An agent that is about to restart may have read its new file already.

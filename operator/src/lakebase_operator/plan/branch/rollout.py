@@ -16,7 +16,7 @@ from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_poolers
 from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
 from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
-from lakebase_operator.plan.branch.roles import needs_libraries
+from lakebase_operator.plan.branch.roles import needs_libraries, wanted_preloads
 from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
@@ -53,7 +53,6 @@ from lakebase_operator.plan.model import ObservedMember, RemoveMember
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server as page_server_manifest
-from lakebase_operator.resources.preloads import preload_settings
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import Role
@@ -157,7 +156,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             lacks_operator=lacks_operator(draft),
             is_sealed=is_sealed(draft),
             holds_jobs=holds_jobs(draft),
-            preloads=preloads,
+            preloaded=wanted_preloads(draft) if preloads else {},
         )
 
     preloads = _preloads(draft, render)
@@ -185,7 +184,7 @@ def _preloads(draft: Draft, render: Callable[[ComputeGrant, bool], Manifest]) ->
     Computes that run without them, as earlier releases started them, are not restarted for that alone unless an entry needs it.
     Once one compute has the libraries, all get them.
     """
-    if not preload_settings(draft.spec, draft.site) or needs_libraries(draft):
+    if not wanted_preloads(draft) or needs_libraries(draft):
         return True
     members = draft.observed.members
     started = [(grant, members[grant.name].revision) for grant in draft.stored.computes if grant.name in members]
