@@ -19,7 +19,6 @@ mod replica;
 mod run;
 mod run_end;
 mod shards;
-mod slots;
 mod standby_feedback;
 
 use std::{
@@ -33,7 +32,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use compute_cache::{ColdStartError, PagesCommand, PagesThread, SlotWal};
+use compute_cache::{ColdStartError, PagesCommand, PagesThread};
 use compute_postgres::{
     Base, CleanMark, DataDir, DataDirError, Isolation, PostgresEvent, SharedBlocks, User, WriteBack, inspect_base,
     recovery::{BasePosition, Plan, PlanError, RecoveryInput, plan},
@@ -251,8 +250,6 @@ struct Prepared {
     raised: BTreeMap<String, i32>,
     /// The block map, and the state of the advisory files; `None` if PGDATA is complete on the local disk.
     cache: Option<(SharedBlocks, AdvisoryUploader)>,
-    /// The WAL that logical slots need from before this start.
-    slot_wal: Option<SlotWal>,
 }
 
 pub struct Agent {
@@ -642,7 +639,6 @@ impl Agent {
             hints_need_wal: false,
             raised: BTreeMap::new(),
             cache: None,
-            slot_wal: None,
         })
     }
 

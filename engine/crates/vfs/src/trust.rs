@@ -10,7 +10,6 @@ use crate::{
     relation::Relations,
     server::{Server, file_identity},
     shared_buffers::SharedBuffers,
-    slots::Slots,
 };
 use core::{
     ffi::{CStr, c_char, c_int, c_void},
@@ -133,7 +132,6 @@ pub fn establish() -> Result<Server, Refusal> {
             (Some(Relations { map, doorbell, backend, pinned_below: area.segment_bytes.load(Relaxed) }), buffers)
         }
     };
-    let slots = relations.as_ref().map(|_| Slots::find(required)).transpose()?;
     let pgdata = absolute_directory(pgdata)?;
     let pgdata_identity = CString::new(pgdata.as_bytes())
         .ok()
@@ -152,7 +150,6 @@ pub fn establish() -> Result<Server, Refusal> {
         doorbell,
         agent,
         relations,
-        slots,
         buffers,
         pgdata: Box::leak(pgdata.into_vec().into_boxed_slice()),
         pgdata_name: Box::leak(pgdata_name.into_vec().into_boxed_slice()),
