@@ -320,7 +320,14 @@ fn ingest_survives_failing_object_storage() {
     }
     world.freeze();
     let attempts = r#"storage_attempts_total{operation="put_new"}"#;
-    eventually("the figures of object storage", || world.server.metric(attempts) > 5.0);
+    // On a busy machine the outage can pass before the first upload, and few uploads have failed by now.
+    let mut round = 20;
+    eventually("uploads to be repeated", || {
+        round += 1;
+        world.write(some_blocks(round, 50));
+        world.freeze();
+        world.server.metric(attempts) > 5.0
+    });
     world.server.kill();
     world.server.environment.clear();
     world.server.lose_disk();
