@@ -239,7 +239,8 @@ def test_a_deleted_pod_comes_back_with_its_volume(lakebase: Lakebase, member: st
     """The new pod is the same member, because it has the same volume."""
     pod, volume = uid(lakebase, f"pod/{member}"), uid(lakebase, f"pvc/{member}")
 
-    lakebase.namespace.kubectl("delete", "pod", member)
+    # kubectl would wait for ever if the new pod has the name before it looks.
+    lakebase.namespace.kubectl("delete", "pod", member, "--wait=false")
 
     wait_for(f"another pod {member}", lambda: uid(lakebase, f"pod/{member}") not in ("", pod), 60)
     lakebase.wait_ready()

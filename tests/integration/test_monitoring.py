@@ -16,6 +16,7 @@ from lakebase_operator.naming import page_server, safekeeper
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.local import NAME, LocalLakebase, load, superuser_dsn
 from lakebase_testing.monitoring import Expression, filled_in, of_alerts, of_dashboard, selectors
+from lakebase_testing.postgres import number
 from lakebase_testing.prometheus import NAMESPACE, Alert, Prometheus, watching
 from lakebase_testing.waiting import wait_for
 
@@ -120,6 +121,26 @@ def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakeba
 
     assert alert.annotations["summary"] == f"{NAMESPACE}/{NAME} would not survive the loss of one node or zone"
     assert "survives no loss of a node: all members run on this machine" in lakebase.command("status").stdout
+
+
+def test_a_slot_raises_an_alert_before_its_limit_and_another_behind_it(
+    lakebase: LocalLakebase, prometheus: Prometheus
+) -> None:
+    """The limit is three segments, and each switch of the segment counts as one."""
+    with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as superuser:
+        limit = 3 * number(superuser, "select setting::int >> 20 from pg_settings where name = 'wal_segment_size'")
+        superuser.execute("checkpoint")
+        superuser.execute(f"alter system set max_slot_wal_keep_size = {limit}".encode())
+        superuser.execute("select pg_reload_conf(), pg_create_physical_replication_slot('behind', true)")
+        for name in ("LakebaseSlotNearLimit", "LakebaseSlotInvalid"):
+            assert name not in prometheus.firing()
+            for _ in range(3):
+                superuser.execute("select pg_current_xact_id(), pg_switch_wal()")
+            superuser.execute("checkpoint")
+            alert: Alert = wait_for(name, lambda name=name: prometheus.firing().get(name))
+            assert "the replication slot behind" in alert.annotations["summary"]
+        superuser.execute("alter system reset max_slot_wal_keep_size")
+        superuser.execute("select pg_reload_conf(), pg_drop_replication_slot('behind')")
 
 
 def test_trouble_in_postgresql_raises_its_alerts_until_it_is_repaired(

@@ -3,9 +3,11 @@
 Needs `scripts/released`.
 """
 
+import re
 import shutil
 import subprocess
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -122,6 +124,27 @@ def test_released_branches_kept_states_and_backups_open_and_can_go_back(tmp_path
         prepare_going_back(lakebase)
         start(lakebase, released)
         assert_whole(lakebase, tables=2)
+
+
+def test_a_released_lakebase_keeps_its_slots_once_it_is_updated() -> None:
+    """The slot is made under load, and has every acknowledged commit after a failover and a restart."""
+    with LocalLakebase(replicas=1, shards=1, parameters={"wal_level": "logical"}, up=False) as lakebase:
+        start(lakebase, install_released("85773778", lakebase.root / "released"))
+        with lakebase.connect() as connection:
+            create_table(connection)
+        with load(lakebase) as inserters:
+            lakebase.command("down")
+            start(lakebase, checkout())
+            sql(lakebase, "select pg_create_logical_replication_slot('kept', 'test_decoding')")
+            created_at, term = time.monotonic(), lakebase.status().term
+            lakebase.command("kill", "primary")
+            lakebase.wait_failover(term)
+            lakebase.command("down")
+            start(lakebase, checkout())
+
+        changes = sql(lakebase, "select data from pg_logical_slot_get_changes('kept', null, null)")
+        decoded = set(map(int, re.findall(r"id\[bigint\]:(\d+)", changes)))
+        assert decoded >= {each.id for each in inserters.sent_after(created_at)} != set()
 
 
 def checkout() -> Version:

@@ -615,6 +615,9 @@ spec:
                       type: string
                     maxItems: 100
                     type: array
+                  sleepEmptiesUnloggedTables:
+                    description: Whether the lakebase may sleep while an unlogged table has rows, which are then lost.
+                    type: boolean
                 type: object
                 x-kubernetes-validations:
                 - message: 'one query may need more than that at once: write at least cache: {size: 16Mi}'
@@ -2119,6 +2122,28 @@ spec:
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              slots:
+                items:
+                  description: A logical replication slot, as the primary has last saved it. A size is updated when it has changed by
+                    a quarter.
+                  properties:
+                    name:
+                      type: string
+                    isValid:
+                      description: 'False: the slot has exceeded `max_slot_wal_keep_size`, and cannot be read any more.'
+                      type: boolean
+                    lagBytes:
+                      description: WAL that its consumer has not confirmed.
+                      type: integer
+                      format: int64
+                    heldBytes:
+                      description: WAL that the primary and the safekeepers keep for it.
+                      type: integer
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+                description: 'The logical replication slots, 20 at most: the invalid ones, then those that hold the most WAL.'
               backup:
                 description: Only with `spec.backup`.
                 properties:

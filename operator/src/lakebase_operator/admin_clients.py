@@ -35,6 +35,7 @@ from lakebase_operator.plan.reports import (
     PostgresCheck,
     SafekeeperReport,
     ShardOwner,
+    SlotReport,
     Standing,
     StorageTrouble,
 )
@@ -472,11 +473,14 @@ def _activity_report(reply: replies.Activity) -> ActivityReport:
         scheduled_jobs=reply.scheduled_jobs,
         replication_slots=reply.replication_slots or 0,
         needs_vacuum=reply.needs_vacuum,
+        unlogged_tables=reply.unlogged_tables or 0,
     )
 
 
 def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
-    followed = reply.followed_settings
+    followed, slots = reply.followed_settings, reply.slots
+    # The agent reports PostgreSQL's number of the level.
+    raised = {name: "logical" if name == "wal_level" else value for name, value in reply.raised_settings.items()}
     return ComputeReport(
         writer=reply.writer,
         state=reply.state,
@@ -501,7 +505,8 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
         followed_settings=None if followed is None else {name: str(value) for name, value in followed.items()},
         hba_sha256=reply.hba_sha256,
         refused_settings=tuple(f"{name}: {why}" for name, why in sorted(reply.refused_settings.items())),
-        raised_settings=tuple(f"{name} = {value}" for name, value in sorted(reply.raised_settings.items())),
+        raised_settings=tuple(f"{name} = {value}" for name, value in sorted(raised.items())),
+        slots=None if slots is None else tuple(SlotReport(it.name, it.restart_lsn, it.confirmed_lsn) for it in slots),
     )
 
 

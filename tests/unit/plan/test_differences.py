@@ -82,7 +82,7 @@ def test_the_status_says_how_to_lower_max_prepared_transactions() -> None:
 
     decided = plan(cluster(), raised)
 
-    assert "When they have ended, a switchover lowers it" in decided.waiting[0]
+    assert "Without them, a switchover lowers it" in decided.waiting[0]
     assert decided.status.not_in_force == ()
 
 

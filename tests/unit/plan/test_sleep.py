@@ -48,6 +48,7 @@ def closed() -> World:
         (ActivityReport(5000, (Sessions("monitor", "replication"),)), ["Replication"]),
         (ActivityReport(5000, (Sessions("", "vacuum"),)), ["BackgroundWork"]),
         (ActivityReport(5000, replication_slots=1), ["Replication"]),
+        (ActivityReport(5000, unlogged_tables=1), ["UnloggedTables"]),
         (ActivityReport(5000, subscriptions=1), ["Subscription"]),
         (ActivityReport(5000, scheduled_jobs=1), ["ScheduledJobs"]),
         (ActivityReport(5000, needs_vacuum=("app",)), ["VacuumNeeded"]),

@@ -9,7 +9,7 @@ use alloc::{
 use core::mem;
 
 use layers::{Key, Slru};
-use metadata::{Counters, two_phase_file};
+use metadata::{Counters, MetadataError, two_phase_file};
 use pgformat::{ControlError, ControlFile, DatabaseState, history_file_name};
 use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline};
 use redo::Database;
@@ -24,6 +24,7 @@ use crate::{
     relations::{
         DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, RelationError, RelationFile, Unlogged, directory, relation_files,
     },
+    slots::Slots,
     slru_files::{SlruError, metadata_slru, slru_files},
     synthetic_checkpoint::{SyntheticCheckpoint, WalPageError},
     transaction_ids::settle_next_xid,
@@ -54,6 +55,8 @@ pub struct Plan {
     pub contents: Contents,
     /// WAL from X to S, with the segment files that contain it.
     pub checkpoint: SyntheticCheckpoint,
+    /// The logical slots. They are not among the contents, since an export lacks their WAL.
+    pub slots: Slots,
 }
 
 /// Everything in a PGDATA except WAL.
@@ -114,6 +117,9 @@ pub enum PlanError {
     /// The file of a prepared transaction is damaged.
     #[error("the state of prepared transaction {0} is damaged")]
     TwoPhase(u64),
+    /// The value of a logical slot is damaged.
+    #[error("logical slot: {0}")]
+    Slot(MetadataError),
     /// The bytes of WAL before X are wrong.
     #[error(transparent)]
     WalPage(#[from] WalPageError),
@@ -130,6 +136,15 @@ impl Contents {
 }
 
 impl Plan {
+    /// Adds the files of the slots to the contents.
+    #[must_use]
+    pub fn with_slots(mut self) -> Plan {
+        let (directories, files) = self.slots.files("");
+        self.contents.directories.extend(directories);
+        self.contents.files.extend(files);
+        self
+    }
+
     pub fn begin(&self) -> Lsn {
         self.checkpoint.begin
     }
@@ -151,8 +166,9 @@ pub fn plan(mut source: Source<'_>) -> Result<Plan, PlanError> {
     let template = control_template(&listing)?;
     let checkpoint = synthetic_checkpoint(&source, &counters, &template)?;
     let control = control(template, &counters, &checkpoint, source.time);
+    let slots = Slots::of_values(&listing.slots).map_err(PlanError::Slot)?;
     let contents = contents(listing, source.forks, Unlogged::Begin, control, source.histories)?;
-    Ok(Plan { contents, checkpoint })
+    Ok(Plan { contents, checkpoint, slots })
 }
 
 /// Decodes the metadata values into a listing.

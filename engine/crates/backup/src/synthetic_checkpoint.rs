@@ -179,7 +179,7 @@ fn wal_files(
 /// Header of a segment's first page. PostgreSQL reads this header before any other page of the segment (`ReadPageInternal`), and
 /// the timelines of pages must not fall (`XLogReaderValidatePageHeader`). So it gets the timeline of the next page that has
 /// contents.
-fn first_header(segment: Lsn, timeline: PgTimeline, system_id: SystemId, segment_bytes: u64) -> Vec<u8> {
+pub(crate) fn first_header(segment: Lsn, timeline: PgTimeline, system_id: SystemId, segment_bytes: u64) -> Vec<u8> {
     let long = LongPageHeader { system_id, segment_bytes: segment_bytes as u32, page_bytes: PAGE_BYTES as u32 };
     let mut header = Vec::new();
     PageHeader {

@@ -15,8 +15,8 @@ use wire::page::ADVISORY_BYTES_MAX;
 
 /// Files that users change with an editor or by `ALTER SYSTEM`.
 const CONFIGURATION: [&str; 4] = ["postgresql.conf", "postgresql.auto.conf", "pg_hba.conf", "pg_ident.conf"];
-/// Cumulative statistics, which PostgreSQL writes only at a clean stop.
-const STATISTICS: &str = "pg_stat/pgstat.stat";
+/// Cumulative statistics, which PostgreSQL writes only at a clean stop, and removes when it has loaded them.
+const STATISTICS: [&str; 2] = ["pg_stat/pgstat.stat", "pg_stat/pg_stat_statements.stat"];
 
 /// A file whose present version the page service does not have.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -24,7 +24,8 @@ pub struct ChangedFile {
     /// Path relative to PGDATA.
     pub name: &'static str,
     pub contents: Vec<u8>,
-    stamp: Stamp,
+    /// `None`: the page service is to remove the file.
+    stamp: Option<Stamp>,
 }
 
 /// The version of a file that the page service has.
@@ -40,6 +41,8 @@ pub struct AdvisoryFiles {
     pgdata: PathBuf,
     user: Option<User>,
     kept: BTreeMap<&'static str, Kept>,
+    /// Statistics that the page service has from an earlier stop. They must not come back after a crash of this writer.
+    outdated: Vec<&'static str>,
 }
 
 impl AdvisoryFiles {
@@ -49,19 +52,28 @@ impl AdvisoryFiles {
     /// # Errors
     /// A file cannot be read.
     pub fn after_cold_start(pgdata: &Path, user: Option<&User>) -> io::Result<Self> {
-        let mut files = Self { pgdata: pgdata.to_owned(), user: user.cloned(), kept: BTreeMap::new() };
+        let outdated = STATISTICS.into_iter().filter(|name| pgdata.join(name).exists()).collect();
+        let mut files = Self { pgdata: pgdata.to_owned(), user: user.cloned(), kept: BTreeMap::new(), outdated };
         for file in files.changed(&CONFIGURATION)? {
             files.mark_uploaded(&file);
         }
         Ok(files)
     }
 
-    /// Configuration files that changed since the page service got them. Costs one `stat` for each unchanged file.
+    /// Whether the page service has the statistics of an earlier stop.
+    pub fn has_statistics(&self) -> bool {
+        self.outdated.contains(&STATISTICS[0])
+    }
+
+    /// Configuration files that changed since the page service got them, and empty ones in place of outdated statistics. Costs
+    /// one `stat` for each unchanged file.
     ///
     /// # Errors
     /// A file cannot be read.
     pub fn changed_configuration(&mut self) -> io::Result<Vec<ChangedFile>> {
-        self.changed(&CONFIGURATION)
+        let mut changed = self.changed(&CONFIGURATION)?;
+        changed.extend(self.outdated.iter().map(|name| ChangedFile { name, contents: Vec::new(), stamp: None }));
+        Ok(changed)
     }
 
     /// After a clean stop: the changed configuration files, and the statistics if they changed.
@@ -69,8 +81,8 @@ impl AdvisoryFiles {
     /// # Errors
     /// A file cannot be read.
     pub fn changed_at_stop(&mut self) -> io::Result<Vec<ChangedFile>> {
-        let mut changed = self.changed(&CONFIGURATION)?;
-        changed.extend(self.changed(&[STATISTICS])?);
+        let mut changed = self.changed_configuration()?;
+        changed.extend(self.changed(&STATISTICS)?);
         Ok(changed)
     }
 
@@ -85,6 +97,7 @@ impl AdvisoryFiles {
         write: impl Fn(&Path, &[u8]) -> io::Result<()>,
     ) -> io::Result<Vec<&'static str>> {
         let own: Vec<&str> = self.changed(&CONFIGURATION)?.iter().map(|file| file.name).collect();
+        self.outdated = STATISTICS.into_iter().filter(|name| newest.iter().any(|file| file.path == *name)).collect();
         let mut replaced = Vec::new();
         for name in CONFIGURATION {
             let Some(file) = newest.iter().find(|file| file.path == name) else { continue };
@@ -94,9 +107,7 @@ impl AdvisoryFiles {
             }
             let path = self.pgdata.join(name);
             write(&path, &file.contents)?;
-            if let Some(stamp) = stamp(&path)? {
-                self.mark_uploaded(&ChangedFile { name, contents: file.contents.clone(), stamp });
-            }
+            self.mark_uploaded(&ChangedFile { name, contents: file.contents.clone(), stamp: stamp(&path)? });
             replaced.push(name);
         }
         Ok(replaced)
@@ -104,8 +115,11 @@ impl AdvisoryFiles {
 
     /// Records that the page service has this version of the file.
     pub fn mark_uploaded(&mut self, file: &ChangedFile) {
-        let ChangedFile { stamp, ref contents, .. } = *file;
-        self.kept.insert(file.name, Kept { stamp, checksum: crc32c(0, contents), bytes: contents.len() });
+        let ChangedFile { name, stamp, ref contents } = *file;
+        self.outdated.retain(|outdated| *outdated != name);
+        if let Some(stamp) = stamp {
+            self.kept.insert(name, Kept { stamp, checksum: crc32c(0, contents), bytes: contents.len() });
+        }
     }
 
     fn changed(&mut self, names: &[&'static str]) -> io::Result<Vec<ChangedFile>> {
@@ -138,7 +152,7 @@ impl AdvisoryFiles {
                 }
                 // Empty contents make the page service remove the file. That is right: PostgreSQL takes a missing file for an
                 // empty one.
-                _ => changed.push(ChangedFile { name, contents, stamp }),
+                _ => changed.push(ChangedFile { name, contents, stamp: Some(stamp) }),
             }
         }
         Ok(changed)
@@ -173,7 +187,7 @@ mod tests {
         assert_eq!(vec!["pg_hba.conf", "pg_ident.conf"], replaced);
         assert_eq!("new", fs::read_to_string(pgdata.join("pg_hba.conf")).expect("read"));
         let changed: Vec<_> = files.changed_configuration().expect("read").iter().map(|file| file.name).collect();
-        assert_eq!(vec!["postgresql.conf"], changed);
+        assert_eq!(vec!["postgresql.conf", "pg_stat/pgstat.stat"], changed, "the statistics are withdrawn");
         fs::remove_dir_all(pgdata).expect("removed");
     }
 

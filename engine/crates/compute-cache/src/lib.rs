@@ -21,6 +21,7 @@ mod limits;
 mod metrics;
 mod pages;
 mod replica_base;
+mod slot_wal;
 mod sparse;
 #[cfg(test)]
 #[path = "../../compute-postgres/src/symlink_trap.rs"]
@@ -33,7 +34,7 @@ use compute_postgres::{User, find_user};
 pub use crate::{
     advisory::{AdvisoryFiles, ChangedFile},
     backpressure::{LIMITS_IN_ROOM, Lag, Throttle},
-    cache::CacheSetup,
+    cache::{CacheSetup, files::disk_bytes},
     cold_start::{ColdStartError, draft_path, initial_block_map, write_pgdata},
     free_space::{ChangedMap, FreeSpaceMaps},
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},
@@ -41,5 +42,6 @@ pub use crate::{
     metrics::register_metrics,
     pages::{BaseBackup, BaseBackupError, LogTooShort, PagesCommand, PagesThread, UploadedFiles, UploadedMaps},
     replica_base::{ReplicaBase, ReplicaBaseError},
+    slot_wal::{SlotWal, SlotWalFetch},
     view::CacheView,
 };

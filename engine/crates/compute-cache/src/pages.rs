@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use backup::{LastCheckpoint, SmallFile};
+use backup::{LastCheckpoint, Slots, SmallFile};
 use compute_proposer::{Greeting, TailError, ThreadEnded, WalAvailability, fetch_tail, wal_availability};
 use driver::{Event, mpsc, now, start_core};
 use futures_util::{
@@ -44,6 +44,8 @@ use crate::{
 const COMMANDS_MAX: usize = 16;
 /// Longest time for a request of files outside WAL. It delays nothing: a writer follows the files when they arrive.
 const FILES_LIMIT: Duration = Duration::from_secs(10);
+/// Longest time for a request of the logical slots, for which a promotion waits. After it, a cold start waits instead.
+const SLOTS_LIMIT: Duration = Duration::from_secs(5);
 /// Most reads in progress for one [`PagesCommand::Read`].
 const READS_AT_ONCE: usize = 64;
 /// Most free-space maps that are uploaded at the same time.
@@ -124,6 +126,13 @@ pub enum PagesCommand {
     FilesOutsideWal {
         /// The files, or the reason why they cannot be had.
         reply: SyncSender<Result<Vec<SmallFile>, String>>,
+    },
+    /// Fetches the logical slots.
+    Slots {
+        /// X, the end of the log.
+        at: Lsn,
+        /// The slots, or the reason why they cannot be had.
+        reply: SyncSender<Result<Slots, String>>,
     },
     /// Uploads changed files to the page service.
     UploadFiles { files: Vec<ChangedFile>, reply: SyncSender<UploadedFiles> },
@@ -341,6 +350,16 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
                     let _receiver_gone = reply.try_send(answer);
                 });
             }
+            PagesCommand::Slots { at, reply } => {
+                let client = client.clone();
+                driver::spawn(async move {
+                    let answer = match client {
+                        Some(client) => slots(&client, at).await,
+                        None => Err("the attempt is over".to_owned()),
+                    };
+                    let _receiver_gone = reply.try_send(answer);
+                });
+            }
             PagesCommand::UploadMaps { maps, reply } => {
                 let client = client.clone();
                 driver::spawn(async move {
@@ -409,6 +428,11 @@ async fn files_outside_wal(client: &PageClient) -> Result<Vec<SmallFile>, String
     let answer = client.metadata_without_slrus(NEWEST, now().after(FILES_LIMIT)).await;
     let metadata = answer.map_err(|error| error.to_string())?;
     backup::files_outside_wal(metadata.values).map_err(|error| error.to_string())
+}
+
+async fn slots(client: &PageClient, at: Lsn) -> Result<Slots, String> {
+    let answer = client.metadata_without_slrus(at, now().after(SLOTS_LIMIT)).await;
+    Slots::of_metadata(answer.map_err(|error| error.to_string())?.values).map_err(|error| error.to_string())
 }
 
 async fn read(client: &PageClient, reads: &[BlockRead]) -> Result<Vec<Vec<u8>>, BaseBackupError> {

@@ -1,6 +1,10 @@
 //! Who uses the local PostgreSQL, and what work it has of its own. The operator decides from this whether a lakebase may sleep.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -31,7 +35,8 @@ const SERVER: &str = "
         (select count(*) from pg_subscription where subenabled),
         (select datname from pg_database where datname = current_setting('cron.database_name', true) and datallowconn)";
 
-const SLOTS: &str = "select slot_name from pg_replication_slots";
+/// The slots that end with this PostgreSQL. The log has the writer's logical ones.
+const SLOTS: &str = "select slot_name from pg_replication_slots where slot_type = 'physical' or pg_is_in_recovery()";
 
 /// From these ages on PostgreSQL vacuums by itself, even with `autovacuum = off`. It skips a half-dropped database (-2).
 const NEEDS_VACUUM: &str = "
@@ -51,6 +56,9 @@ pub struct Activity {
     #[serde(default)]
     replication_slots: usize,
     needs_vacuum: Vec<String>,
+    /// Unlogged tables that are not empty.
+    #[serde(default)]
+    unlogged_tables: usize,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -73,6 +81,7 @@ struct LastAnswer {
 #[derive(Clone, Debug)]
 pub struct ActivityReader {
     pub socket: PathBuf,
+    pub pgdata: PathBuf,
     /// A superuser: other roles see neither all sessions nor all jobs.
     pub role: String,
 }
@@ -99,6 +108,7 @@ impl ActivityReader {
             scheduled_jobs: if cron_database.is_empty() { 0 } else { self.scheduled_jobs(&cron_database)? },
             replication_slots: session.query(SLOTS)?.iter().filter(|[name]| name != SLOT.as_bytes()).count(),
             needs_vacuum: session.query(NEEDS_VACUUM)?.iter().map(|[name]| text(name)).collect(),
+            unlogged_tables: filled_unlogged_tables(&self.pgdata)?,
             // In this order, a session that ends between the two queries is not missed.
             sessions: open_sessions(&mut session)?,
             recent: last_answers(&mut session, answers)?,
@@ -130,6 +140,19 @@ impl ActivityReader {
         ];
         Session::open(&self.socket, &parameters, within(SESSION_MAX))
     }
+}
+
+/// Counts by the files, which needs no session in each database. Only the init fork of a table is empty; indexes and sequences have
+/// pages there. Files and databases that are dropped meanwhile are left out.
+fn filled_unlogged_tables(pgdata: &Path) -> io::Result<usize> {
+    let bytes = |path: &Path| fs::symlink_metadata(path).map(|found| found.len()).ok();
+    let is_filled = |file: &fs::DirEntry| {
+        let name = file.file_name();
+        let Some(main) = name.to_str().and_then(|name| name.strip_suffix("_init")) else { return false };
+        bytes(&file.path()) == Some(0) && bytes(&file.path().with_file_name(main)) > Some(0)
+    };
+    let databases = fs::read_dir(pgdata.join("base"))?.flatten().filter_map(|it| fs::read_dir(it.path()).ok());
+    Ok(databases.flatten().flatten().filter(is_filled).count())
 }
 
 fn open_sessions(session: &mut Session<'_>) -> Result<Vec<OpenSessions>, SessionError> {

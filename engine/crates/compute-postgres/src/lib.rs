@@ -31,6 +31,7 @@ mod postgres;
 mod postgres_log;
 mod process_tree;
 pub mod program;
+mod recount;
 pub mod recovery;
 pub mod restore;
 pub mod session;
@@ -39,6 +40,7 @@ mod shared_memory;
 mod sql_metrics;
 mod stamp;
 pub mod standby_settings;
+mod superuser;
 #[cfg(test)]
 mod symlink_trap;
 mod user;
@@ -54,9 +56,11 @@ pub use crate::{
     isolation::{Isolation, IsolationChoice, dynamic_shared_memory_type, init_main, isolation_name},
     local_standby::{LocalStandby, LocalStandbyError},
     postgres::{Ended, KillSwitch, Launch, LogTarget, Postgres, PostgresEvent, choose_isolation, postmaster_status},
+    recount::Recount,
     shared_memory::remove_stale_shared_memory,
     sql_metrics::SqlMetrics,
     stamp::{Stamp, stamp},
+    superuser::Superuser,
     user::{User, find_user},
     write_back::WriteBack,
 };

@@ -279,6 +279,19 @@ impl Postgres {
         true
     }
 
+    /// Ends the WAL senders, for which a stop waits. Their consumers continue with the next writer. Physical ones have yet to
+    /// send the shutdown checkpoint, and are ended only `with_physical`.
+    pub fn end_wal_senders(&self, with_physical: bool) {
+        for process in process_tree::descendants(self.kill_switch.0.helper as i32) {
+            let title = fs::read(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();
+            let title = String::from_utf8_lossy(&title);
+            if has_title(&title, "walsender") && (with_physical || !title.contains(" streaming ")) {
+                // SAFETY: no pointers. A process that ended meanwhile is no error.
+                unsafe { libc::kill(process.pid, libc::SIGTERM) };
+            }
+        }
+    }
+
     /// Asks a standby to become a primary (`pg_promote`): creates the file, then sends the signal. PostgreSQL runs as `user`.
     ///
     /// # Errors
@@ -475,8 +488,13 @@ pub fn choose_isolation(helper: &Path, choice: IsolationChoice) -> io::Result<Is
 
 /// Whether a process title is that of a WAL receiver (`init_ps_display`; `cluster_name` may precede it).
 fn is_wal_receiver(title: &str) -> bool {
+    has_title(title, "walreceiver")
+}
+
+/// Whether a process of PostgreSQL is of this kind. `cluster_name` may come first.
+fn has_title(title: &str, kind: &str) -> bool {
     let title = title.strip_prefix("postgres: ").unwrap_or_default();
-    title.starts_with("walreceiver") || title.contains(": walreceiver")
+    title.split(": ").any(|part| part.starts_with(kind))
 }
 
 /// Whether a WAL receiver with this title has reached the end of its timeline (`WalRcvWaitForStartPosition`).

@@ -126,6 +126,21 @@ pub fn file(reloadable: &BTreeMap<String, String>, arguments: &[String], include
     text
 }
 
+/// The line before [`file`] with the default of `max_slot_wal_keep_size`, if the [`arguments`] allow logical slots. Without a limit,
+/// a forgotten slot would fill the disks and so stop all commits.
+///
+/// The limit is `durable_lag_bytes`, a quarter of the safekeepers' room for WAL, or a third of this compute's disk if that is less.
+/// The rest is for the WAL until the next checkpoint, which is when PostgreSQL applies the limit.
+pub fn slot_limit(arguments: &[String], durable_lag_bytes: u64, disk_bytes: u64) -> String {
+    /// One segment is in use by any slot, and a second one right after a switch.
+    const BYTES_MIN: u64 = 64 << 20;
+    if !arguments.iter().any(|argument| argument.eq_ignore_ascii_case("wal_level=logical")) {
+        return String::new();
+    }
+    let mib = (durable_lag_bytes.min(disk_bytes / 3).max(BYTES_MIN) >> 20).min(i32::MAX as u64);
+    format!("max_slot_wal_keep_size = '{mib}MB'\n")
+}
+
 /// Which settings PostgreSQL accepts.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CheckedSettings {
@@ -279,7 +294,7 @@ pub fn arguments(user: &BTreeMap<String, String>, start: &Start<'_>) -> Vec<Stri
         set("wal_log_hints", "on");
     }
     for (name, value) in start.raised {
-        set(name, &value.to_string());
+        set(name, &if name == "wal_level" { "logical".to_owned() } else { value.to_string() });
     }
     set("primary_slot_name", "");
     set("restore_command", "");
@@ -472,6 +487,15 @@ mod tests {
         let lines: Vec<&str> = text.lines().collect();
         // If a name occurs twice, PostgreSQL uses the last one.
         assert_eq!(["checkpoint_timeout = '1min'", r"log_line_prefix = 'it''s \\ \n'"], lines[lines.len() - 2..]);
+    }
+
+    #[test]
+    fn slots_are_limited_by_the_smaller_disk() {
+        let logical = ["wal_level=Logical".to_owned()];
+        for (lag, disk, mib) in [(4 << 30, 100 << 30, 4096), (4 << 30, 3 << 30, 1024), (16 << 20, 3 << 30, 64)] {
+            assert_eq!(format!("max_slot_wal_keep_size = '{mib}MB'\n"), slot_limit(&logical, lag, disk));
+        }
+        assert_eq!("", slot_limit(&["wal_level=replica".to_owned()], 4 << 30, 100 << 30));
     }
 
     /// A PostgreSQL without LZ4 would not start.

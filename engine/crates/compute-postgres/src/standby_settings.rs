@@ -2,11 +2,11 @@
 //!
 //! Pure. PostgreSQL refuses to replay a log with lower settings than its writer had (`CheckRequiredParameterValues`,
 //! xlogrecovery.c), since its tables of transactions and locks could be too small for the log. A writer needs higher settings
-//! only while there are prepared transactions.
+//! only while there are prepared transactions or logical slots.
 
 use std::collections::BTreeMap;
 
-use pgformat::ServerSettings;
+use pgformat::{ServerSettings, WalLevel};
 
 /// Names of these settings, with the defaults of PostgreSQL or of the agent (`settings.rs`).
 const COMPARED: [(&str, i32); 5] = [
@@ -40,17 +40,19 @@ pub struct Configured<'a> {
 impl Configured<'_> {
     /// The settings that are configured lower than `required` (in the order of [`COMPARED`]), with the required values.
     fn lower_than(&self, required: [i32; 5]) -> BTreeMap<String, i32> {
-        let own = |name: &str, default: i32| {
-            let of_user = self.user.iter().rfind(|(key, _)| key.eq_ignore_ascii_case(name));
-            let found = of_user.map(|(_, value)| value.as_str());
-            let found = found.or_else(|| self.files.iter().rev().find_map(|file| value_in(file, name)));
-            // PostgreSQL itself refuses a value that is not a number.
-            found.map_or(Some(default), |value| value.trim().parse().ok())
-        };
-        let lower = |((name, default), required): ((&str, i32), i32)| {
-            own(name, default).is_some_and(|own| own < required).then(|| (name.to_owned(), required))
-        };
-        COMPARED.into_iter().zip(required).filter_map(lower).collect()
+        COMPARED.into_iter().zip(required).filter_map(|(setting, required)| self.raise(setting, required)).collect()
+    }
+
+    /// The name and the required value of a setting, if it is configured lower.
+    fn raise(&self, (name, default): (&str, i32), required: i32) -> Option<(String, i32)> {
+        let found = self.parameter(name).or_else(|| self.files.iter().rev().find_map(|file| value_in(file, name)));
+        // PostgreSQL itself refuses a value that is not a number.
+        let own = found.map_or(Some(default), |value| value.trim().parse().ok())?;
+        (own < required).then(|| (name.to_owned(), required))
+    }
+
+    fn parameter(&self, name: &str) -> Option<&str> {
+        self.user.iter().rfind(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str())
     }
 }
 
@@ -70,6 +72,15 @@ pub fn raised_for_prepared(
     configured: Configured<'_>,
 ) -> BTreeMap<String, i32> {
     if count == 0 { BTreeMap::new() } else { raised(std::slice::from_ref(written), configured) }
+}
+
+/// The settings that must be raised for a writer that starts with `count` logical slots. PostgreSQL would not start
+/// (`RestoreSlotFromDisk`, slot.c), and no client could drop them. `wal_level` has PostgreSQL's number for `logical`.
+pub fn raised_for_slots(count: usize, configured: Configured<'_>) -> BTreeMap<String, i32> {
+    // The agent always puts `wal_level` on the command line, so the files do not count.
+    let is_logical = configured.parameter("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("logical"));
+    let level = (count > 0 && !is_logical).then(|| ("wal_level".to_owned(), WalLevel::Logical as i32));
+    configured.raise(("max_replication_slots", 10), count as i32).into_iter().chain(level).collect()
 }
 
 /// The settings for the `pg_control` of a standby that begins at a shutdown checkpoint. Nothing from before the checkpoint has to

@@ -21,10 +21,10 @@ mod wal_tail;
 
 pub use crate::{
     framer::FramerError,
-    link::Greeting,
+    link::{Greeting, LinkError},
     metrics::ProposerMetrics,
     session::{Attachment, ElectedEvent, KillSlot, SessionCommand, SessionContext, SessionEvent},
     thread::{ProposerThread, ThreadEnded},
     view::{MemberView, ProposerView},
-    wal_tail::{TailError, WalAvailability, fetch_tail, wal_availability},
+    wal_tail::{TailError, WalAvailability, fetch_tail, read_tail, wal_availability},
 };

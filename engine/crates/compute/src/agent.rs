@@ -19,6 +19,7 @@ mod replica;
 mod run;
 mod run_end;
 mod shards;
+mod slots;
 mod standby_feedback;
 
 use std::{
@@ -32,7 +33,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use compute_cache::{ColdStartError, PagesCommand, PagesThread};
+use compute_cache::{ColdStartError, PagesCommand, PagesThread, SlotWal};
 use compute_postgres::{
     Base, CleanMark, DataDir, DataDirError, Isolation, PostgresEvent, SharedBlocks, User, WriteBack, inspect_base,
     recovery::{BasePosition, Plan, PlanError, RecoveryInput, plan},
@@ -250,6 +251,8 @@ struct Prepared {
     raised: BTreeMap<String, i32>,
     /// The block map, and the state of the advisory files; `None` if PGDATA is complete on the local disk.
     cache: Option<(SharedBlocks, AdvisoryUploader)>,
+    /// The WAL that logical slots need from before this start.
+    slot_wal: Option<SlotWal>,
 }
 
 pub struct Agent {
@@ -639,6 +642,7 @@ impl Agent {
             hints_need_wal: false,
             raised: BTreeMap::new(),
             cache: None,
+            slot_wal: None,
         })
     }
 

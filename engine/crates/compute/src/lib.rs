@@ -171,7 +171,11 @@ pub fn run(config: Config) -> Result<(), Error> {
     };
     let proposer = ProposerThread::start(context, Arc::new(move || from_signals(Event::Signal)))
         .map_err(io_error("start the proposer's thread"))?;
-    let activity = ActivityReader { socket: config.socket(), role: config.postgres.replication_role.clone() };
+    let activity = ActivityReader {
+        socket: config.socket(),
+        pgdata: data_dir.pgdata(),
+        role: config.postgres.replication_role.clone(),
+    };
     let ask = Arc::new(move |request| from_routes(Event::Request(request)));
     let routes = routes::routes(config.log_id(), status.clone(), activity, ask);
     let tls_of_agent = tls.clone();

@@ -87,6 +87,18 @@ pub enum Role {
     Replica,
 }
 
+/// A logical replication slot, as PostgreSQL has last saved it.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct SlotStatus {
+    pub name: String,
+    /// The slot keeps the WAL from here on; null if it is invalid.
+    #[schemars(extend("format" = "lsn"))]
+    pub restart_lsn: Option<String>,
+    /// Its consumer has all commits up to here.
+    #[schemars(extend("format" = "lsn"))]
+    pub confirmed_lsn: String,
+}
+
 /// The part of the status that changes.
 #[derive(Clone, Debug, Default)]
 pub struct StatusFields {
@@ -116,6 +128,8 @@ pub struct StatusFields {
     pub replica_trouble: Option<String>,
     /// Settings of the present PostgreSQL that are higher than configured.
     pub raised_settings: BTreeMap<String, i32>,
+    /// The logical slots of a writer that takes connections; `None` in every other state.
+    pub slots: Option<Vec<SlotStatus>>,
     /// The reloadable settings that PostgreSQL was last told to read; `None` before the first time.
     pub followed_settings: Option<BTreeMap<String, String>>,
     /// Settings that PostgreSQL refuses, each with the reason. PostgreSQL runs without them.
@@ -192,6 +206,7 @@ pub struct StatusBody<'a> {
     safekeepers: Vec<SafekeeperBody>,
     kept_for_replicas: KeptRowsBody<'a>,
     raised_settings: &'a BTreeMap<String, i32>,
+    slots: Option<&'a [SlotStatus]>,
     followed_settings: Option<&'a BTreeMap<String, String>>,
     refused_settings: &'a BTreeMap<String, String>,
     hba_sha256: Option<&'a str>,
@@ -354,6 +369,7 @@ impl Status {
                 trouble: fields.kept_rows_trouble.as_deref(),
             },
             raised_settings: &fields.raised_settings,
+            slots: fields.slots.as_deref(),
             followed_settings: fields.followed_settings.as_ref(),
             refused_settings: &fields.refused_settings,
             hba_sha256: fields.hba_sha256.as_deref(),

@@ -68,6 +68,8 @@ pub enum Metadata {
     Advisory(u32),
     /// A chain of notes for the history. Every shard writes its own, at the first hash of its range.
     Notes { hash: u32, topic: u8 },
+    /// A logical replication slot, by a hash of its name.
+    Slot(u64),
 }
 
 /// The SLRUs whose contents are in WAL.
@@ -105,6 +107,7 @@ mod metadata {
     pub const ORIGIN: u8 = 4;
     pub const ADVISORY: u8 = 5;
     pub const NOTES: u8 = 6;
+    pub const SLOT: u8 = 7;
 }
 
 /// How relations are divided into stripes, runs of blocks that lie on one shard. Fixed for the life of a lakebase
@@ -176,6 +179,7 @@ impl Key {
             Metadata::TwoPhase(xid) => (metadata::TWO_PHASE, [0, (xid >> 32) as u32, xid as u32]),
             Metadata::Origin(id) => (metadata::ORIGIN, [0, 0, u32::from(id)]),
             Metadata::Advisory(id) => (metadata::ADVISORY, [0, 0, id]),
+            Metadata::Slot(number) => (metadata::SLOT, [0, (number >> 32) as u32, number as u32]),
             Metadata::Notes { hash, topic } => {
                 return Key::compose(hash, kind::METADATA, [0, 0, topic.into()], metadata::NOTES, 0);
             }
@@ -244,6 +248,7 @@ impl Key {
                 metadata::TWO_PHASE => Metadata::TwoPhase(u64::from(database) << 32 | u64::from(relation)),
                 metadata::ORIGIN => Metadata::Origin(relation as u16),
                 metadata::ADVISORY => Metadata::Advisory(relation),
+                metadata::SLOT => Metadata::Slot(u64::from(database) << 32 | u64::from(relation)),
                 metadata::NOTES => Metadata::Notes { hash: self.hash(), topic: relation as u8 },
                 _ => return Err(UnknownKey),
             }),
@@ -370,6 +375,7 @@ mod tests {
         let table = [
             (Key::metadata(Metadata::Checkpoint), KeyKind::Metadata(Metadata::Checkpoint)),
             (Key::metadata(Metadata::TwoPhase(7 << 32 | 9)), KeyKind::Metadata(Metadata::TwoPhase(7 << 32 | 9))),
+            (Key::metadata(Metadata::Slot(7 << 32 | 9)), KeyKind::Metadata(Metadata::Slot(7 << 32 | 9))),
             (Key::metadata(Metadata::Origin(9)), KeyKind::Metadata(Metadata::Origin(9))),
             (Key::slru(Slru::CommitTimestamps, 3), KeyKind::Slru(Slru::CommitTimestamps, 3)),
             (

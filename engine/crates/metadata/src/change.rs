@@ -12,6 +12,7 @@ use crate::{
     multixact::Multixact,
     reader::Reader,
     rmgr_id,
+    slot::{Slot, slot_change},
     slru::{Slru, SlruCut, zeroed_page},
     transaction::Ending,
     two_phase::Preparation,
@@ -73,6 +74,12 @@ pub enum Change<'a> {
     },
     /// The replication origin with this number is dropped.
     DropOrigin(u16),
+    /// A logical slot is created or changed.
+    SaveSlot(Slot<'a>),
+    /// The logical slot with this [`Slot::number`] is dropped.
+    DropSlot(u64),
+    /// A writer has stopped or begins, which ends all slots that are not persistent.
+    EndTemporarySlots,
     /// Whole relations or databases are created, dropped or truncated.
     Whole(Event),
     /// The record changes counters other than the next transaction id: [`crate::Counters::replay`].
@@ -103,15 +110,15 @@ pub fn changes_of<'a>(record: &'a Record, context: &Context) -> Result<Vec<Chang
     Ok(changes)
 }
 
-fn xlog(record: &Record, context: &Context, changes: &mut Vec<Change<'_>>) -> Result<(), MetadataError> {
+fn xlog<'a>(record: &'a Record, context: &Context, changes: &mut Vec<Change<'a>>) -> Result<(), MetadataError> {
     const NEXT_OID: u8 = 0x30;
     const FULL_PAGE_WRITES_CHANGE: u8 = 0x80;
     match record.info.info & 0xF0 {
-        xlog_info::CHECKPOINT_SHUTDOWN
-        | xlog_info::CHECKPOINT_ONLINE
-        | xlog_info::END_OF_RECOVERY
-        | NEXT_OID
-        | FULL_PAGE_WRITES_CHANGE => changes.push(Change::Counters),
+        xlog_info::CHECKPOINT_SHUTDOWN | xlog_info::END_OF_RECOVERY => {
+            changes.extend([Change::Counters, Change::EndTemporarySlots]);
+        }
+        xlog_info::CHECKPOINT_ONLINE | NEXT_OID | FULL_PAGE_WRITES_CHANGE => changes.push(Change::Counters),
+        xlog_info::NOOP => changes.extend(slot_change(record)?),
         PARAMETER_CHANGE => {
             changes.push(Change::Counters);
             // `CommitTsParameterChange`: switching the setting on creates the page of the next transaction, switching it off

@@ -2,7 +2,7 @@
 //!
 //! [`changes_of`] lists what a record changes, [`apply_slru`] makes the change on one page of an SLRU, and [`Counters::replay`]
 //! advances the counters of `pg_control`. [`two_phase_file`] and [`Origins`] make the files of prepared transactions and
-//! replication origins.
+//! replication origins, and [`Slot`] those of logical slots.
 //!
 //! It promises the same state as PostgreSQL's own recovery, if the caller passes records in the order of the log. Pure: it may
 //! not touch files, clocks or sockets, and does not know where values are stored.
@@ -10,7 +10,7 @@
 //! SLRU pages carry no LSN. A record may be replayed twice, but not after a later one.
 //!
 //! Left out, because no cold start reads it: `pg_subtrans` (it serves transactions in progress, of which there are none after a
-//! start, and PostgreSQL empties it then), `pg_notify`, `pg_serial`, `pg_snapshots`, replication slots. Logical messages change
+//! start, and PostgreSQL empties it then), `pg_notify`, `pg_serial`, `pg_snapshots`, physical slots. Logical messages change
 //! nothing; tablespaces never enter the log. Relation pages are replayed by the crate `redo`.
 //!
 //! `tests/all/files_of_a_server.rs` compares the results with PostgreSQL's own files. Read next: `change.rs`, `slru.rs`.
@@ -25,6 +25,7 @@ mod counters_codec;
 mod multixact;
 mod origin;
 mod reader;
+mod slot;
 mod slru;
 mod slru_part;
 mod transaction;
@@ -34,6 +35,7 @@ pub use change::{Change, Context, changes_of};
 pub use counters::Counters;
 pub use counters_codec::CountersError;
 pub use origin::{Origins, OriginsError};
+pub use slot::{RewriteMapping, Slot};
 pub use slru::{SLRU_PAGE_BYTES, Slru, SlruCut, SlruPage, apply_slru};
 pub use slru_part::slru_part;
 pub use transaction::Ending;

@@ -12,7 +12,7 @@ use std::{
 use admin::ApiError;
 use axum::http::StatusCode;
 use backup_store::FirstShard;
-use layers::{DeriveError, Key, LeaseRefused, Manifest, Metadata, derive_branch};
+use layers::{DeriveError, Key, KeyKind, LeaseRefused, Manifest, Metadata, derive_branch};
 use metadata::Counters;
 use pgtypes::{BranchId, Instant, Lsn};
 use remote_storage::{BranchError, BranchListJson, BranchLists, ShardRange};
@@ -21,7 +21,7 @@ use shardstore::{Branch, BranchList, BranchStep, BranchStepError, Branching, Bra
 
 use crate::{
     answer::until_ingested_within, branch_routes::NewBranch, bridge, layer_files::LayerFault, owner::Owner,
-    read::ReadFault,
+    read::ReadFault, state::KeyClass,
 };
 
 /// Longest wait for WAL, for a flush, and for the manifests of other shards. After it the caller is told to ask again.
@@ -269,6 +269,11 @@ impl Owner {
         let mut values = if is_present { self.intake.waiting_advisories() } else { bridge::Values::new() };
         let control = self.required(Advisory::key_of(bridge::CONTROL_FILE), branch.lsn).await?;
         values.extend(bridge::first_values(branch, &self.counters_at(branch.lsn).await?, &control).map_err(damaged)?);
+        // The parent's logical slots need WAL that the branch's log does not have.
+        let keys = self.lookup.keys_at(branch.lsn, KeyClass::Metadata, false).await.map_err(unreadable)?;
+        let slots = keys.into_iter().filter(|key| matches!(key.kind(), Ok(KeyKind::Metadata(Metadata::Slot(_)))));
+        let slots = self.lookup.values_of(&slots.collect::<Vec<_>>(), branch.lsn).await.map_err(unreadable)?;
+        values.extend(slots.into_iter().map(|(key, _)| (key, Vec::new())));
         let mut shards = Vec::new();
         for span in &branch.shards {
             let (layer, file) = bridge::write(branch, *span, &self.storage.manifest(), &values).map_err(damaged)?;

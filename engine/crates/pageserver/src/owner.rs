@@ -159,16 +159,14 @@ impl Owner {
         }
     }
 
-    /// The shard does not need WAL before this position: object storage has it, and no new replica will stream it. A replica
-    /// streams from the start of the segment that has the last checkpoint's redo position. If that position is below the horizon,
-    /// no replica can start anyway. `None` until this owner has written a manifest.
+    /// The shard does not need WAL before this position: object storage has it, no logical slot will decode it, and no new replica
+    /// will stream it. A replica streams from the start of the segment that has the last checkpoint's redo position. If that
+    /// position is below the horizon, no replica can start anyway. `None` until this owner has written a manifest.
     pub fn released(&self) -> Option<Lsn> {
         let redo = self.intake.ingest().counters().map(|counters| counters.checkpoint.redo);
         let durable = self.storage.machine().durable()?.end();
-        Some(match redo.filter(|redo| *redo >= self.horizon()) {
-            Some(redo) => durable.min(redo.floor(self.segment_bytes)),
-            None => durable,
-        })
+        let needed = [redo.filter(|redo| *redo >= self.horizon()), self.intake.ingest().oldest_slot_restart()];
+        Some(needed.into_iter().flatten().map(|lsn| lsn.floor(self.segment_bytes)).fold(durable, Lsn::min))
     }
 
     /// The oldest position that can be read.

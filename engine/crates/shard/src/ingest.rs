@@ -117,9 +117,10 @@ impl Ingest {
                 self.lengths.load_unknown(StripeOf { relation, fork, stripe });
                 false
             }
-            Ok(KeyKind::Metadata(what)) => {
-                !matches!(what, Metadata::Checkpoint | Metadata::RelationMap { .. } | Metadata::Origin(_))
-            }
+            Ok(KeyKind::Metadata(what)) => !matches!(
+                what,
+                Metadata::Checkpoint | Metadata::RelationMap { .. } | Metadata::Origin(_) | Metadata::Slot(_)
+            ),
             _ => true,
         }
     }
@@ -270,6 +271,11 @@ impl Ingest {
     /// The counters of `pg_control` as of the last record; `None` except on the shard of hash 0.
     pub fn counters(&self) -> Option<&metadata::Counters> {
         self.metadata.as_ref()?.counters()
+    }
+
+    /// The oldest position that a logical slot needs, as of the last record; `None` except on the shard of hash 0.
+    pub fn oldest_slot_restart(&self) -> Option<Lsn> {
+        self.metadata.as_ref()?.oldest_slot_restart()
     }
 }
 

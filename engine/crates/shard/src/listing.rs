@@ -26,6 +26,8 @@ pub struct MetadataListing {
     /// Contents of the files in `pg_twophase`, by full transaction id.
     pub two_phase: BTreeMap<u64, Vec<u8>>,
     pub origins: Origins,
+    /// The values of logical slots, which [`metadata::Slot`] reads.
+    pub slots: Vec<Vec<u8>>,
     pub advisory: Vec<Advisory>,
     pub slru_pages: BTreeMap<(Slru, u32), Vec<u8>>,
 }
@@ -73,6 +75,7 @@ impl MetadataListing {
                 self.origins.0.insert(id, origin_of_value(&value)?);
             }
             Metadata::Advisory(_) => self.advisory.push(Advisory::from_bytes(&value)?),
+            Metadata::Slot(_) => self.slots.push(value),
             Metadata::Notes { .. } => {}
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The metadata that later records build on: counters, replication origins, relation maps, and which SLRU pages exist.
+//! The metadata that later records build on: counters, replication origins, logical slots, relation maps, and which SLRU pages exist.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +6,7 @@ use alloc::{
 };
 
 use layers::{Key, Metadata, Slru, ValueKind};
-use metadata::{Change, Counters, CountersError, Origins, changes_of, slru_part, two_phase_file};
+use metadata::{Change, Counters, CountersError, MetadataError, Origins, Slot, changes_of, slru_part, two_phase_file};
 use pgtypes::{FrameSummary, Lsn};
 use redo::{Database, Event};
 use wal::{Record, rmgr};
@@ -25,6 +25,16 @@ pub enum LoadError {
     /// The position of a replication origin has a wrong length.
     #[error("position of a replication origin: {0} bytes instead of 8")]
     Origin(usize),
+    /// The state of a logical slot cannot be decoded.
+    #[error("logical slot: {0}")]
+    Slot(MetadataError),
+}
+
+/// What later records need to know of a logical slot.
+#[derive(Clone, Copy, Debug)]
+struct SlotState {
+    is_persistent: bool,
+    restart_lsn: Option<Lsn>,
 }
 
 /// Metadata as of the last record.
@@ -32,6 +42,7 @@ pub enum LoadError {
 pub(crate) struct MetadataState {
     counters: Option<Counters>,
     origins: Origins,
+    slots: BTreeMap<u64, SlotState>,
     maps: BTreeMap<Database, Vec<u8>>,
     slru_pages: BTreeSet<(Slru, u32)>,
     /// Position and next transaction id of the checkpoint's last value.
@@ -48,6 +59,15 @@ pub(crate) fn origin_of_value(value: &[u8]) -> Result<Lsn, LoadError> {
 impl MetadataState {
     pub fn counters(&self) -> Option<&Counters> {
         self.counters.as_ref()
+    }
+
+    pub fn oldest_slot_restart(&self) -> Option<Lsn> {
+        self.slots.values().filter_map(|slot| slot.restart_lsn).min()
+    }
+
+    fn note_slot(&mut self, slot: &Slot<'_>) {
+        self.slots
+            .insert(slot.number(), SlotState { is_persistent: slot.is_persistent, restart_lsn: slot.restart_lsn });
     }
 
     pub fn load_slru(&mut self, slru: Slru, page: u32) {
@@ -67,6 +87,7 @@ impl MetadataState {
             Metadata::Origin(id) => {
                 self.origins.0.insert(id, origin_of_value(value)?);
             }
+            Metadata::Slot(_) => self.note_slot(&Slot::parse(value).map_err(LoadError::Slot)?),
             Metadata::Database { .. } | Metadata::TwoPhase(_) | Metadata::Advisory(_) | Metadata::Notes { .. } => {}
         }
         Ok(())
@@ -154,6 +175,20 @@ impl MetadataState {
                 self.origins.0.remove(&id);
                 values.absent(Key::metadata(Metadata::Origin(id)));
             }
+            Change::SaveSlot(slot) => {
+                self.note_slot(&slot);
+                values.image(Key::metadata(Metadata::Slot(slot.number())), Vec::from(slot.value));
+            }
+            Change::DropSlot(number) => {
+                self.slots.remove(&number);
+                values.absent(Key::metadata(Metadata::Slot(number)));
+            }
+            Change::EndTemporarySlots => self.slots.retain(|number, slot| {
+                if !slot.is_persistent {
+                    values.absent(Key::metadata(Metadata::Slot(*number)));
+                }
+                slot.is_persistent
+            }),
             Change::SlruPage(..) | Change::Whole(_) | Change::Counters => {}
         }
     }

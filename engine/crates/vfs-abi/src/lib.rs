@@ -15,6 +15,7 @@ pub mod blocks;
 pub mod brake;
 pub mod buffer_sample;
 pub mod handover;
+pub mod slots;
 
 use core::sync::atomic::{
     self, AtomicU8, AtomicU32, AtomicU64, Ordering::Acquire, Ordering::Relaxed, Ordering::Release, Ordering::SeqCst,
@@ -103,7 +104,11 @@ pub struct Area {
     pub replay_hurries: AtomicU32,
     /// 1 if tablespaces within PGDATA may be created, for a test mode. Set by the agent before PostgreSQL starts.
     pub tablespaces_allowed: AtomicU32,
-    reserved_agent: [u64; 3],
+    /// Logical slots that restart below this position wait for their WAL ([`slots`]). Set by the agent.
+    slots_wait_below: AtomicU64,
+    /// A [`slots::SlotLoad`].
+    slot_load: AtomicU32,
+    reserved_agent: [u32; 3],
     /// End of the WAL that PostgreSQL has written (`pwrite` of a WAL segment). Only rises. Set by the library.
     pub written_lsn: AtomicU64,
     /// Bytes below both this and `written_lsn` no longer change: all but the last page of the last `pwrite`. Only rises.
@@ -328,6 +333,8 @@ mod tests {
             lease_wait_timeout_ms: AtomicU32::new(0),
             replay_hurries: AtomicU32::new(0),
             tablespaces_allowed: AtomicU32::new(0),
+            slots_wait_below: AtomicU64::new(0),
+            slot_load: AtomicU32::new(0),
             reserved_agent: [0; 3],
             written_lsn: AtomicU64::new(0),
             final_lsn: AtomicU64::new(0),
@@ -370,6 +377,8 @@ mod tests {
             (28, offset_of!(Area, lease_wait_timeout_ms)),
             (32, offset_of!(Area, replay_hurries)),
             (36, offset_of!(Area, tablespaces_allowed)),
+            (40, offset_of!(Area, slots_wait_below)),
+            (48, offset_of!(Area, slot_load)),
             (64, offset_of!(Area, written_lsn)),
             (72, offset_of!(Area, final_lsn)),
             (80, offset_of!(Area, written_timeline)),

@@ -15,6 +15,7 @@ use crate::{
     relation::{Relations, has_no_room},
     report,
     server::{self, Server},
+    slots::{self, SlotRename, Slots},
     wal,
 };
 use core::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
@@ -71,6 +72,12 @@ pub unsafe extern "C" fn openat(directory: c_int, path: *const c_char, flags: c_
             return fail(errno);
         }
         let text = if directory == libc::AT_FDCWD { path } else { c"".as_ptr() };
+        if let Some((server, slots)) = logical_slots().filter(|(server, _)| server.area.slots_held_below() != 0)
+            && !text.is_null()
+            && let Err(errno) = slots.wait_for_wal(server, CStr::from_ptr(text), flags)
+        {
+            return fail(errno);
+        }
         opened(real::openat(directory, path, flags, mode), text, flags)
     }
 }
@@ -136,6 +143,12 @@ pub fn relation(fd: c_int) -> Option<(&'static Server, &'static Relations, FileR
     let file = fd_table::relation(fd)?;
     let server = server::get()?;
     Some((server, server.relations.as_ref()?, file))
+}
+
+#[inline]
+fn logical_slots() -> Option<(&'static Server, &'static Slots)> {
+    let server = server::get()?;
+    Some((server, server.slots.as_ref()?))
 }
 
 /// The tracked relation file at this path.
@@ -451,7 +464,7 @@ unsafe fn reserve(path: *const c_char) {
 }
 
 /// PostgreSQL never renames a relation file, and the page service would not know the new name: refused. A WAL segment gets its
-/// name by a rename, both a new one and one that is recycled.
+/// name by a rename, both a new one and one that is recycled. A change of a logical slot ends with one, too.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
     // SAFETY: the caller's C strings.
@@ -459,17 +472,23 @@ unsafe extern "C" fn rename(from: *const c_char, to: *const c_char) -> c_int {
         report::line(format_args!("a relation file cannot be renamed on the virtual disk"));
         return fail(libc::EPERM);
     }
-    if let Some(server) = server::get() {
-        // SAFETY: the caller's C strings.
-        let [is_used, is_segment] = [from, to]
-            .map(|path| matches!(server.classify(unsafe { CStr::from_ptr(path) }), PathKind::WalSegment { .. }));
-        if is_segment && !is_used {
-            // SAFETY: the caller's C string.
-            unsafe { reserve(from) };
-        }
-    }
     // SAFETY: the caller's arguments.
-    unsafe { real::rename(from, to) }
+    let call = || unsafe { real::rename(from, to) };
+    let Some(server) = server::get() else { return call() };
+    // SAFETY: the caller's C strings.
+    let [old, new] = [from, to].map(|path| unsafe { CStr::from_ptr(path) });
+    if let (Some(slots), Some(rename)) = (&server.slots, SlotRename::of(old, new)) {
+        return slots.rename(server, rename, call).map_or_else(fail, |()| 0);
+    }
+    match (server.classify(old), server.classify(new)) {
+        // PostgreSQL removes a segment that it cannot recycle (`RemoveXlogFile`, xlog.c).
+        (used, PathKind::WalSegment { .. }) if slots::is_being_fetched(server, used) => return fail(libc::EBUSY),
+        (PathKind::WalSegment { .. }, _) => {}
+        // SAFETY: the caller's C string.
+        (_, PathKind::WalSegment { .. }) => unsafe { reserve(from) },
+        _ => {}
+    }
+    call()
 }
 
 /// PostgreSQL's prefetch. For local blocks the kernel's read-ahead is used.
@@ -551,6 +570,9 @@ fn replaying() -> Option<(&'static Server, &'static Relations)> {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn epoll_wait(fd: c_int, events: *mut epoll_event, events_max: c_int, timeout: c_int) -> c_int {
+    if let Some((server, slots)) = logical_slots() {
+        slots.loader.load_if_asked(server);
+    }
     let Some((server, relations)) = replaying() else {
         // SAFETY: the caller's arguments.
         return unsafe { real::epoll_wait(fd, events, events_max, timeout) };

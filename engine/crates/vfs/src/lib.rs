@@ -14,7 +14,7 @@
 //! `timely.rs` (send), `relation.rs` (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file),
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
-//! `trust.rs` (start).
+//! `slots.rs` (logical slots), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
 
@@ -43,6 +43,7 @@ pub mod report;
 mod running_transactions;
 mod server;
 mod shared_buffers;
+mod slots;
 #[cfg(not(test))]
 mod streams;
 mod timely;

@@ -13,6 +13,7 @@ use crate::{
     relation::Relations,
     report,
     shared_buffers::SharedBuffers,
+    slots::Slots,
 };
 use core::{
     ffi::{CStr, c_int},
@@ -32,6 +33,8 @@ pub struct Server {
     pub agent: c_int,
     /// The block map; `None` if relation files are ordinary local files.
     pub relations: Option<Relations>,
+    /// `None` without a page service, which keeps the logical slots.
+    pub slots: Option<Slots>,
     /// `None` if the agent has no place for their sample.
     pub buffers: Option<SharedBuffers>,
     /// Absolute path of PGDATA, without a trailing slash.

@@ -10,6 +10,7 @@ use crate::{
     relation::Relations,
     server::{Server, file_identity},
     shared_buffers::SharedBuffers,
+    slots::Slots,
 };
 use core::{
     ffi::{CStr, c_char, c_int, c_void},
@@ -132,6 +133,7 @@ pub fn establish() -> Result<Server, Refusal> {
             (Some(Relations { map, doorbell, backend, pinned_below: area.segment_bytes.load(Relaxed) }), buffers)
         }
     };
+    let slots = relations.as_ref().map(|_| Slots::find(required)).transpose()?;
     let pgdata = absolute_directory(pgdata)?;
     let pgdata_identity = CString::new(pgdata.as_bytes())
         .ok()
@@ -150,6 +152,7 @@ pub fn establish() -> Result<Server, Refusal> {
         doorbell,
         agent,
         relations,
+        slots,
         buffers,
         pgdata: Box::leak(pgdata.into_vec().into_boxed_slice()),
         pgdata_name: Box::leak(pgdata_name.into_vec().into_boxed_slice()),

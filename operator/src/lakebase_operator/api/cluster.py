@@ -388,6 +388,8 @@ class Compute(Model):
         default=(), max_length=TEXTS_MAX
     )
     """Roles whose sessions do not keep the lakebase awake. Their connections still wake it."""
+    sleep_empties_unlogged_tables: bool = False
+    """Whether the lakebase may sleep while an unlogged table has rows, which are then lost."""
 
     @property
     def count(self) -> int:

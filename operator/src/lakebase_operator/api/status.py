@@ -26,6 +26,7 @@ from lakebase_operator.api.branch_status import (
 from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
+from lakebase_operator.api.slot_status import SlotStatus
 from lakebase_operator.api.survival import Apart, MoveAttempts, Survives
 
 UNSEEN = {"observedGeneration": -1}
@@ -544,6 +545,8 @@ class ClusterStatus(Grants):
     """On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can be corrected."""
     history: History | None = None
     """How far back branches and restores reach, and what that costs."""
+    slots: tuple[SlotStatus, ...] | None = None
+    """The logical replication slots, 20 at most: the invalid ones, then those that hold the most WAL."""
     backup: BackupStatus | None = None
     """Only with `spec.backup`."""
     borrowing: Borrowing | None = None

@@ -63,7 +63,9 @@ class ActivityReport:
     needs_vacuum: tuple[str, ...] = ()
     """Databases whose transaction ids are past autovacuum's freeze limit."""
     replication_slots: int = 0
-    """The users' slots, which would be lost with the compute."""
+    """The users' slots that would be lost with the compute: physical ones, and those of a replica."""
+    unlogged_tables: int = 0
+    """Those that are not empty."""
 
 
 @dataclass(frozen=True)

@@ -20,6 +20,7 @@ from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find
 from lakebase_operator.plan.branch.roles import ROLES, keep_roles
 from lakebase_operator.plan.branch.rollout import roll_out, scale_computes
 from lakebase_operator.plan.branch.shard_maps import adopt_stored_map
+from lakebase_operator.plan.branch.slots import SLOTS, note_slots
 from lakebase_operator.plan.branch.start_stop import begin_branch, end_branch, note_origin
 from lakebase_operator.plan.checks import check, check_branch
 from lakebase_operator.plan.cluster.addresses import keep_addresses
@@ -61,6 +62,7 @@ REPORTERS = (
     ROLES,
     SPREADING,
     POSTGRES_CHECK,
+    SLOTS,
 )
 """In the order of their conditions. `Progressing` names the first that is under way."""
 
@@ -122,6 +124,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield drive_restore, Kind.WITH_STATUS, None
     yield bootstrap, Kind.ANY, None
     yield keep_roles, Kind.ANY, None
+    yield note_slots, Kind.WITH_STATUS, None
     yield note_borrowing, Kind.MAIN, None
     yield roll_out, Kind.ANY, None
     yield note_prepared, Kind.ANY, Work.USE_PRIMARY

@@ -197,6 +197,16 @@ class PostgresCheck(StrEnum):
 
 
 @dataclass(frozen=True)
+class SlotReport:
+    """A logical replication slot, as the primary has last saved it."""
+
+    name: str
+    restart_lsn: Lsn | None
+    """None if the slot is invalid."""
+    confirmed_lsn: Lsn
+
+
+@dataclass(frozen=True)
 class ComputeReport:
     """`GET /v1/status` of a compute agent. A role other than `primary` proves that no backend of a writer is left there."""
 
@@ -233,7 +243,9 @@ class ComputeReport:
     refused_settings: tuple[str, ...] = ()
     """Settings that PostgreSQL rejects and runs without, each with the reason."""
     raised_settings: tuple[str, ...] = ()
-    """`name = value` of the settings that are higher than declared because replaying the log requires it."""
+    """`name = value` of the settings that are higher than declared because the log requires it."""
+    slots: tuple[SlotReport, ...] | None = None
+    """The logical slots of a primary that takes connections; None from an older agent."""
 
 
 MemberReport = LastReport[SafekeeperReport] | LastReport[PageServerReport] | LastReport[ComputeReport]

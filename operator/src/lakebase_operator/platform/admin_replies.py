@@ -189,6 +189,12 @@ class ShardMap(Reply):
     shards: tuple[ShardConfig, ...] = Field(fail_fast=True)
 
 
+class SlotStatus(Reply):
+    name: str
+    restart_lsn: Position | None = None
+    confirmed_lsn: Position
+
+
 class ComputeStatus(Reply):
     state: str
     writer: str
@@ -210,6 +216,7 @@ class ComputeStatus(Reply):
     followed_settings: dict[str, object] | None = None
     refused_settings: dict[str, object]
     raised_settings: dict[str, object]
+    slots: tuple[SlotStatus, ...] | None = Field(default=None, fail_fast=True)
     hba_sha256: str | None = None
     postgres_check: str | None = None
     postgres_check_message: str | None = None
@@ -239,3 +246,4 @@ class Activity(Reply):
     scheduled_jobs: NonNegativeInt
     replication_slots: NonNegativeInt | None = None
     needs_vacuum: tuple[str, ...] = Field(fail_fast=True)
+    unlogged_tables: NonNegativeInt | None = None

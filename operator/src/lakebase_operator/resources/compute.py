@@ -22,6 +22,7 @@ SPARE = "spare"
 """The label of a compute whose grant has `is_spare`."""
 _NO_JOBS = {"cron.launch_active_jobs": "off"}
 _SEALED = {"max_logical_replication_workers": "0", **_NO_JOBS}
+_NAPTIME, _NAPTIME_SECONDS = "autovacuum_naptime", 60
 
 
 def compute(
@@ -131,6 +132,10 @@ def compute(
 def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
     """Returns the settings that PostgreSQL reloads without a restart."""
     parameters = {**spec.postgres.parameters, **site.postgres_parameters}
+    # Autovacuum's timer begins anew at each wake, so its default of a minute would never end in a short one.
+    seconds = max(1, (spec.compute.sleep_after or _NAPTIME_SECONDS * 3000) // 3000)
+    if seconds < _NAPTIME_SECONDS and _NAPTIME not in map(str.lower, parameters):
+        parameters[_NAPTIME] = f"{seconds}s"
     return {name: value for name, value in parameters.items() if not needs_restart(name)}
 
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pgbouncer_hba import pooler_line
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
+from lakebase_operator.api.roles import Ensure
 from lakebase_operator.naming import POOLER_ROLE, pooler_service
 from lakebase_operator.resources.postgres_metrics import user_queries
 from lakebase_operator.resources.site import Site
@@ -43,6 +44,7 @@ def hba(cluster: Declared, site: Site, *, lacks_operator: bool = False, is_seale
         "local all all scram-sha-256",
         *superuser,
         *(f"host all all {network} scram-sha-256" for network in everywhere),
+        *_replication(cluster),
     ]
     return "".join(f"{line}\n" for line in (own if is_sealed else own + for_clients))
 
@@ -73,6 +75,19 @@ def ident(site: Site, cluster: Declared) -> str:
         name = f"{pooler_service(cluster.metadata.name)}-[0-9]+"
         lines.append(f'{_POOLER_MAP} "/^(?=(.*,)?OU=client(,|$))(.*,)?CN={name}(,|$)" {POOLER_ROLE}\n')
     return "".join(lines)
+
+
+def _replication(cluster: Declared) -> list[str]:
+    """Returns the rules for physical replication by the declared roles that have that right. Logical replication needs none.
+
+    A declared line for all databases does not match such connections. These rules would undercut it, so then there are none.
+    """
+    if any("all" in "".join(line.split()[1:2]).split(",") for line in cluster.spec.postgres.hba):
+        return []
+    roles = [it.name for it in cluster.spec.roles if it.replication and it.ensure is Ensure.PRESENT]
+    # PostgreSQL takes a name that begins with a slash for a regular expression, even in quotes.
+    quoted = [name.replace('"', '""') for name in roles if not name.startswith("/")]
+    return [f'host replication "{name}" all scram-sha-256' for name in quoted]
 
 
 def _pooler(site: Site) -> list[str]:

@@ -108,13 +108,25 @@ pub fn is_whole(file: &File, first: u32, count: u32) -> bool {
 /// # Errors
 /// `statvfs(3)` fails.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
+    file_system(path).map(|found| found.f_bavail.saturating_mul(found.f_frsize))
+}
+
+/// Size of the file system of `path`.
+///
+/// # Errors
+/// `statvfs(3)` fails.
+pub fn disk_bytes(path: &Path) -> io::Result<u64> {
+    file_system(path).map(|found| found.f_blocks.saturating_mul(found.f_frsize))
+}
+
+fn file_system(path: &Path) -> io::Result<libc::statvfs> {
     use std::os::unix::ffi::OsStrExt;
     let path = std::ffi::CString::new(path.as_os_str().as_bytes())?;
     // SAFETY: all-zero is valid for this struct of numbers.
     let mut found: libc::statvfs = unsafe { std::mem::zeroed() };
     // SAFETY: a path with its closing zero byte, and a writable struct.
     match unsafe { libc::statvfs(path.as_ptr(), &raw mut found) } {
-        0 => Ok(found.f_bavail.saturating_mul(found.f_frsize)),
+        0 => Ok(found),
         _ => Err(io::Error::last_os_error()),
     }
 }

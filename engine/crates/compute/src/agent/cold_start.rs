@@ -24,7 +24,7 @@ use compute_postgres::{
 use compute_proposer::{ElectedEvent, Greeting, SessionCommand, SessionEvent, ThreadEnded};
 use pageclient::{BlockRead, ClientConfig};
 use pgtypes::{Lsn, SystemId};
-use wal::Fork;
+use wal::{Fork, PAGE_BYTES};
 use wire::page::ReaderRole;
 
 use super::{
@@ -73,7 +73,7 @@ impl Agent {
         };
         let asked = started.elapsed();
         let gaps = std::mem::take(&mut backup.lengths.gaps);
-        let plan = self.plan_of(elected, backup)?;
+        let plan = self.plan_of(elected, backup)?.with_slots();
         let planned = started.elapsed();
         for path in &plan.contents.left_out {
             tracing::warn!(path, "not a file that a PGDATA may get from the page service: left out");
@@ -113,11 +113,17 @@ impl Agent {
         self.status.fields().recovery = Some("cold_start");
         let prepared = plan.contents.files.iter().filter(|file| file.path.starts_with("pg_twophase/")).count();
         let files = self.configuration_files();
-        let raised = standby_settings::raised_for_prepared(prepared, &control.settings, self.configured(&files));
+        let mut raised = standby_settings::raised_for_prepared(prepared, &control.settings, self.configured(&files));
         for (name, value) in &raised {
             tracing::info!("{name} is {value} on this writer, more than configured, for prepared transactions");
         }
+        for (name, value) in self.raised_for_slots(&plan.slots) {
+            tracing::info!("{name} is higher on this writer than configured, for logical slots");
+            raised.insert(name, value);
+        }
         self.status.fields().raised_settings.clone_from(&raised);
+        let log = (control.system_id, u64::from(control.segment_bytes));
+        let slot_wal = self.slot_wal(plan.slots.clone(), elected, plan.begin().floor(PAGE_BYTES), log);
         Ok(Ok(Prepared {
             segment_bytes: u64::from(control.segment_bytes),
             system_id: control.system_id,
@@ -127,6 +133,7 @@ impl Agent {
             hints_need_wal: control.data_checksum_version == 0,
             raised,
             cache: Some((blocks, uploader)),
+            slot_wal: Some(slot_wal),
         }))
     }
 
@@ -402,6 +409,11 @@ impl AdvisoryUploader {
             maps: MapUploader::new(FreeSpaceMaps::after_cold_start(pgdata, useless_maps, user)?),
             hot_blocks: HotBlockUploader::new(),
         })
+    }
+
+    /// Whether PGDATA was made with the statistics of a clean stop.
+    pub(super) fn has_statistics(&self) -> bool {
+        self.files.has_statistics()
     }
 
     /// Whether the last primary's files have arrived, or are no longer waited for.

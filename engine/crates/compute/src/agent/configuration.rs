@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use compute_cache::disk_bytes;
 use compute_postgres::{
     Postgres, Stamp, program, restore,
     settings::{self, CheckedSettings},
@@ -141,7 +142,9 @@ impl Agent {
         }
         let path = self.data_dir.pgdata().join(settings::FILE);
         let [included, _] = self.configuration_files();
-        let text = settings::file(&self.followed.accepted, &self.followed.arguments, &included, self.settings.has_lz4);
+        let (arguments, lag_bytes) = (&self.followed.arguments, self.settings.config.backpressure.durable_lag_bytes);
+        let text = settings::slot_limit(arguments, lag_bytes, disk_bytes(&self.data_dir.pgdata())?)
+            + &settings::file(&self.followed.accepted, arguments, &included, self.settings.has_lz4);
         restore::replace_as_user(&path, text.as_bytes(), self.settings.user.as_ref())?;
         self.followed.written = Some(self.followed.asked.clone());
         self.followed.is_unreported = true;

@@ -103,6 +103,13 @@ impl Agent {
             let aborted = Aborted::Over(Outcome::Retry(error.to_string()));
             return self.abort_promotion(replica, aborted).map(|outcome| (grant, outcome));
         }
+        let _fetch = match self.hand_slots_over(&elected, &replica)? {
+            Ok(fetch) => fetch,
+            Err(reason) => {
+                let aborted = Aborted::Over(Outcome::Retry(reason));
+                return self.abort_promotion(replica, aborted).map(|outcome| (grant, outcome));
+            }
+        };
         let Replica { postgres, area, blocks, mut uploader, segment_bytes, system_id } = replica;
         // Wait for the last primary's configuration files before the page client changes its role. That change opens new
         // connections, over which a pending request would be sent again.

@@ -215,6 +215,7 @@ impl Agent {
             hints_need_wal: control.data_checksum_version == 0,
             raised,
             cache: Some((blocks, uploader)),
+            slot_wal: None,
         }))
     }
 

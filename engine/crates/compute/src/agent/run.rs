@@ -8,9 +8,10 @@ use std::{
 };
 
 use compute_cache::PagesCommand;
-use compute_postgres::{Postgres, PostgresEvent, SharedArea, postmaster_status};
+use compute_postgres::{Postgres, PostgresEvent, Recount, SharedArea, Superuser, postmaster_status};
 use compute_proposer::{Attachment, ElectedEvent, FramerError, KillSlot, SessionCommand, SessionEvent};
 use pgformat::{ControlFile, DatabaseState};
+use pgtypes::Term;
 use vfs_abi::ROLE_WRITER;
 
 use super::{
@@ -23,7 +24,6 @@ use crate::{routes::Request, status::State};
 
 /// How long a stop waits for a majority, without which the shutdown checkpoint is never committed.
 const NO_QUORUM_LIMIT: Duration = Duration::from_secs(3);
-
 /// How PostgreSQL became the writer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Launched {
@@ -54,6 +54,7 @@ impl Agent {
         let kill_switch: KillSlot = Arc::new(Mutex::new(None));
         let launch = self.launch(elected.ballot, &elected.holders, &prepared, &area)?;
         self.serve_blocks(&prepared, &area)?;
+        let _fetch = prepared.slot_wal.take().map(|wal| wal.start(area.clone())).transpose()?;
         self.proposer.send(SessionCommand::Attach(Attachment {
             area,
             pgdata: pgdata.clone(),
@@ -83,11 +84,16 @@ impl Agent {
         launched: Launched,
     ) -> Result<Outcome, AttemptError> {
         let pgdata = self.data_dir.pgdata();
-        let mut ended = self.supervise(&postgres, &pgdata, uploader.as_mut(), launched);
+        // The first writer of a branch has none either, but a branch is to cost nothing until it is used.
+        let has_statistics =
+            launched == Launched::AsWriter && uploader.as_ref().is_none_or(AdvisoryUploader::has_statistics);
+        let recounts = !has_statistics && elected.ballot.term > Term(1);
+        let mut ended = self.supervise(&postgres, &pgdata, uploader.as_mut(), launched, recounts);
         if self.stop_requests == 0 && !ended.is_explained() {
             ended.why = ended.how.map(|how| self.describe_exit(how, ended.was_ready));
         }
         *kill_switch.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        self.status.fields().slots = None;
         let disk = postgres.reap()?;
         self.status.fields().postgres_pid = None;
         self.send_to_pages(PagesCommand::StopServing)?;
@@ -105,13 +111,24 @@ impl Agent {
         Ok(ended.outcome(self.stop_requests > 0))
     }
 
-    /// Watches a running PostgreSQL until all its processes have ended.
+    pub(super) fn superuser(&self) -> Superuser {
+        let config = &self.settings.config;
+        Superuser { socket: config.socket(), role: config.postgres.replication_role.clone() }
+    }
+
+    fn start_recount(&self) -> Option<Recount> {
+        let started = Recount::start(self.superuser());
+        started.inspect_err(|error| tracing::warn!(%error, "autovacuum gets no counts of dead rows")).ok()
+    }
+
+    /// Watches a running PostgreSQL until all its processes have ended. `recounts`: it has started without statistics.
     fn supervise(
         &mut self,
         postgres: &Postgres,
         pgdata: &std::path::Path,
         mut uploader: Option<&mut AdvisoryUploader>,
         launched: Launched,
+        recounts: bool,
     ) -> RunEnd {
         // A promoted PostgreSQL has already taken connections as a replica.
         let mut end = RunEnd { was_ready: launched == Launched::Promoted, ..RunEnd::default() };
@@ -120,6 +137,8 @@ impl Agent {
         let mut stopping = false;
         let mut escalation = StopEscalation::default();
         let mut feedback = FeedbackSender::new();
+        let mut _recount = None;
+        let mut slots_due = Instant::now();
         loop {
             self.follow_settings(postgres);
             if ready_since.is_some_and(|since: Instant| since.elapsed() >= GOOD_RUN) {
@@ -129,8 +148,12 @@ impl Agent {
                 stopping = true;
                 self.status.set_state(State::Stopping);
                 escalation.at = Some(Instant::now() + self.settings.config.postgres.stop_timeout);
+                escalation.begin();
                 match ready {
-                    true => postgres.stop(),
+                    true => {
+                        self.save_slots();
+                        postgres.stop();
+                    }
                     // Kill a PostgreSQL that is not ready yet: it has answered no client, and may be waiting for a page or a
                     // majority that never comes.
                     false => postgres.kill_switch().kill(),
@@ -155,6 +178,7 @@ impl Agent {
                 if self.follow_configuration(uploader, Duration::ZERO) {
                     postgres.reload();
                 }
+                self.report_slots(&mut slots_due);
                 self.upload_changed_files(uploader);
                 self.upload_changed_maps(&mut uploader.maps);
                 if !stopping {
@@ -172,6 +196,7 @@ impl Agent {
                     ready = true;
                     end.was_ready = true;
                     ready_since = Some(Instant::now());
+                    _recount = recounts.then(|| self.start_recount());
                     if launched == Launched::Promoted {
                         tracing::info!("promoted");
                     }

@@ -13,16 +13,27 @@ use super::{Agent, IMMEDIATE_LIMIT, Outcome, demotion::DemoteReply};
 const LOG_DRAIN_LIMIT: Duration = Duration::from_millis(200);
 /// How often the agent reads PostgreSQL's log while it waits for the last lines.
 const LOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a stop waits for consumers of WAL to confirm all of it. One that has stalled would delay the stop for a minute.
+const LOGICAL_CONSUMERS_LIMIT: Duration = Duration::from_secs(2);
+const PHYSICAL_CONSUMERS_LIMIT: Duration = Duration::from_secs(10);
+/// How often WAL senders are signalled. One whose socket is full gets stuck in its farewell, and needs a second signal.
+const SIGNAL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The steps of a stop that takes too long: first an end without a checkpoint, then a kill.
 #[derive(Default)]
 pub(super) struct StopEscalation {
     /// When the next step is due.
     pub(super) at: Option<Instant>,
+    /// When the stop began, and when its WAL senders are signalled next.
+    senders: Option<(Instant, Instant)>,
     steps: u32,
 }
 
 impl StopEscalation {
+    pub(super) fn begin(&mut self) {
+        self.senders = Some((Instant::now(), Instant::now() + LOGICAL_CONSUMERS_LIMIT));
+    }
+
     /// Makes the next step due within `limit`, unless it is due earlier.
     pub(super) fn within(&mut self, limit: Duration) {
         self.at = self.at.map(|at| at.min(Instant::now() + limit));
@@ -30,6 +41,10 @@ impl StopEscalation {
 
     /// Escalates by one step if that is due, or if the agent was told to stop once more.
     pub(super) fn step(&mut self, postgres: &Postgres, stop_requests: u32) {
+        if let Some((began, at)) = self.senders.as_mut().filter(|(_, at)| *at <= Instant::now()) {
+            postgres.end_wal_senders(began.elapsed() > PHYSICAL_CONSUMERS_LIMIT);
+            *at = Instant::now() + SIGNAL_INTERVAL;
+        }
         let due = self.at.is_some_and(|at| at <= Instant::now());
         if !due && stop_requests <= self.steps + 1 {
             return;

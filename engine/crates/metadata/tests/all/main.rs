@@ -6,6 +6,7 @@ mod postgres;
 mod record_types;
 #[path = "../../../wal/tests/recovery/mod.rs"]
 mod recovery;
+mod slot;
 #[path = "../../../wal/tests/soak/mod.rs"]
 mod soak;
 mod state;

@@ -178,7 +178,8 @@ impl State {
             Change::Whole(Event::DropRelation(_)) => "drop relation",
             Change::Whole(Event::CreateFork(..)) => "create fork",
             Change::Whole(Event::Truncate(_)) => "truncate",
-            Change::Counters => "counters",
+            Change::Counters | Change::EndTemporarySlots => "counters",
+            Change::SaveSlot(_) | Change::DropSlot(_) => unreachable!("only the preloaded library logs slots"),
         }
         .to_owned()
     }

@@ -46,6 +46,9 @@ def restore(
     else:
         kind, from_branch = RequestKind.UNDO, status.identity.branch
         to = _show_undo(lakebase, person, status, undo)
+    if status.slots:
+        names = ", ".join(slot.name for slot in status.slots)
+        person.tell(f"Replication slots stay with the present state ({names}): their consumers need a new copy.")
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
     person.tell(f"The present state is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it.")
     if not yes:

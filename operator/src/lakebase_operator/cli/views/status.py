@@ -12,6 +12,7 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.survival import FAULT_TOLERANT
 from lakebase_operator.cli.views.backups import backups
@@ -54,7 +55,7 @@ def json_of(status: ClusterStatus) -> str:
 
 
 def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> RenderableType:
-    """Renders a moment. Healthy conditions are left out, except for what the lakebase survives.
+    """Renders a moment. Healthy conditions are left out, except for what the lakebase survives, and its slots.
 
     ports: each member's port, by name.
     """
@@ -70,7 +71,7 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
         if not condition.is_good:
             text = f"{condition.type}={condition.status} {condition.reason}: {condition.message}".rstrip(": ")
             parts.append(Text(text, style=_BUSY if condition.is_alarm else _BAD))
-        elif condition.type == FAULT_TOLERANT:
+        elif condition.type in (FAULT_TOLERANT, SLOTS_VALID):
             parts.append(Text(condition.message, style="dim"))
     parts += [Text(f"waiting  {line}", style=_BUSY) for line in moment.waiting[:_WAITING_MAX]]
     if len(moment.waiting) > _WAITING_MAX:

@@ -20,10 +20,11 @@ _DEFAULTS = {
     "max_connections": "100",
     "max_locks_per_transaction": "64",
     "max_prepared_transactions": "0",
+    "max_replication_slots": "10",
     "max_wal_senders": "10",
     "max_worker_processes": "8",
 }
-"""PostgreSQL's defaults of the settings that a replica may have to raise (`compute-postgres/src/standby_settings.rs`)."""
+"""PostgreSQL's defaults of the settings that a compute may have to raise (`compute-postgres/src/standby_settings.rs`)."""
 
 NOT_COMPARED = "the manifest has changed, and the operator has not acted on it yet"
 """The only line until a plan compares manifest and members: a more urgent decision came first, or the lakebase is paused."""
@@ -54,7 +55,9 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
                 # An agent of version 0.1.0 keeps a replica's raised settings when it is promoted, until a restart.
                 found[grant.name] = text
             elif not is_replica(report):
-                draft.wait(f"{text}: prepared transactions need it. When they have ended, a switchover lowers it")
+                draft.wait(
+                    f"{text}: prepared transactions or logical slots need it. Without them, a switchover lowers it"
+                )
             else:
                 draft.wait(f"{text}, as long as replaying the log needs it")
                 # A replica then restarts by itself, so commands can wait for it. A primary keeps the raised setting until a
@@ -90,7 +93,7 @@ def _more_than_declared(draft: Draft, raised: Iterable[str]) -> list[str]:
     for text in raised:
         name, _, value = text.partition(" = ")
         declared_value = declared.get(name, "0").strip()
-        if not declared_value.isdecimal() or int(value) > int(declared_value):
+        if not (declared_value + value).isdecimal() or int(value) > int(declared_value):
             found.append(text)
     return found
 

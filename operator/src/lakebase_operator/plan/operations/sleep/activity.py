@@ -40,7 +40,9 @@ def activity_age_ms_max(spec: ClusterSpec, status: ClusterStatus) -> int | None:
     return min(period // _POLLS_PER_PERIOD, _POLL_MS_MAX)
 
 
-def uses(reports: Sequence[ActivityReport], period_ms: int, monitoring_roles: Collection[str]) -> Iterator[Awake]:
+def uses(
+    reports: Sequence[ActivityReport], period_ms: int, monitoring_roles: Collection[str], *, keeps_unlogged: bool = True
+) -> Iterator[Awake]:
     """Yields what has used the computes within the period. Lasting uses come first, so that the first one rarely changes."""
     sessions = [each for report in reports for each in report.sessions]
     kinds = {each.kind for each in sessions}
@@ -50,7 +52,11 @@ def uses(reports: Sequence[ActivityReport], period_ms: int, monitoring_roles: Co
     if any(report.scheduled_jobs for report in reports):
         yield Awake("ScheduledJobs", "pg_cron has active jobs")
     if any(report.replication_slots for report in reports):
-        yield Awake("Replication", "there is a replication slot, which a sleep would lose")
+        yield Awake("Replication", "there is a replication slot that a sleep would lose")
+    if keeps_unlogged and any(report.unlogged_tables for report in reports):
+        yield Awake(
+            "UnloggedTables", "a sleep would empty unlogged tables: compute.sleepEmptiesUnloggedTables allows that"
+        )
     if followers := {each.role for each in sessions if each.kind == "replication"}:
         yield Awake("Replication", f"a replication connection of {_listed(followers)} is open")
     recent = {each.role for report in reports for each in report.recent if each.idle_ms < period_ms}

@@ -98,7 +98,8 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
         yield Awake("Changing", why)
     asked = _activities(draft)
     reports = [last.report for last in asked.values() if last.report is not None]
-    yield from uses(reports, declared.sleep_after or 0, (*declared.monitoring_roles, POOLER_ROLE))
+    roles, keeps_unlogged = (*declared.monitoring_roles, POOLER_ROLE), not declared.sleep_empties_unlogged_tables
+    yield from uses(reports, declared.sleep_after or 0, roles, keeps_unlogged=keeps_unlogged)
     for name, last in asked.items():
         if last.report is None or last.failures:
             yield Awake(

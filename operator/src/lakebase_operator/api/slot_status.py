@@ -1,0 +1,18 @@
+"""The part of a status that is about logical replication slots."""
+
+from lakebase_operator.api.model import OperatorModel
+
+SLOTS_VALID = "SlotsValid"
+"""The type of the condition."""
+
+
+class SlotStatus(OperatorModel):
+    """A logical replication slot, as the primary has last saved it. A size is updated when it has changed by a quarter."""
+
+    name: str
+    is_valid: bool = True
+    """False: the slot has exceeded `max_slot_wal_keep_size`, and cannot be read any more."""
+    lag_bytes: int = 0
+    """WAL that its consumer has not confirmed."""
+    held_bytes: int = 0
+    """WAL that the primary and the safekeepers keep for it."""

@@ -1,0 +1,418 @@
+"""Logical replication slots outlive their primary: `docs/guides/logical-replication.md`."""
+
+import random
+import shutil
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from lakebase_operator.naming import page_server
+from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.consumers import LOGICAL, as_superuser, debezium, receiving, subscribing
+from lakebase_testing.environment import IS_SOAK, scratch
+from lakebase_testing.local import NAME, LocalLakebase
+from lakebase_testing.postgres import compile_extension, number, parse_lsn, run_as_postgres, value
+from lakebase_testing.waiting import hold, wait_for
+
+PENDING = "select array(select data from pg_logical_slot_peek_changes('{}', null, null, 'skip-empty-xacts', '1'))"
+
+
+@pytest.fixture(scope="module")
+def running() -> Iterator[LocalLakebase]:
+    """One lakebase with a replica for all tests. The role `app` may replicate."""
+    with LocalLakebase(replicas=1, shards=1, parameters=LOGICAL, up=False) as lakebase:
+        lakebase.change(roles=[{"name": "app", "login": True, "replication": True}])
+        lakebase.up()
+        with lakebase.connect() as connection:
+            create_table(connection)
+        yield lakebase
+
+
+@pytest.fixture
+def lakebase(running: LocalLakebase) -> Iterator[LocalLakebase]:
+    """That lakebase, without slots and with its replica."""
+    wait_well(running)
+    yield running
+    with as_superuser(running) as connection:
+        active = "select count(*) from pg_replication_slots where active and database = 'app'"
+        wait_for("the consumers' end", lambda: not number(connection, active))
+        connection.execute(
+            "select pg_drop_replication_slot(slot_name) from pg_replication_slots where database = 'app'"
+        )
+
+
+def wait_well(lakebase: LocalLakebase) -> None:
+    """Waits until all computes serve."""
+    lakebase.wait_status(
+        "all to serve", lambda s: s.phase == "Ready" and s.members.replicas == "1/1" and not s.failover
+    )
+
+
+def create_slot(lakebase: LocalLakebase, name: str) -> None:
+    """Creates a slot for `test_decoding`."""
+    with lakebase.connect() as connection:
+        connection.execute("select pg_create_logical_replication_slot(%s, 'test_decoding')", [name])
+
+
+def ask(lakebase: LocalLakebase, query: str) -> object:
+    """The answer to a query in a new session."""
+    with lakebase.connect() as connection:
+        return value(connection, query)
+
+
+def slots(lakebase: LocalLakebase) -> object:
+    """The names of the logical slots."""
+    return ask(
+        lakebase, "select array(select slot_name::text from pg_replication_slots where database is not null order by 1)"
+    )
+
+
+def recovery(lakebase: LocalLakebase) -> object:
+    """How the primary came to be: `promotion` or `cold_start`."""
+    return lakebase.admin(lakebase.status().primary).get("/v1/status")["recovery"]
+
+
+def kill(lakebase: LocalLakebase) -> None:
+    """Kills the primary, and waits for the next one."""
+    term = lakebase.status().term
+    lakebase.command("kill", "primary")
+    lakebase.wait_failover(term)
+
+
+def switch_over(lakebase: LocalLakebase) -> None:
+    """Makes the replica the primary."""
+    lakebase.command("switchover")
+
+
+def restart(lakebase: LocalLakebase) -> None:
+    """Stops and starts all members."""
+    lakebase.command("down")
+    lakebase.up()
+
+
+def sleep(lakebase: LocalLakebase) -> None:
+    """Lets the lakebase fall asleep, and wakes it."""
+    lakebase.change_compute(sleepAfter="5s")
+    lakebase.up()
+    lakebase.wait_asleep()
+    lakebase.change_compute(sleepAfter=None)
+    lakebase.up()
+
+
+def leave_difficult_changes(lakebase: LocalLakebase, slot: str) -> None:
+    """Leaves changes in a slot that cannot be decoded without its snapshot, and others that need a rewrite's mappings."""
+    with as_superuser(lakebase) as main, as_superuser(lakebase) as first, as_superuser(lakebase) as second:
+        main.execute("drop table if exists shaped; create table shaped (a int)")
+        # One of two transactions is open at every snapshot record, so decoding cannot build a snapshot of its own in time.
+        for turn in range(4):
+            older, newer = (first, second) if turn % 2 else (second, first)
+            newer.execute("begin; insert into shaped values (1)")
+            older.execute("commit")
+            main.execute("select pg_log_standby_snapshot()")
+            main.execute("select pg_replication_slot_advance(%s, pg_current_wal_lsn())", [slot])
+        main.execute("insert into shaped values (2)")
+        first.execute("commit")
+        second.execute("commit")
+        main.execute(
+            "begin; insert into shaped values (3); alter table shaped add b int; insert into shaped values (4, 4); "
+            "alter table shaped add c int; insert into shaped values (5, 5, 5); commit"
+        )
+        for catalog in ("pg_class", "pg_attribute"):
+            main.execute(f"vacuum full {catalog}".encode())
+        main.execute("select pg_switch_wal()")
+        main.execute("insert into shaped values (6, 6, 6)")
+
+
+def test_pending_changes_are_the_same_after_each_change_of_the_primary(lakebase: LocalLakebase) -> None:
+    """The slot lags across timelines and segments, and the replica has removed that WAL in a restartpoint."""
+    create_slot(lakebase, "lagging")
+    leave_difficult_changes(lakebase, "lagging")
+    expected = ask(lakebase, PENDING.format("lagging"))
+    assert "c[integer]:5" in str(expected)
+
+    for change, way in [(kill, "promotion"), (switch_over, "promotion"), (sleep, "cold_start")]:
+        for _ in range(2):
+            with as_superuser(lakebase) as connection:
+                connection.execute("select pg_switch_wal()")
+                connection.execute("vacuum pg_class, pg_attribute")
+                connection.execute("checkpoint")
+        replica = next(it.name for it in lakebase.status().computes if it.name != lakebase.status().primary)
+        lakebase.administer(replica, "psql", "--command=checkpoint", "postgres")
+
+        change(lakebase)
+
+        assert (ask(lakebase, PENDING.format("lagging")), recovery(lakebase)) == (expected, way)
+        wait_well(lakebase)
+
+
+@pytest.mark.parametrize("directory", ["snapshots", "mappings"])
+def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, directory: str) -> None:
+    """Planted faults. PostgreSQL raises no error for either."""
+    create_slot(lakebase, "lagging")
+    leave_difficult_changes(lakebase, "lagging")
+    expected = ask(lakebase, PENDING.format("lagging"))
+
+    for file in (lakebase.directory.volume(lakebase.status().primary) / "data/pgdata/pg_logical" / directory).iterdir():
+        file.unlink()
+
+    try:
+        assert ask(lakebase, PENDING.format("lagging")) != expected
+    except psycopg.InternalError:
+        assert directory == "mappings"
+
+
+def test_the_comparison_fails_with_a_stale_state(lakebase: LocalLakebase) -> None:
+    """A planted fault, and the reason why no later copy of a slot will do: VACUUM has removed the catalog rows that it needs."""
+    create_slot(lakebase, "lagging")
+    state = lakebase.directory.volume(lakebase.status().primary) / "data/pgdata/pg_replslot/lagging/state"
+    stale, library = state.read_bytes(), lakebase.root / "planted.so"
+    compile_extension(Path(__file__).with_name("planted_slot_state.c"), library)
+    with as_superuser(lakebase) as connection:
+        connection.execute(f"create function plant_state() returns int language c as '{library}'".encode())
+        for statement in ("create table gone (a int)", "insert into gone values (1)", "drop table gone"):
+            connection.execute(statement.encode())
+
+        def is_vacuumed() -> bool:
+            connection.execute("select pg_log_standby_snapshot()")
+            connection.execute("select pg_replication_slot_advance('lagging', pg_current_wal_lsn())")
+            connection.execute("vacuum pg_class")
+            return not value(connection, "select pg_stat_get_dead_tuples('pg_class'::regclass)")
+
+        wait_for("the removal of the table's row", is_vacuumed)
+        assert value(connection, PENDING.format("lagging")) == []
+        state.with_suffix(".tmp").write_bytes(stale)
+        assert value(connection, "select plant_state()") == 0
+
+    kill(lakebase)
+
+    with pytest.raises(psycopg.InternalError, match="could not map filenumber"):
+        ask(lakebase, PENDING.format("lagging"))
+
+
+def test_safekeepers_keep_a_slots_wal_until_it_is_dropped(lakebase: LocalLakebase) -> None:
+    """Object storage has that WAL's pages, and replicas begin behind it. The page server knows the slot after a restart, too."""
+    create_slot(lakebase, "lagging")
+    restart_lsn = parse_lsn(str(ask(lakebase, "select restart_lsn from pg_replication_slots where database = 'app'")))
+
+    def oldest_after_more_wal() -> list[int]:
+        with as_superuser(lakebase) as connection:
+            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+            connection.execute("checkpoint")
+        status = lakebase.status()
+        for grant in status.shards:
+            lakebase.admin(page_server(NAME, grant.shard)).call("POST", "/v1/freeze")
+        # A page server tells the safekeepers every 5 s.
+        hold(6)
+        path = f"/v1/logs/{status.identity.cluster}/{status.identity.branch}" if status.identity else ""
+        return [parse_lsn(str(lakebase.admin(it.name).get(path)["oldest_lsn"])) for it in status.safekeepers]
+
+    oldest_after_more_wal()
+    restart(lakebase)
+    assert max(oldest_after_more_wal()) <= restart_lsn
+
+    ask(lakebase, "select pg_drop_replication_slot('lagging')")
+
+    wait_for("its removal", lambda: min(oldest_after_more_wal()) > restart_lsn)
+
+
+def test_creation_and_drop_are_as_durable_as_a_commit(lakebase: LocalLakebase) -> None:
+    """Temporary slots end with their primary, and neither a branch nor an export gets a slot."""
+    create_slot(lakebase, "dropped")
+    with closing(lakebase.connect()) as connection:
+        connection.execute("select pg_create_logical_replication_slot('temporary', 'test_decoding', true)")
+        connection.execute("select pg_drop_replication_slot('dropped')")
+        create_slot(lakebase, "created")
+
+        kill(lakebase)
+
+    assert slots(lakebase) == ["created"]
+    assert [it.name for it in lakebase.wait_status("the slot", lambda s: s.slots).slots or ()] == ["created"]
+    assert "slot created is under 16Mi behind" in lakebase.command("status").stdout
+    branch = lakebase.branch("copy")
+    with branch.connect() as connection:
+        assert number(connection, "select count(*) from pg_replication_slots where database is not null") == 0
+    branch.delete()
+    exported = scratch("export") / "data"
+    lakebase.export(exported)
+    assert list((exported / "pg_replslot").iterdir()) == []
+    shutil.rmtree(exported.parent)
+
+
+def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> None:
+    """A slot that vanished would be created anew by its consumer, which would skip the gap. `wal_level` is kept for it."""
+    create_slot(lakebase, "forgotten")
+    with as_superuser(lakebase) as connection:
+        assert value(connection, "show max_slot_wal_keep_size") != "-1"
+        connection.execute("alter system set max_slot_wal_keep_size = '16MB'")
+        connection.execute("select pg_reload_conf()")
+        for _ in range(3):
+            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+        connection.execute("checkpoint")
+        connection.execute("alter system reset max_slot_wal_keep_size")
+    wait_for("the condition", lambda: lakebase.condition("SlotsValid") == "False/SlotInvalid")
+
+    lakebase.change(postgres={"parameters": {**LOGICAL, "wal_level": "replica"}})
+    lakebase.up()
+
+    assert (
+        ask(lakebase, "select invalidation_reason from pg_replication_slots where slot_name = 'forgotten'")
+        == "wal_removed"
+    )
+    assert "wal_level = logical, more than declared" in lakebase.command("status").stdout
+    lakebase.change(postgres={"parameters": LOGICAL})
+    lakebase.up()
+
+
+def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase) -> None:
+    """Regression: in a lakebase that only woke for moments, a forgotten slot kept its WAL for ever."""
+    create_slot(lakebase, "forgotten")
+    with as_superuser(lakebase) as connection:
+        for _ in range(3):
+            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+        create_slot(lakebase, "read")
+        connection.execute("insert into acknowledged values (0, 'read')")
+        assert number(connection, "select count(*) from pg_logical_slot_get_changes('read', null, null)") == 3
+    lakebase.change(postgres={"parameters": {**LOGICAL, "max_slot_wal_keep_size": "16MB"}})
+    lakebase.up()
+
+    restart(lakebase)
+
+    assert ask(lakebase, "select wal_status from pg_replication_slots where slot_name = 'forgotten'") == "lost"
+    assert ask(lakebase, PENDING.format("read")) == []
+    lakebase.change(postgres={"parameters": LOGICAL})
+    lakebase.up()
+
+
+def test_a_restore_has_no_slots_and_its_undo_has_them_again(lakebase: LocalLakebase) -> None:
+    """The preview says so. The kept state's log still has the slot's WAL."""
+    create_slot(lakebase, "lagging")
+    leave_difficult_changes(lakebase, "lagging")
+    expected = ask(lakebase, PENDING.format("lagging"))
+    lakebase.wait_status("the slot", lambda s: [it.name for it in s.slots or ()] == ["lagging"])
+
+    restored = lakebase.command("restore", "--to", str(ask(lakebase, "select pg_current_wal_flush_lsn()")), "--yes")
+
+    assert "Replication slots stay with the present state (lagging)" in restored.stdout
+    assert slots(lakebase) == []
+    lakebase.undo()
+    assert ask(lakebase, PENDING.format("lagging")) == expected
+
+
+def test_a_stalled_consumer_does_not_delay_a_stop(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """Regression: the stop waited a minute for its confirmation. The socket is full, too."""
+    create_slot(lakebase, "stalled")
+    with receiving(lakebase, "stalled", tmp_path) as receiver:
+        wait_for(
+            "the consumer", lambda: ask(lakebase, "select active from pg_replication_slots where slot_name = 'stalled'")
+        )
+        receiver.process.freeze()
+        ask(
+            lakebase,
+            "select count(pg_logical_emit_message(true, 'x', repeat('x', 1000000))) from generate_series(1, 30)",
+        )
+        began = time.monotonic()
+
+        lakebase.command("down")
+
+        assert time.monotonic() - began < 30
+    lakebase.up()
+    assert slots(lakebase) == ["stalled"]
+
+
+def test_a_declared_role_may_replicate_physically(lakebase: LocalLakebase) -> None:
+    """`all` in pg_hba.conf does not match such a connection."""
+    assert run_as_postgres("psql", f"{lakebase.dsn()}?replication=true", "--command=IDENTIFY_SYSTEM").stdout
+
+
+def disturb(lakebase: LocalLakebase, turn: int) -> bool:
+    """Commits and rolls back what makes decoding difficult. Negative ids are never committed.
+
+    Returns whether `pg_class` was rewritten. Debezium locks it while it opens more sessions, which would wait for ever.
+    """
+    with as_superuser(lakebase) as main, as_superuser(lakebase) as other:
+        other.execute("begin")
+        other.execute("insert into acknowledged values (%s, 'rolled back')", [-turn])
+        main.execute(f"create table t{turn} (a int); alter table t{turn} add b int".encode())
+        main.execute("select pg_log_standby_snapshot()")
+        other.execute(f"prepare transaction 'p{turn}'".encode())
+        main.execute("set lock_timeout = '1s'")
+        try:
+            main.execute("vacuum full pg_class")
+        except psycopg.errors.LockNotAvailable:
+            return False
+    return True
+
+
+def replace_safekeeper(lakebase: LocalLakebase) -> None:
+    """Loses the disk of a safekeeper, and waits for its replacement."""
+    lost = lakebase.status().safekeepers[0].name
+    lakebase.command("kill", lost, "--lose-disk")
+    lakebase.wait_status(
+        "a replacement", lambda s: lost not in [it.name for it in s.safekeepers] and s.members.safekeepers == "3/3"
+    )
+    kill(lakebase)
+
+
+def reshard(lakebase: LocalLakebase) -> None:
+    """Splits or merges the shard with the slots."""
+    lakebase.reshard(3 - len(lakebase.status().shards))
+    kill(lakebase)
+
+
+@pytest.mark.timeout(3000)
+def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """One consumer reads only at the end, so its WAL has to outlast everything. A soak run makes 50 changes."""
+    changes: list[Callable[[LocalLakebase], None]] = [kill, switch_over, restart]
+    if IS_SOAK:
+        changes = random.Random(1).sample([*changes * 14, *[replace_safekeeper] * 4, *[reshard] * 4], 50)
+    with lakebase.connect() as connection:
+        connection.execute("truncate acknowledged; create publication ledger for table acknowledged")
+    create_slot(lakebase, "live")
+    create_slot(lakebase, "late")
+    dsn, rewrites = lakebase.dsn(), 0
+    with ExitStack() as stack:
+        consumers = {"live": stack.enter_context(receiving(lakebase, "live", tmp_path)).ids}
+        stock = stack.enter_context(subscribing(lakebase, "ledger", scratch("subscriber")))
+        subscriber = stack.enter_context(stock.connect())
+        consumers["stock"] = lambda: stored_ids(subscriber)
+        wait_for("the first copy", lambda: value(subscriber, "select srsubstate = 'r' from pg_subscription_rel"))
+        if IS_SOAK:
+            consumers["debezium"] = stack.enter_context(debezium(lakebase, "ledger", tmp_path)).ids
+            is_streaming = "select count(*) from pg_stat_replication where application_name like 'Debezium%'"
+            wait_for("Debezium", lambda: ask(lakebase, is_streaming), 300)
+        with Inserters(lambda: dsn) as inserters:
+            for turn, change in enumerate(changes, start=1):
+                wanted = inserters.count() + 30
+                wait_for("more commits", lambda wanted=wanted: inserters.count() > wanted)
+                rewrites += disturb(lakebase, turn)
+                change(lakebase)
+                wait_well(lakebase)
+                with as_superuser(lakebase) as connection:
+                    connection.execute(f"rollback prepared 'p{turn}'".encode())
+        with lakebase.connect() as connection:
+            committed = stored_ids(connection)
+        assert inserters.ids() <= committed
+        assert rewrites > 0
+
+        consumers["late"] = stack.enter_context(receiving(lakebase, "late", tmp_path)).ids
+        for name, ids in consumers.items():
+            wait_for(f"all commits at the consumer {name}", lambda ids=ids: ids() >= committed)
+            assert ids() == committed
+
+
+@pytest.mark.soak
+def test_an_idle_slot_writes_no_wal(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """A slot's record must not cause the snapshot record that moves the slot, which PostgreSQL writes every 15 s."""
+    create_slot(lakebase, "idle")
+    with receiving(lakebase, "idle", tmp_path):
+
+        def is_quiet() -> bool:
+            before = ask(lakebase, "select pg_current_wal_insert_lsn()")
+            hold(35)
+            return ask(lakebase, "select pg_current_wal_insert_lsn()") == before
+
+        wait_for("35 s without WAL", is_quiet, 200)

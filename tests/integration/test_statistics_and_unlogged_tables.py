@@ -1,0 +1,82 @@
+"""Statistics and unlogged tables through sleeps, crashes and failovers: `docs/guides/sleep.md`."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from lakebase_testing.local import LocalLakebase
+from lakebase_testing.postgres import number
+from lakebase_testing.waiting import wait_for
+
+STATEMENTS = "pg_stat_statements.stat"
+
+
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """A lakebase without replicas that sleeps soon."""
+    with LocalLakebase(shards=1, up=False) as made:
+        made.change(databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}])
+        made.change_compute(sleepAfter="5s")
+        made.up()
+        yield made
+
+
+def ask(lakebase: LocalLakebase, query: str) -> int:
+    """The answer to a query in a new session, which wakes the lakebase."""
+    with lakebase.connect() as connection:
+        return number(connection, query)
+
+
+def test_statistics_survive_a_sleep_and_do_not_return_after_a_crash(lakebase: LocalLakebase) -> None:
+    """Regressions: a short wake never vacuumed, pg_stat_statements was emptied, and a crash brought old counters back."""
+    counter = "select {} from pg_stat_user_tables where relname = 'counted'"
+    with lakebase.connect() as connection:
+        connection.execute("create table counted as select generate_series(1, 1000) as i")
+        connection.execute("delete from counted")
+    lakebase.wait_asleep()
+
+    assert ask(lakebase, counter.format("autovacuum_count")) > 0
+    assert (
+        ask(lakebase, "select coalesce(sum(calls), 0) from pg_stat_statements where query = 'delete from counted'") == 1
+    )
+
+    with lakebase.connect():
+        status = lakebase.wait_ready()
+        log = lakebase.directory.log(status.primary)
+        wait_for("their removal", lambda: f'{STATEMENTS}" bytes=0' in log.read_text().rpartition("cold start")[2])
+        lakebase.kill(status.primary)
+    wait_for("its restart", lambda: log.read_text().rpartition(f'{STATEMENTS}" bytes=0')[2].count('state="running"'))
+    assert ask(lakebase, counter.format("n_tup_del")) == 0
+
+
+def test_rows_of_an_unlogged_table_keep_it_awake_unless_their_loss_is_allowed(lakebase: LocalLakebase) -> None:
+    """Users expect that loss from a crash, and not from being idle. An empty table does not count."""
+    with lakebase.connect() as connection:
+        connection.execute("create unlogged table scratch (i serial primary key)")
+    lakebase.wait_asleep()
+    assert ask(lakebase, "insert into scratch default values returning 1") == 1
+
+    wait_for("the reason", lambda: lakebase.condition("Asleep") == "False/UnloggedTables")
+
+    lakebase.change_compute(sleepEmptiesUnloggedTables=True)
+    lakebase.up()
+    lakebase.wait_asleep()
+    assert ask(lakebase, "select count(*) from scratch") == 0
+
+
+def test_autovacuum_comes_for_rows_that_died_before_a_failover() -> None:
+    """A promotion zeroes PostgreSQL's counters. A table for which autovacuum is off is left alone."""
+    with LocalLakebase(replicas=1, shards=1, parameters={"autovacuum_naptime": "1h"}) as lakebase:
+        with lakebase.connect() as connection:
+            for table, enabled in (("wanted", "on"), ("unwanted", "off")):
+                rows = "select generate_series(1, 40000) as i"
+                connection.execute(f"create table {table} with (autovacuum_enabled = {enabled}) as {rows}".encode())
+                connection.execute(f"delete from {table} where i % 2 = 0".encode())
+        lakebase.change(postgres={"parameters": {"autovacuum_naptime": "1s", "max_connections": "90"}})
+
+        lakebase.up()
+
+        counter = "select {} from pg_stat_user_tables where relname = '{}'"
+        assert ask(lakebase, counter.format("n_tup_del", "wanted")) == 0
+        wait_for("a vacuum", lambda: ask(lakebase, counter.format("autovacuum_count", "wanted")))
+        assert ask(lakebase, counter.format("analyze_count", "unwanted")) == 0
