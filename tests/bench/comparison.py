@@ -108,9 +108,10 @@ class Comparison:
     def _run(self, contender: str, system: System, size: Size) -> None:
         for name, job in self._contenders[contender].jobs.items():
             if job.prepare:
-                job.prepare(system, size)
-                system.catch_up()
-                system.settle()
+                with system.untimed():
+                    job.prepare(system, size)
+                    system.catch_up()
+                    system.settle()
             start, before = system.flush(), system.usage()
             with recorded(f"{self._prefix}-{name}" if contender == OURS else None):
                 begun, idle_before = time.monotonic(), _idle_seconds()

@@ -9,8 +9,8 @@ import signal
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from uuid import uuid4
@@ -108,6 +108,15 @@ class System(ABC):
     def settle(self) -> None:
         """Waits for work that no client would wait for, so that it is counted for its own job and does not slow the next."""
         os.sync()
+
+    @contextmanager
+    def untimed(self) -> Generator[None]:
+        """Speeds up the rig's disks for work that is not measured."""
+        if self._rig:
+            self._rig.lift_limits(are_lifted=True)
+        yield
+        if self._rig:
+            self._rig.lift_limits(are_lifted=False)
 
     def checkpoint(self) -> None:
         """Makes a checkpoint on each server, which recycles its WAL segments."""

@@ -24,11 +24,13 @@ _SECTOR_BYTES = 512
 _IN_FLIGHT = round(cloud.DISK_IOPS * cloud.DISK_LATENCY_MS / 1000)
 # The way through loop device, FUSE and NBD takes about a millisecond by itself.
 _DELAY_MS = cloud.DISK_LATENCY_MS - 1
+_BUCKET = "dev lo root tbf rate {}bps burst 256kb limit 64mb"
+_LIFTED_FACTOR = 20
 # Runs in a network namespace of its own, and ends when the file is unmounted. The bucket's queue has room for all requests.
 # Two requests on one connection of nbdfuse hold each other up, so it gets spare connections.
 _SERVE = f"""
 ip link set lo up
-tc qdisc add dev lo root tbf rate {cloud.DISK_BYTES_PER_SECOND}bps burst 256kb limit 64mb
+tc qdisc add {_BUCKET.format(cloud.DISK_BYTES_PER_SECOND)}
 cd "$1"
 exec nbdkit --ipaddr=127.0.0.1 --threads=1 --filter=delay file image \
   delay-read={_DELAY_MS}ms delay-write={_DELAY_MS}ms --run 'nbdfuse -C {2 * _IN_FLIGHT} fuse nbd://127.0.0.1'
@@ -87,6 +89,11 @@ class Disk:
         # Otherwise the kernel would fill the tables of inodes with zeros during the first jobs.
         run("mount", "-o", "noinit_itable", device, self.path)
         stack.callback(run, "umount", "--lazy", self.path)
+
+    def lift_limit(self, *, is_lifted: bool) -> None:
+        """Lifts the limit of bytes, or puts it back."""
+        bucket = _BUCKET.format(cloud.DISK_BYTES_PER_SECOND * (_LIFTED_FACTOR if is_lifted else 1))
+        run("nsenter", f"--net=/proc/{self.server.pid}/ns/net", "tc", "qdisc", "change", *bucket.split())
 
     def read_and_written_bytes(self) -> tuple[int, int]:
         """Returns the counters of the device (Documentation/block/stat.rst)."""

@@ -82,6 +82,12 @@ class Rig:
         self._helpers.append(disk.server.pid)
         return disk.path
 
+    def lift_limits(self, *, are_lifted: bool) -> None:
+        """Lifts the limit of bytes on all volumes, or puts it back."""
+        for disks in self._disks.values():
+            for disk in disks:
+                disk.lift_limit(is_lifted=are_lifted)
+
     def counted(self, member: str, pid: int, used: Usage) -> Usage:
         """Returns a member's usage with the bytes that its devices have counted. pid: a process on its node."""
         if member not in self._groups:
