@@ -15,20 +15,24 @@ use crate::limits::Evict;
 
 /// `DEFAULTTABLESPACE_OID` (pg_tablespace.dat).
 const DEFAULT_TABLESPACE: u32 = 1663;
-/// Most blocks that are on their way: a read of PostgreSQL waits behind 1 MiB at most.
-const PIECE_BLOCKS: usize = 128;
+/// Most blocks that are on their way: a read of PostgreSQL waits behind 2 MiB at most.
+const PIECE_BLOCKS: usize = 256;
+/// One part in this many of a list, its hottest, is fetched before the rest.
+const HOTTEST_PART: usize = 32;
+/// Most unlisted blocks that are fetched to join two runs. A block in a run costs a fraction of a single one.
+const GAP_BLOCKS_MAX: u32 = 8;
 /// How long the next piece waits for other fills to end. Without a limit, steady misses would keep the cache cold.
 const YIELD_LIMIT: Duration = Duration::from_millis(2);
 /// How often a piece is checked if no fill ends: a prefetch may be dropped.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fetches `blocks` in their order, the catalogs first, into at most three quarters of the cache. Ends at the first failed fill.
-pub async fn fetch_hot_blocks(cache: Rc<Cache>, mut blocks: Vec<BlockName>) {
+/// Fetches the `listed` blocks, which begin with the hottest, into at most three quarters of the cache. Ends at the first failed
+/// fill.
+pub async fn fetch_hot_blocks(cache: Rc<Cache>, listed: Vec<BlockName>) {
     if cache.setup.limits.evict == Evict::Always {
         return;
     }
-    blocks.truncate((eviction::capacity_blocks(&cache) / 4 * 3) as usize);
-    blocks.sort_by_key(|name| name.relation >= FIRST_NORMAL);
+    let blocks = order_of_fetching(listed, (eviction::capacity_blocks(&cache) / 4 * 3) as usize);
     let (began, map) = (driver::now(), cache.setup.blocks.map());
     let failures = map.counters().failures;
     let files = files_of(&cache, &blocks);
@@ -52,7 +56,28 @@ pub async fn fetch_hot_blocks(cache: Rc<Cache>, mut blocks: Vec<BlockName>) {
     }
     cache.fetches_hot_blocks.set(false);
     let total_ms = driver::now().since(began).as_millis();
-    tracing::info!(listed = blocks.len(), fetched, total_ms, "the last primary's hot blocks are fetched");
+    tracing::info!(wanted = blocks.len(), fetched, total_ms, "the last primary's hot blocks are fetched");
+}
+
+/// At most `room` blocks: the catalogs, the hottest blocks, and then the rest in runs, since neighbours share a request, a block of
+/// a layer and a write. The runs pass over hotter blocks, which are there by then.
+fn order_of_fetching(mut listed: Vec<BlockName>, room: usize) -> Vec<BlockName> {
+    listed.truncate(room);
+    let mut spare = room - listed.len();
+    let mut rest = listed.split_off(listed.len() / HOTTEST_PART);
+    rest.sort_unstable();
+    let mut blocks = listed;
+    for (at, name) in rest.iter().enumerate() {
+        blocks.push(*name);
+        let next = rest.get(at + 1).filter(|next| BlockName { block: name.block, ..**next } == *name);
+        let gap = next.map_or(0, |next| (next.block - name.block).saturating_sub(1));
+        if gap <= GAP_BLOCKS_MAX && gap as usize <= spare {
+            spare -= gap as usize;
+            blocks.extend((1..=gap).map(|step| BlockName { block: name.block + step, ..*name }));
+        }
+    }
+    blocks.sort_by_key(|name| name.relation >= FIRST_NORMAL);
+    blocks
 }
 
 /// Requests blocks, and returns when none of them is on its way any more.
@@ -89,4 +114,29 @@ fn file_key(name: &BlockName) -> FileKey {
     let BlockName { database, relation, fork, block } = *name;
     let tablespace = if database == 0 { GLOBAL_TABLESPACE } else { DEFAULT_TABLESPACE };
     FileKey { tablespace, database, relation, fork: fork.into(), segment: block / FILE_BLOCKS_MAX }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(relation: u32, block: u32) -> BlockName {
+        BlockName { database: 5, relation, fork: 0, block }
+    }
+
+    #[test]
+    fn small_gaps_within_a_relation_are_fetched_while_there_is_room() {
+        let table = |blocks: &[u32]| blocks.iter().map(|block| name(20_000, *block)).collect::<Vec<_>>();
+        let listed = [table(&[7, 1, 30, 4]), vec![name(20_001, 32)]].concat();
+        for (room, expected) in [(100, &[1, 2, 3, 4, 5, 6, 7, 30][..]), (8, &[1, 2, 3, 4, 7, 30])] {
+            assert_eq!([table(expected), vec![name(20_001, 32)]].concat(), order_of_fetching(listed.clone(), room));
+        }
+    }
+
+    #[test]
+    fn catalogs_and_the_hottest_blocks_come_first() {
+        let listed = (0..63).rev().map(|block| name(20_000, block)).chain([name(1259, 0)]).collect();
+        let expected = [name(1259, 0), name(20_000, 62), name(20_000, 61), name(20_000, 0)];
+        assert_eq!(expected, order_of_fetching(listed, 100)[..4]);
+    }
 }

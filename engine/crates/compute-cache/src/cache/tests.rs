@@ -314,7 +314,7 @@ fn reads_do_not_wait_behind_hot_blocks() {
         fixture.request(4000, 4001);
         wait_for("the read", || fixture.kinds([4000]) == [Kind::Present]).await;
         wait_for("the end of the fetch", || !fixture.cache.fetches_hot_blocks.get()).await;
-        assert_eq!(128, fixture.cache.setup.blocks.map().counters().prefetches);
+        assert_eq!(256, fixture.cache.setup.blocks.map().counters().prefetches);
     });
 }
 
