@@ -12,6 +12,7 @@ from functools import partial
 import psycopg
 import pytest
 
+from lakebase_testing import procfs
 from lakebase_testing.admin import Json, figure
 from lakebase_testing.clients import Inserters, create_table
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
@@ -20,7 +21,7 @@ from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, amcheck, number, run_as_postgres, value
 from lakebase_testing.process import thaw_all
 from lakebase_testing.replicas import followed
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import hold, wait_for
 
 _MIB = 1 << 20
 
@@ -365,6 +366,32 @@ def test_a_replica_whose_wal_is_gone_begins_anew() -> None:
         followed(primary, replica)
         with replica.connect() as reader:
             assert value(reader, "select count(*) from filler") == 81 * 980
+
+
+def test_an_idle_replica_does_not_fetch_wal_again() -> None:
+    """Regression: its question for new WAL made every safekeeper read and send megabytes, every two seconds."""
+    with LocalCluster(page_service=PageServiceSettings()) as cluster:
+        cluster.expect_log("WARN")
+        primary = cluster.start_writer()
+        replica = cluster.start_replica()
+        with primary.connect() as connection:
+            connection.execute("select pg_switch_wal()")
+            write_wal(connection, 4)
+        followed(primary, replica)
+        # After a restart it has no WAL in memory, so all that it sends comes from its disk.
+        asked = next(one for one in cluster.safekeepers if f'follower="{replica.name}"' not in one.process.log_text())
+        asked.kill()
+        asked.start()
+
+        def read_bytes() -> int:
+            return int(procfs.read(asked.process.pid, "io").split("read_bytes: ")[1].split()[0])
+
+        def is_quiet() -> bool:
+            before = read_bytes()
+            hold(4)
+            return read_bytes() - before < _MIB
+
+        wait_for("four seconds without much reading", is_quiet, 20)
 
 
 def test_a_replica_goes_on_when_its_safekeeper_freezes() -> None:

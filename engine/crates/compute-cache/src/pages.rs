@@ -75,9 +75,10 @@ pub enum PagesCommand {
         greeting: Box<Greeting>,
         reply: SyncSender<Result<ReplicaBase, ReplicaBaseError>>,
     },
-    /// Asks safekeepers what they have of the WAL from `begin` on.
+    /// Asks safekeepers whether they have WAL behind `received`, and have it from `begin` on.
     WalAvailability {
         begin: Lsn,
+        received: Lsn,
         /// Append addresses of safekeepers.
         safekeepers: Vec<String>,
         greeting: Box<Greeting>,
@@ -269,9 +270,9 @@ async fn run(mut commands: mpsc::Receiver<PagesCommand>, metadata_connections: A
                     let _receiver_gone = reply.try_send(result);
                 });
             }
-            PagesCommand::WalAvailability { begin, safekeepers, greeting, reply } => {
+            PagesCommand::WalAvailability { begin, received, safekeepers, greeting, reply } => {
                 driver::spawn(async move {
-                    let wal_availability = wal_availability(&safekeepers, &greeting, begin).await;
+                    let wal_availability = wal_availability(&safekeepers, &greeting, begin, received).await;
                     let _receiver_gone = reply.try_send(wal_availability);
                 });
             }

@@ -56,10 +56,16 @@ pub enum WalAvailability {
     },
 }
 
-/// Asks all safekeepers what they have of the WAL from `begin` on.
-pub async fn wal_availability(addresses: &[String], greeting: &Greeting, begin: Lsn) -> WalAvailability {
+/// Asks all safekeepers whether they have WAL behind `received`, and if so, whether they have it from `begin` on.
+pub async fn wal_availability(addresses: &[String], greeting: &Greeting, begin: Lsn, received: Lsn) -> WalAvailability {
     let answers = addresses.iter().map(|address| async move {
-        let answer = pin!(first_answer(address, greeting, begin));
+        let answer = pin!(async {
+            // An idle replica asks every few seconds. From `begin` on, each answer would bring megabytes of WAL along.
+            match first_answer(address, greeting, begin.max(Lsn(received.0.saturating_sub(1)))).await? {
+                Ok(committed) if committed > received => first_answer(address, greeting, begin).await,
+                answer => Ok(answer),
+            }
+        });
         match select(answer, pin!(driver::sleep(ANSWER_LIMIT))).await {
             Either::Left((Ok(answer), _)) => Some(answer),
             Either::Left((Err(_), _)) | Either::Right(_) => None,

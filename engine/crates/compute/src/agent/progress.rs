@@ -194,8 +194,9 @@ impl Agent {
         let safekeepers = self.holders_first(&[]).map(|safekeeper| safekeeper.append.to_string()).collect();
         let greeting = Box::new(self.greeting());
         let (reply, answer) = sync_channel(1);
+        let question = PagesCommand::WalAvailability { begin, received: Lsn(received), safekeepers, greeting, reply };
         // If the pages thread has ended, the next command that waits for an answer reports it.
-        if self.send_to_pages(PagesCommand::WalAvailability { begin, safekeepers, greeting, reply }).is_ok() {
+        if self.send_to_pages(question).is_ok() {
             progress.asked = Some((begin, answer));
         }
         None
