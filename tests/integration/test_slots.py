@@ -3,19 +3,20 @@
 import random
 import shutil
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Collection, Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
+from threading import Event
 
 import psycopg
 import pytest
 
 from lakebase_operator.naming import page_server
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.consumers import LOGICAL, as_superuser, debezium, receiving, subscribing
+from lakebase_testing.consumers import LOGICAL, Receiver, as_superuser, debezium, receiving, subscribing
 from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.local import NAME, LocalLakebase
-from lakebase_testing.postgres import compile_extension, number, parse_lsn, run_as_postgres, value
+from lakebase_testing.postgres import Connection, compile_extension, number, parse_lsn, run_as_postgres, value
 from lakebase_testing.waiting import hold, wait_for
 
 PENDING = "select array(select data from pg_logical_slot_peek_changes('{}', null, null, 'skip-empty-xacts', '1'))"
@@ -363,44 +364,78 @@ def reshard(lakebase: LocalLakebase) -> None:
     kill(lakebase)
 
 
+def kill_after_slot_changes(lakebase: LocalLakebase, turn: int) -> None:
+    """Kills the primary right after a slot's creation, and the next one right after its drop."""
+    create_slot(lakebase, f"brief_{turn}")
+    kill(lakebase)
+    wait_well(lakebase)
+    ask(lakebase, f"select pg_drop_replication_slot('brief_{turn}')")
+    kill(lakebase)
+    wait_well(lakebase)
+    assert "brief" not in str(slots(lakebase))
+
+
+@contextmanager
+def disconnected(receivers: Collection[Receiver], subscriber: Connection) -> Generator[None]:
+    """Ends the consumers for the block, since a connected one keeps a lakebase awake."""
+    subscriber.execute("alter subscription subscriber disable")
+    for receiver in receivers:
+        receiver.process.kill()
+    yield
+    subscriber.execute("alter subscription subscriber enable")
+    for receiver in receivers:
+        receiver.process.start()
+
+
 @pytest.mark.timeout(3000)
 def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path: Path) -> None:
     """One consumer reads only at the end, so its WAL has to outlast everything. A soak run makes 50 changes."""
     changes: list[Callable[[LocalLakebase], None]] = [kill, switch_over, restart]
     if IS_SOAK:
-        changes = random.Random(1).sample([*changes * 14, *[replace_safekeeper] * 4, *[reshard] * 4], 50)
+        usual = [*[kill, switch_over] * 15, *[sleep, restart] * 7]
+        changes = random.Random(1).sample([*usual, *[replace_safekeeper, reshard] * 3], 50)
     with lakebase.connect() as connection:
         connection.execute("truncate acknowledged; create publication ledger for table acknowledged")
     create_slot(lakebase, "live")
     create_slot(lakebase, "late")
-    dsn, rewrites = lakebase.dsn(), 0
+    dsn, rewrites, resting = lakebase.dsn(), 0, Event()
     with ExitStack() as stack:
-        consumers = {"live": stack.enter_context(receiving(lakebase, "live", tmp_path)).ids}
+        receivers = {"live": stack.enter_context(receiving(lakebase, "live", tmp_path))}
         stock = stack.enter_context(subscribing(lakebase, "ledger", scratch("subscriber")))
         subscriber = stack.enter_context(stock.connect())
-        consumers["stock"] = lambda: stored_ids(subscriber)
         wait_for("the first copy", lambda: value(subscriber, "select srsubstate = 'r' from pg_subscription_rel"))
         if IS_SOAK:
-            consumers["debezium"] = stack.enter_context(debezium(lakebase, "ledger", tmp_path)).ids
+            receivers["debezium"] = stack.enter_context(debezium(lakebase, "ledger", tmp_path))
             is_streaming = "select count(*) from pg_stat_replication where application_name like 'Debezium%'"
             wait_for("Debezium", lambda: ask(lakebase, is_streaming), 300)
-        with Inserters(lambda: dsn) as inserters:
+        with Inserters(lambda: None if resting.is_set() else dsn) as inserters:
             for turn, change in enumerate(changes, start=1):
                 wanted = inserters.count() + 30
                 wait_for("more commits", lambda wanted=wanted: inserters.count() > wanted)
                 rewrites += disturb(lakebase, turn)
-                change(lakebase)
+                if change is sleep:
+                    with disconnected(receivers.values(), subscriber):
+                        resting.set()
+                        inserters.drop_connections()
+                        sleep(lakebase)
+                        resting.clear()
+                else:
+                    change(lakebase)
                 wait_well(lakebase)
                 with as_superuser(lakebase) as connection:
                     connection.execute(f"rollback prepared 'p{turn}'".encode())
+                if turn % 15 == 0:
+                    kill_after_slot_changes(lakebase, turn)
+                print(f"{turn}: {change.__name__}; {inserters.count()} commits, {rewrites} rewrites", flush=True)
         with lakebase.connect() as connection:
             committed = stored_ids(connection)
         assert inserters.ids() <= committed
         assert rewrites > 0
 
-        consumers["late"] = stack.enter_context(receiving(lakebase, "late", tmp_path)).ids
+        receivers["late"] = stack.enter_context(receiving(lakebase, "late", tmp_path))
+        consumers = {name: it.ids for name, it in receivers.items()} | {"stock": lambda: stored_ids(subscriber)}
         for name, ids in consumers.items():
-            wait_for(f"all commits at the consumer {name}", lambda ids=ids: ids() >= committed)
+            wait_for(f"all commits at the consumer {name}", lambda ids=ids: ids() >= committed, 300)
             assert ids() == committed
 
 

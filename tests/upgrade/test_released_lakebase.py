@@ -127,14 +127,14 @@ def test_released_branches_kept_states_and_backups_open_and_can_go_back(tmp_path
 
 
 def test_a_released_lakebase_keeps_its_slots_once_it_is_updated() -> None:
-    """The slot is made under load, and has every acknowledged commit after a failover and a restart."""
+    """The update and the slot's creation happen under load. It has every acknowledged commit after a failover and a restart."""
     with LocalLakebase(replicas=1, shards=1, parameters={"wal_level": "logical"}, up=False) as lakebase:
-        start(lakebase, install_released("85773778", lakebase.root / "released"))
+        released = install_released("85773778", lakebase.root / "released")
+        start(lakebase, released)
         with lakebase.connect() as connection:
             create_table(connection)
         with load(lakebase) as inserters:
-            lakebase.command("down")
-            start(lakebase, checkout())
+            roll(lakebase, install_over(released))
             sql(lakebase, "select pg_create_logical_replication_slot('kept', 'test_decoding')")
             created_at, term = time.monotonic(), lakebase.status().term
             lakebase.command("kill", "primary")
@@ -159,6 +159,14 @@ def install_released(commit: str, target: Path) -> Version:
     return Version(target / "lakebase", target / "liblakebase_vfs.so", built / "operator" / "src")
 
 
+def install_over(old: Version) -> Version:
+    """Puts today's engine in the place of another, as a package manager does. Running processes keep the old one."""
+    today = checkout()
+    for source, target in ((today.engine, old.engine), (today.vfs, old.vfs)):
+        Path(shutil.copy(source, target.with_suffix(".new"))).replace(target)
+    return Version(old.engine, old.vfs, today.operator_source)
+
+
 def choose(lakebase: LocalLakebase, version: Version) -> None:
     """Makes the following commands those of `version`."""
     lakebase.environment |= {
@@ -179,6 +187,28 @@ def start(lakebase: LocalLakebase, version: Version) -> None:
     line = [sys.executable, "-c", "import lakebase_operator; print(lakebase_operator.__file__)"]
     imported = subprocess.check_output(line, env=procfs.environment(lakebase.process(OPERATOR).pid), text=True)
     assert Path(imported).is_relative_to(version.operator_source)
+
+
+def roll(lakebase: LocalLakebase, version: Version) -> None:
+    """Replaces the operator, and then one member after the other in the order of a rollout on Kubernetes."""
+    status = lakebase.wait_ready()
+    lakebase.kill_supervisor()
+    lakebase.kill(OPERATOR)
+    choose(lakebase, version)
+    lakebase.up()
+
+    def replace(member: str) -> None:
+        old = lakebase.process(member)
+        lakebase.command("kill", member)
+        wait_for(f"a new {member}", lambda: lakebase.state(member).pid not in (None, old.pid))
+        lakebase.wait_status("all members", lambda now: now.phase == "Ready" and now.members == status.members)
+
+    replicas = [it.name for it in status.computes if it.name != status.primary]
+    for member in (*(it.name for it in status.safekeepers), page_server(NAME, 0), *replicas):
+        replace(member)
+    lakebase.command("switchover")
+    replace(status.primary)
+    start(lakebase, version)
 
 
 def prepare_going_back(lakebase: LocalLakebase) -> None:
