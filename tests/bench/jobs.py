@@ -140,12 +140,15 @@ def _beside_load(system: System, size: Size) -> Done:
         connection.execute("create schema bulk; create table small (id bigint)")
         with _pgbench(system.dsn, JOB_SECONDS_MAX, options, "insert into small values (1)") as clients:
             wait_for("small commits", lambda: number(connection, "select count(*) from small"))
-            seconds = _initialise(make_conninfo(system.dsn, options="-c search_path=bulk"), size, "tg")
+            begun = time.monotonic()
+            _initialise(make_conninfo(system.dsn, options="-c search_path=bulk"), size, "tg")
             # Commits that are due but have not begun would be missing from the log.
             wait_for("the end of the backlog", lambda: number(connection, _RESTING_CLIENTS), JOB_SECONDS_MAX)
             # pgbench takes this signal for the end of its time.
             clients.process.send_signal(signal.SIGALRM)
-            return Done(size.scale * _SCALE_MB, seconds, clients.done().p99_ms)
+            p99_ms = clients.done().p99_ms
+            # Replicas and storage have been catching up since the load's end, so that time counts.
+            return Done(size.scale * _SCALE_MB, time.monotonic() - begun, p99_ms)
 
 
 # The jobs that make the tables which the others need.

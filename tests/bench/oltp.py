@@ -70,6 +70,8 @@ OLTP: Mapping[str, Job] = {
 def _prepare(system: System, command: list[str]) -> None:
     # A spread checkpoint of an earlier job may still run, and would keep this job's from beginning.
     system.checkpoint()
+    # Each loader ends with an index. With PostgreSQL's default, their sorts together exceed a member's memory.
+    system.primary.execute("alter role app set maintenance_work_mem = '16MB'")
     with client(command) as process:
         output(process)
     with psycopg.connect(system.dsn, autocommit=True) as connection:

@@ -45,7 +45,7 @@ pub async fn fetch_tail(addresses: &[String], greeting: &Greeting, begin: Lsn, e
 /// What the safekeepers have of the WAL from a position on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WalAvailability {
-    /// The WAL was removed, and no safekeeper that answers has it.
+    /// The WAL was removed, and no safekeeper that answers has it with what follows.
     Gone,
     /// The WAL is committed up to `to`, as far as the safekeepers know that have answered.
     Committed {
@@ -71,14 +71,17 @@ pub async fn wal_availability(addresses: &[String], greeting: &Greeting, begin: 
             Either::Left((Err(_), _)) | Either::Right(_) => None,
         }
     });
-    let answers = join_all(answers).await;
-    let committed = answers.iter().flatten().filter_map(|answer| answer.as_ref().ok()).max();
-    match committed {
-        None if answers.contains(&Some(Err(ErrorCode::WalNotAvailable))) => WalAvailability::Gone,
-        _ => WalAvailability::Committed {
-            to: committed.copied().unwrap_or(Lsn::INVALID),
-            answered: answers.iter().flatten().count(),
-        },
+    availability(&join_all(answers).await, received)
+}
+
+/// Sums up the answers of all safekeepers; `None` for one that gave none.
+fn availability(answers: &[Option<Result<Lsn, ErrorCode>>], received: Lsn) -> WalAvailability {
+    let lacking = answers.iter().filter(|answer| **answer == Some(Err(ErrorCode::WalNotAvailable))).count();
+    match answers.iter().flatten().filter_map(|answer| answer.ok()).max() {
+        None if lacking > 0 => WalAvailability::Gone,
+        // A safekeeper that is cut off from the writer still has the old WAL, but nothing that follows it.
+        Some(to) if to <= received && lacking > answers.len() / 2 => WalAvailability::Gone,
+        to => WalAvailability::Committed { to: to.unwrap_or(Lsn::INVALID), answered: answers.iter().flatten().count() },
     }
 }
 
@@ -150,5 +153,20 @@ pub async fn read_tail(address: &str, greeting: &Greeting, begin: Lsn, end: Lsn)
         if read? == 0 {
             return Err(LinkError::Closed);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lagging_safekeeper_does_not_hide_removed_wal() {
+        let (lacks, has) = (Some(Err(ErrorCode::WalNotAvailable)), |to| Some(Ok(Lsn(to))));
+        let committed = |to| WalAvailability::Committed { to: Lsn(to), answered: 3 };
+        assert_eq!(WalAvailability::Gone, availability(&[lacks, lacks, has(100)], Lsn(100)));
+        assert_eq!(WalAvailability::Gone, availability(&[lacks, None, None], Lsn(100)));
+        assert_eq!(committed(200), availability(&[lacks, lacks, has(200)], Lsn(100)));
+        assert_eq!(committed(100), availability(&[lacks, has(100), has(100)], Lsn(100)));
     }
 }

@@ -50,7 +50,7 @@ pub const INDEX_SHARE_OF_COMPACTION: u64 = 4;
 const KEYS_AT_A_TIME: usize = 1024;
 
 /// Layers of a row that are uploaded at once. A merge of level 0 makes a small layer for each tile, and each waits for a round trip.
-/// One of the store's four transfers stays free for ingest and reads.
+/// They leave one of the store's four transfers to ingest and fetches.
 const UPLOADS_MAX: u64 = 3;
 /// Most bytes of layers that are uploaded at once, unless it is a single one. Stores that take no parts get a file from memory.
 const UPLOADS_BYTES_MAX: u64 = 32 << 20;

@@ -296,7 +296,8 @@ impl LayerFiles {
         match File::open(&path, OpenOptions::default()).await {
             Ok(file) => {
                 let mut entries = self.entries.borrow_mut();
-                if let Some(entry) = entries.get_mut(&layer) {
+                // A file that was evicted meanwhile would keep its room on the disk while it is open.
+                if let Some(entry) = entries.get_mut(&layer).filter(|entry| entry.is_local) {
                     entry.open = Some(file.clone());
                 }
                 close_some(&mut entries);

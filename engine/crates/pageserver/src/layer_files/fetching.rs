@@ -3,7 +3,7 @@
 //! A file is some ten thousand times larger than the block that a read needs. While the cache has room, one miss is reason enough
 //! to fetch it. In a full cache it has to be read more often than the files that it displaces, and reads have to pay for it.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use layers::LayerId;
 
@@ -12,6 +12,9 @@ use crate::data_dir::free_bytes;
 
 /// Files that are fetched at once in the background. Until a file has arrived, reads get their blocks from object storage.
 const FETCHES_MAX: usize = 2;
+
+/// No large file is fetched for this long after a failure. Otherwise each miss would start the whole transfer again.
+const FAILURE_PAUSE: Duration = Duration::from_secs(2);
 
 /// Fetching a file of up to this size takes no longer than a handful of short reads, because object storage needs tens of
 /// milliseconds for each answer.
@@ -118,6 +121,7 @@ impl LayerFiles {
             // Reads that need the file report the error; this task only logs it.
             if let Err(fault) = files.fetch(layer).await {
                 tracing::debug!(%fault, "layer file was not fetched");
+                files.fetches_put_off.update(|until| until.max(Some(driver::now().after(FAILURE_PAUSE))));
                 if !has_room {
                     // Otherwise an outage would use up the advance, and delay all fetches after it.
                     files.pay_for_fetches(bytes);

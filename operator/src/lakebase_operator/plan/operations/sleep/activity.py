@@ -54,9 +54,8 @@ def uses(
     if any(report.replication_slots for report in reports):
         yield Awake("Replication", "there is a replication slot that a sleep would lose")
     if keeps_unlogged and any(report.unlogged_tables for report in reports):
-        yield Awake(
-            "UnloggedTables", "a sleep would empty unlogged tables: compute.sleepEmptiesUnloggedTables allows that"
-        )
+        way_out = "truncate them, or set compute.sleepEmptiesUnloggedTables to true"
+        yield Awake("UnloggedTables", f"a sleep would empty unlogged tables: {way_out}")
     if followers := {each.role for each in sessions if each.kind == "replication"}:
         yield Awake("Replication", f"a replication connection of {_listed(followers)} is open")
     recent = {each.role for report in reports for each in report.recent if each.idle_ms < period_ms}
