@@ -24,6 +24,9 @@ use crate::sparse::reserve;
 
 /// The most WAL in one request, and so in memory.
 const PIECE_BYTES_MAX: u64 = 16 << 20;
+/// A slot that needs more than one piece waits this long after the start. Until then PostgreSQL ends its recovery and clients
+/// reconnect, and a long fetch would take the processors and the safekeeper's disk from their first commits.
+const HEAD_START: Duration = Duration::from_millis(500);
 /// Pauses after a failure: the first one, which doubles, and the longest. The attempts end only with the writer.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -83,6 +86,9 @@ impl Fetcher {
     async fn run(mut self, area: SharedArea) {
         let (began, mut until) = (Instant::now(), self.wal.end);
         for restart in std::mem::take(&mut self.wal.restarts) {
+            if until.bytes_since(restart) > PIECE_BYTES_MAX {
+                driver::sleep(HEAD_START.saturating_sub(began.elapsed())).await;
+            }
             while let Err(error) = self.fetch(restart, until).await {
                 if !self.pause_after(&error).await {
                     return;
