@@ -1,5 +1,6 @@
 """L-failover, L-decode: what logical slots cost a failover, and how fast a new primary decodes."""
 
+import os
 import shutil
 import time
 
@@ -9,6 +10,7 @@ from lakebase_testing.consumers import LOGICAL, as_superuser
 from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalLakebase, time_of_first_write
 from lakebase_testing.postgres import Connection, StockServer, base_backup, number
+from lakebase_testing.waiting import hold
 
 _ROUNDS = 5
 _SLOTS = 10
@@ -46,7 +48,14 @@ def measure() -> list[Row]:
 
 def _failover_seconds(lakebase: LocalLakebase) -> float:
     status = lakebase.wait_status("the replica", lambda s: s.phase == "Ready" and s.members.replicas == "1/1")
-    wait_idle_page_server(lakebase, idle_seconds=2)
+    # A promotion copies the last segment up to its end, so each begins with the same amount.
+    with as_superuser(lakebase) as connection:
+        connection.execute("select pg_switch_wal()")
+        connection.execute("select pg_logical_emit_message(true, 'bench', '')")
+    # Otherwise the kernel may write the last round's gigabyte back during this one.
+    os.sync()
+    # A compute that ends within 5 s of its start waits for its next one, and would leave the cores to the failover.
+    hold(5.5)
     dsn = lakebase.dsn()
     lakebase.kill(status.primary)
     seconds = time_of_first_write(dsn, "insert into written values (1)")

@@ -94,11 +94,9 @@ class System(ABC):
     def catch_up(self) -> float:
         """Waits for replicas, archive and page server; returns the seconds until they had done their work."""
         begun, end = time.monotonic(), self.flush()
-        replayed = "select pg_last_wal_replay_lsn() - '0/0'"
 
         def has_followed() -> bool:
-            is_replayed = all(number(replica, replayed) >= end for replica in self.replicas)
-            return is_replayed and self._unarchived_segments(end) <= _UNARCHIVED_SEGMENTS_MAX
+            return self._is_replayed(end) and self._unarchived_segments(end) <= _UNARCHIVED_SEGMENTS_MAX
 
         wait_for("replicas and archive", has_followed, JOB_SECONDS_MAX)
         seconds = self._wait_pages(end) - begun
@@ -129,6 +127,9 @@ class System(ABC):
         """Returns the counters of each member."""
         found = {name: self._used(name, pid, *procfs.descendants(pid)) for name, pid in self._members().items()}
         return found | ({"the rig itself": self._rig.own_usage()} if self._rig else {})
+
+    def _is_replayed(self, end: int) -> bool:
+        return all(number(replica, "select pg_last_wal_replay_lsn() - '0/0'") >= end for replica in self.replicas)
 
     def _used(self, member: str, *pids: int) -> Usage:
         used = of_processes(pids)
@@ -220,7 +221,8 @@ class Lakebase(System):
             return [name for name in others if lakebase.admin(name).get("/v1/status")["role"] == "replica"]
 
         wait_for("the replicas", lambda: len(replicas()) == shape.replicas)
-        self.primary, self.replicas = connect(status.primary), [connect(name) for name in replicas()]
+        self._is_released, self._connect, self._replica_names = bool(released), connect, replicas()
+        self.primary, self.replicas = connect(status.primary), [connect(name) for name in self._replica_names]
         self._first_segment = self.flush() // _SEGMENT_BYTES
 
     def settle(self) -> None:
@@ -231,6 +233,18 @@ class Lakebase(System):
     def begin_checkpoint(self) -> None:
         """Makes a whole checkpoint: those of a compute have no pauses."""
         self.primary.execute("checkpoint")
+
+    def _is_replayed(self, end: int) -> bool:
+        """A replica that falls behind the safekeepers' oldest WAL is made anew, and skips work. Only a release may do that."""
+        try:
+            return super()._is_replayed(end)
+        except psycopg.OperationalError:
+            if not self._is_released:
+                raise
+        with suppress(psycopg.OperationalError):
+            self.replicas = [self._connect(name) for name in self._replica_names]
+            print("    a replica was made anew, and has skipped WAL", flush=True)
+        return False
 
     def _members(self) -> Mapping[str, int]:
         assert self._lakebase.status().primary == self._primary_name, "the primary has changed"
@@ -291,7 +305,8 @@ class Peer(System):
                 _move(server.data / "pg_wal", rig.add_disk(name))
                 _move(server.data, rig.add_disk(name))
                 server.process.user, server.process.wrapper = None, [*rig.wrapper(name), *as_ordinary_user()]
-            _add_segments(server.data / "pg_wal", data_mb * _WAL_BYTES_PER_MB + _WAL_BYTES_OF_TRANSACTIONS)
+            with self.untimed():
+                _add_segments(server.data / "pg_wal", data_mb * _WAL_BYTES_PER_MB + _WAL_BYTES_OF_TRANSACTIONS)
             self._servers[name] = server
             server.process.start()
             stack.callback(_end, server)
