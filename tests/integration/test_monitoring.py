@@ -141,6 +141,7 @@ def test_a_slot_raises_an_alert_before_its_limit_and_another_behind_it(
             assert "the replication slot behind" in alert.annotations["summary"]
         superuser.execute("alter system reset max_slot_wal_keep_size")
         superuser.execute("select pg_reload_conf(), pg_drop_replication_slot('behind')")
+    wait_for("the end of its alerts", lambda: not any("Slot" in name for name in prometheus.firing()))
 
 
 def test_trouble_in_postgresql_raises_its_alerts_until_it_is_repaired(

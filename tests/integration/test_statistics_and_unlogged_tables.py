@@ -43,9 +43,10 @@ def test_statistics_survive_a_sleep_and_do_not_return_after_a_crash(lakebase: Lo
     with lakebase.connect():
         status = lakebase.wait_ready()
         log = lakebase.directory.log(status.primary)
-        wait_for("their removal", lambda: f'{STATEMENTS}" bytes=0' in log.read_text().rpartition("cold start")[2])
+        dropped = f'outdated statistics file="pg_stat/{STATEMENTS}"'
+        wait_for("their removal", lambda: dropped in log.read_text().rpartition("cold start")[2])
         lakebase.kill(status.primary)
-    wait_for("its restart", lambda: log.read_text().rpartition(f'{STATEMENTS}" bytes=0')[2].count('state="running"'))
+    wait_for("its restart", lambda: log.read_text().rpartition(dropped)[2].count('state="running"'))
     assert ask(lakebase, counter.format("n_tup_del")) == 0
 
 

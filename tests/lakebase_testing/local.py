@@ -442,8 +442,11 @@ class LocalLakebase:
         return [process for process in below if "postgres" in "".join(procfs.command(process.pid)[:1])]
 
     def postmaster(self, member: str) -> procfs.Process:
-        """The first process of PostgreSQL, which has a real command line; the others show a title instead."""
-        found = self.postgres(member)
+        """The first process of PostgreSQL, which has a real command line; the others show a title instead.
+
+        The check of a new release starts a younger server beside it.
+        """
+        found = sorted(self.postgres(member), key=lambda process: process.start_ticks)
         return next(process for process in found if "".join(procfs.command(process.pid)[:1]).endswith("/postgres"))
 
 

@@ -28,6 +28,13 @@ pub struct ChangedFile {
     stamp: Option<Stamp>,
 }
 
+impl ChangedFile {
+    /// Whether the page service is to remove the file.
+    pub fn is_removal(&self) -> bool {
+        self.stamp.is_none()
+    }
+}
+
 /// The version of a file that the page service has.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Kept {

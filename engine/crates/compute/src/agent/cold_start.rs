@@ -301,7 +301,7 @@ impl Agent {
                     if trouble.is_some() {
                         uploader.next_check = Instant::now() + ADVISORY_PAUSE;
                     }
-                    self.metrics.files_kept.inc_by(taken.len() as u64);
+                    self.metrics.files_kept.inc_by(taken.iter().filter(|file| !file.is_removal()).count() as u64);
                     uploader.note(&taken, trouble);
                 }
                 Err(TryRecvError::Empty) => return,
@@ -375,7 +375,7 @@ impl Agent {
             let (reply, answer) = sync_channel(1);
             self.send_to_pages(PagesCommand::UploadFiles { files, reply })?;
             let (taken, trouble) = self.wait_for_upload(&answer, None).map_err(|_| ThreadEnded)?;
-            self.metrics.files_kept.inc_by(taken.len() as u64);
+            self.metrics.files_kept.inc_by(taken.iter().filter(|file| !file.is_removal()).count() as u64);
             uploader.note(&taken, trouble);
         }
         self.finish_maps(&mut uploader.maps);
@@ -424,7 +424,13 @@ impl AdvisoryUploader {
     /// Records the files that the page service has accepted. Logs an error unless it repeats the last one.
     fn note(&mut self, taken: &[ChangedFile], trouble: Option<String>) {
         for file in taken {
-            tracing::info!(file = file.name, bytes = file.contents.len(), "the page service keeps a file that changed");
+            // Users take the second line as proof that their change of a setting is safe.
+            if file.is_removal() {
+                tracing::info!(file = file.name, "the page service drops outdated statistics");
+            } else {
+                let bytes = file.contents.len();
+                tracing::info!(file = file.name, bytes, "the page service keeps a file that changed");
+            }
             self.files.mark_uploaded(file);
         }
         if trouble.is_some() && trouble != self.logged_error {

@@ -46,6 +46,10 @@ void *ShmemInitStruct(const char *name, size_t size, bool *found)
     *found = true;
     return vacuums;
 }
+/* For logical slots. They are only looked up: this program has no slot. */
+void *MyReplicationSlot, *MyWalSnd, *my_wait_event_info, *MainLWLockArray;
+char XLogBeginInsert, XLogRegisterData, XLogSetRecordFlags, XLogInsert, XLogFlush, LWLockAcquire, LWLockRelease;
+char StartupReplicationSlots, XLOGShmemSize, XLogSetReplicationSlotMinimumLSN, XLogGetLastRemovedSegno;
 
 typedef ssize_t (*pread_function)(int, void *, size_t, off_t);
 
