@@ -907,15 +907,15 @@ spec:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: nobody reads the replication slot {{ $labels.slot_name }}'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaseslotinactive
     - alert: LakebaseSlotNearLimit
-      expr: 'pg_replication_slots_safe_wal_size_bytes < pg_replication_slots_pg_wal_lsn_diff
-
-        and on (namespace, pod) lakebase_compute_term'
+      expr: |-
+        pg_replication_slots_safe_wal_size_bytes < pg_replication_slots_pg_wal_lsn_diff
+        and on (namespace, pod) lakebase_compute_term
       for: 1m
       labels:
         severity: warning
       annotations:
-        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the replication slot {{ $labels.slot_name }} keeps more than
-          half of the WAL that it may'
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the replication slot {{ $labels.slot_name }} keeps more than half of
+          the WAL that it may'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaseslotnearlimit
     - alert: LakebaseSlotInvalid
       expr: pg_replication_slots_is_invalid == 1 and on (namespace, pod) lakebase_compute_term
@@ -923,8 +923,7 @@ spec:
       labels:
         severity: warning
       annotations:
-        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the replication slot {{ $labels.slot_name }} cannot be read
-          any more'
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the replication slot {{ $labels.slot_name }} cannot be read any more'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaseslotinvalid
     - alert: LakebaseMetricsQueryFails
       expr: pg_exporter_query_failed == 1 and on (namespace, pod) lakebase_compute_term
