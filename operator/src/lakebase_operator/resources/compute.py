@@ -132,7 +132,8 @@ def compute(
 def reloadable_settings(spec: ClusterSpec, site: Site) -> dict[str, str]:
     """Returns the settings that PostgreSQL reloads without a restart."""
     parameters = {**spec.postgres.parameters, **site.postgres_parameters}
-    # Autovacuum's timer begins anew at each wake, so its default of a minute would never end in a short one.
+    # Autovacuum first runs `autovacuum_naptime` after a wake. With the default of a minute, a lakebase that sleeps sooner would
+    # never be vacuumed, so the time is at most a third of `sleepAfter`.
     seconds = max(1, (spec.compute.sleep_after or _NAPTIME_SECONDS * 3000) // 3000)
     if seconds < _NAPTIME_SECONDS and _NAPTIME not in map(str.lower, parameters):
         parameters[_NAPTIME] = f"{seconds}s"
