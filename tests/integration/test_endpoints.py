@@ -77,7 +77,10 @@ def test_who_connects_while_the_primary_is_killed_gets_the_next_one(lakebase: Lo
         with lakebase.connect() as connection:
             return compute_of(lakebase, connection)
 
+    postgres = procfs.descendants(lakebase.process(before.primary).pid)
     lakebase.command("kill", "primary")
+    # PostgreSQL outlives its agent for a moment. A login that it has begun to answer ends with it, like any session.
+    wait_for("the end of the old primary's PostgreSQL", lambda: not any(map(procfs.is_alive, postgres)))
     with ThreadPoolExecutor(CLIENTS) as clients:
         found = set(clients.map(connect, range(CLIENTS)))
     lakebase.wait_failover(before.term)

@@ -126,18 +126,18 @@ def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakeba
 def test_a_slot_raises_an_alert_before_its_limit_and_another_behind_it(
     lakebase: LocalLakebase, prometheus: Prometheus
 ) -> None:
-    """The limit is three segments, and each switch of the segment counts as one."""
+    """The limit is three segments, and each switch of the segment counts as one. The fixture's slot passes it, too."""
     with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as superuser:
         limit = 3 * number(superuser, "select setting::int >> 20 from pg_settings where name = 'wal_segment_size'")
         superuser.execute("checkpoint")
         superuser.execute(f"alter system set max_slot_wal_keep_size = {limit}".encode())
         superuser.execute("select pg_reload_conf(), pg_create_physical_replication_slot('behind', true)")
         for name in ("LakebaseSlotNearLimit", "LakebaseSlotInvalid"):
-            assert name not in prometheus.firing()
+            assert name not in prometheus.firing(slot_name="behind")
             for _ in range(3):
                 superuser.execute("select pg_current_xact_id(), pg_switch_wal()")
             superuser.execute("checkpoint")
-            alert: Alert = wait_for(name, lambda name=name: prometheus.firing().get(name))
+            alert: Alert = wait_for(name, lambda name=name: prometheus.firing(slot_name="behind").get(name))
             assert "the replication slot behind" in alert.annotations["summary"]
         superuser.execute("alter system reset max_slot_wal_keep_size")
         superuser.execute("select pg_reload_conf(), pg_drop_replication_slot('behind')")

@@ -79,15 +79,15 @@ class Prometheus:
         pairs = [(cast("dict[str, str]", one["metric"]), cast("list[str]", one["value"])) for one in found]
         return [Series(labels, float(value[1])) for labels, value in pairs]
 
-    def firing(self) -> dict[str, Alert]:
-        """Returns the firing alerts by name."""
+    def firing(self, **labels: str) -> dict[str, Alert]:
+        """Returns the firing alerts that have these labels, by name. Of several with one name, it returns any."""
         alerts = cast("list[dict[str, str | dict[str, str]]]", self._said("alerts")["alerts"])
         found = [
             Alert(cast("dict[str, str]", alert["labels"]), cast("dict[str, str]", alert["annotations"]))
             for alert in alerts
             if alert["state"] == "firing"
         ]
-        return {alert.labels["alertname"]: alert for alert in found}
+        return {alert.labels["alertname"]: alert for alert in found if labels.items() <= alert.labels.items()}
 
     def answers(self) -> bool:
         """Whether Prometheus is ready."""
