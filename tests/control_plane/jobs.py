@@ -8,7 +8,7 @@ from control_plane.page_service import numbers
 from control_plane.storage import Storage
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, RemoveJob
-from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 
 _RUN_MS = 400
 

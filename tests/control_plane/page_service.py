@@ -4,7 +4,7 @@ from dataclasses import dataclass, field, replace
 
 from control_plane.acceptor import Refused
 from lakebase_operator.plan.model import HASHES
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, MapStep
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, MapStep
 from lakebase_operator.plan.reports import ShardRange, Standing, StoredShardMap
 
 IMPORTED = StoredShardMap(0, 1, (ShardRange(0, 0, HASHES),))

@@ -33,10 +33,10 @@ from lakebase_operator.plan.model import (
     RenewAuthority,
     SetMembership,
 )
-from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
-from lakebase_operator.plan.operations.failover.steps import Demote, Grant
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, ForgetShard
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SavedRestores, SaveRestores, SetMain
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
+from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply
 from lakebase_operator.resources.site import Role

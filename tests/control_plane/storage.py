@@ -13,7 +13,7 @@ from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch
 from lakebase_operator.plan.model import ClusterDescription
-from lakebase_operator.plan.operations.restore.steps import SetMain
+from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ShardRange, StoredShardMap
 
 

@@ -12,7 +12,7 @@ from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, Signal
 from lakebase_operator.plan.core.quorum import NOBODY, is_majority
 from lakebase_operator.plan.model import Fence, Observed, Plan
-from lakebase_operator.plan.operations.failover.steps import Grant
+from lakebase_operator.plan.operations.failover.step_types import Grant
 from lakebase_operator.plan.reports import ComputeRole
 
 

@@ -16,7 +16,7 @@ import pytest
 
 from control_plane.clusters import demo
 from lakebase_operator.plan.model import JobState
-from lakebase_operator.plan.operations.backup.steps import LookupJob
+from lakebase_operator.plan.operations.backup.step_types import LookupJob
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.engine import find_engine
 from lakebase_operator.platform.local.jobs import Jobs

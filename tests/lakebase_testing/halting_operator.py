@@ -17,7 +17,7 @@ from lakebase_operator.__main__ import main
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import FailoverPhase
 from lakebase_operator.plan.model import Observed, Outcome, Result, Step, WriteStatus
-from lakebase_operator.plan.operations.failover.steps import Grant
+from lakebase_operator.plan.operations.failover.step_types import Grant
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import OPERATOR
 from lakebase_operator.platform.local.local_platform import LocalPlatform

@@ -16,7 +16,7 @@ from control_plane.agent import Agent
 from control_plane.page_service import PageServer, ShardMaps, numbers
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Configuration
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, MapStep
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, MapStep
 from lakebase_operator.plan.reports import ComputeRole, ShardRange, StoredShardMap
 from simulated_nodes.branch_list import BranchList, Json
 

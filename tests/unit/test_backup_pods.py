@@ -19,7 +19,7 @@ from lakebase_operator.cli.kubernetes.redaction import Redaction
 from lakebase_operator.cli.kubernetes.render import objects_of
 from lakebase_operator.cli.kubernetes.report import named_secrets
 from lakebase_operator.plan.model import JobState
-from lakebase_operator.plan.operations.backup.steps import BackupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, ProofJob
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest

@@ -15,7 +15,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.model import Event, Observed, Outcome, Plan, Result, Step, WriteStatus
-from lakebase_operator.plan.operations.failover.steps import Demote
+from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform import StatusUnreadable

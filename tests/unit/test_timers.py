@@ -7,7 +7,7 @@ from aiohttp import web
 
 from control_plane.clusters import demo
 from lakebase_operator.plan.model import JobState
-from lakebase_operator.plan.operations.backup.steps import ProofJob
+from lakebase_operator.plan.operations.backup.step_types import ProofJob
 from lakebase_operator.platform.kubernetes import nodes, watch_cache
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.local import jobs

@@ -24,8 +24,8 @@ from lakebase_operator.api.status import Configuration, Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch
 from lakebase_operator.plan.client_model import ActivityReport, RecentUse, Sessions
 from lakebase_operator.plan.model import CreateLog, DemoteReply, FenceReply, ShardAddress
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap
-from lakebase_operator.plan.operations.restore.steps import SetMain
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
+from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import (
     CallProblem,
     ComputeReport,

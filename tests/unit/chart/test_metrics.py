@@ -13,7 +13,7 @@ from lakebase_operator.api.branch_status import RestoreKind, RestoreRecord
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverEnd, FailoverRecord, Identity
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.model import Outcome, Result
-from lakebase_operator.plan.operations.failover.steps import Demote
+from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeRole
 from lakebase_testing.documented_metrics import Metric, documented

@@ -8,7 +8,7 @@ from control_plane.scenes import acts, cluster, look, ready, status_of
 from control_plane.site import SimulatedSite
 from control_plane.world import World
 from lakebase_operator.plan.model import EnsureMember, Fence, SetMembership
-from lakebase_operator.plan.operations.failover.steps import Grant
+from lakebase_operator.plan.operations.failover.step_types import Grant
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.resources.site import Place, Role
 

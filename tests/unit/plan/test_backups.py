@@ -40,7 +40,7 @@ from lakebase_operator.plan.operations.backup.runs import (
     START_MS_MAX,
     VANISHED_WARNING_MS,
 )
-from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted

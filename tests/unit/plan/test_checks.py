@@ -16,8 +16,8 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.failover.steps import Grant
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, ForgetShard, MapStep
+from lakebase_operator.plan.operations.failover.step_types import Grant
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard, MapStep
 from lakebase_operator.resources.safekeeper import safekeeper
 
 OBSERVED = look(ready())

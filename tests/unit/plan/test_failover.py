@@ -35,7 +35,7 @@ from lakebase_operator.plan.model import (
     RequestKind,
     Result,
 )
-from lakebase_operator.plan.operations.failover.steps import Demote, Grant
+from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeRole, LastReport
 

@@ -23,7 +23,7 @@ from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.plan.branch import rollout
 from lakebase_operator.plan.model import Observed, Plan
 from lakebase_operator.plan.operations.failover import detection
-from lakebase_operator.plan.operations.reshard.steps import MapStep
+from lakebase_operator.plan.operations.reshard.step_types import MapStep
 from lakebase_operator.plan.planner import plan
 from lakebase_testing.environment import IS_SOAK
 

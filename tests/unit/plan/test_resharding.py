@@ -13,7 +13,7 @@ from lakebase_operator.api.status import ClusterStatus, ReshardPhase
 from lakebase_operator.plan.branch.lost_page_servers import TAKEOVER_STEP
 from lakebase_operator.plan.model import HASHES, Applied, Observed, Outcome, Plan, PushShardMap, Result
 from lakebase_operator.plan.operations.reshard import phases as resharding
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, MapStep
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, MapStep
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import LastReport
 

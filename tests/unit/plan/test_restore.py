@@ -21,7 +21,7 @@ from lakebase_operator.plan.core.quorum import observe_log
 from lakebase_operator.plan.model import Observed, Plan, Request, RequestKind
 from lakebase_operator.plan.operations.restore import phases as restoring
 from lakebase_operator.plan.operations.restore import saved_restores as restore_records
-from lakebase_operator.plan.operations.restore.steps import ReadRestores
+from lakebase_operator.plan.operations.restore.step_types import ReadRestores
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.resources.site import Role

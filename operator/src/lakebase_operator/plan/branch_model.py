@@ -15,7 +15,7 @@ from lakebase_operator.api.branch_status import BranchEntry, BranchState
 from lakebase_operator.api.point_in_time import Moment
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Identity
-from lakebase_operator.plan.operations.restore.steps import SetMain
+from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ShardRange
 
 # ---- facts ----

@@ -31,10 +31,10 @@ from lakebase_operator.plan.branch_model import (
     Host,
 )
 from lakebase_operator.plan.client_model import ActivityReport, DoorReport, DoorStep
-from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
-from lakebase_operator.plan.operations.failover.steps import Demote, Grant
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, ForgetShard
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SavedRestores, SaveRestores
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
+from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,

@@ -24,8 +24,8 @@ from lakebase_operator.plan.branch.slots import SLOTS, note_slots
 from lakebase_operator.plan.branch.start_stop import begin_branch, end_branch, note_origin
 from lakebase_operator.plan.checks import check, check_branch
 from lakebase_operator.plan.cluster.addresses import keep_addresses
+from lakebase_operator.plan.cluster.authority_rotation import renew_authority
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED, keep_branches
-from lakebase_operator.plan.cluster.certificates import renew_authority
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import judge_disks
 from lakebase_operator.plan.cluster.membership import MEMBERSHIP, reconcile_membership
 from lakebase_operator.plan.cluster.spreading import SPREADING, follow_demand

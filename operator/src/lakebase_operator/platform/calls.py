@@ -17,10 +17,10 @@ from lakebase_operator.plan.branch_model import (
 )
 from lakebase_operator.plan.client_model import DoorStep, PausePooler, ResumePooler, SetRoute
 from lakebase_operator.plan.model import Answer, CreateLog, Fence, Outcome, PushShardMap, Result, SetMembership
-from lakebase_operator.plan.operations.backup.steps import FlushLayers
-from lakebase_operator.plan.operations.failover.steps import Demote, Grant
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, ForgetShard
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SaveRestores, SetMain
+from lakebase_operator.plan.operations.backup.step_types import FlushLayers
+from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
+from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SaveRestores, SetMain
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed

@@ -29,10 +29,10 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
-from lakebase_operator.plan.operations.failover.steps import Demote
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap
-from lakebase_operator.plan.operations.restore.steps import SaveRestores
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.failover.step_types import Demote
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
+from lakebase_operator.plan.operations.restore.step_types import SaveRestores
 from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform import Platform, StatusUnreadable

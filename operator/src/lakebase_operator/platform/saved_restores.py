@@ -10,7 +10,7 @@ from psycopg import sql
 from pydantic import TypeAdapter, ValidationError
 
 from lakebase_operator.api.branch_status import RestoreRecord
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SavedRestores, SaveRestores
+from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
 
 _RECORDS = TypeAdapter(tuple[RestoreRecord, ...])

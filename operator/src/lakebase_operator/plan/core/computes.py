@@ -7,7 +7,7 @@ from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.states import state_of
 from lakebase_operator.plan.model import DemoteReply
-from lakebase_operator.plan.operations.failover.steps import Demote
+from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.reports import ComputeReport, ComputeRole, LastReport
 
 REPLICA_SILENT_MS_MAX = 120_000

@@ -5,7 +5,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import Endpoints
 from lakebase_operator.platform import CallRefused
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
-from lakebase_operator.platform.kubernetes.endpoint_slices import destinations, families_of
+from lakebase_operator.platform.kubernetes.observe_endpoints import destinations, families_of
 from lakebase_operator.platform.kubernetes.ownership import is_ours, name_taken
 from lakebase_operator.platform.kubernetes.pod_status import target_of
 from lakebase_operator.platform.kubernetes.watch_cache import metadata

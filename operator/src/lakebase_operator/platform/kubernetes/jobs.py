@@ -6,7 +6,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
-from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
 from lakebase_operator.platform.kubernetes.ownership import own
 from lakebase_operator.platform.kubernetes.pod_status import container_of, process_of

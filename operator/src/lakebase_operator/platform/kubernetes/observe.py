@@ -18,9 +18,9 @@ from lakebase_operator.platform import CallFailed, StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.copied_namespace import is_stray
 from lakebase_operator.platform.kubernetes.custom_resources import read_request, read_status
-from lakebase_operator.platform.kubernetes.endpoint_slices import read_endpoints
 from lakebase_operator.platform.kubernetes.node_clocks import NodeClocks
 from lakebase_operator.platform.kubernetes.nodes import Nodes
+from lakebase_operator.platform.kubernetes.observe_endpoints import read_endpoints
 from lakebase_operator.platform.kubernetes.ownership import is_left_over, is_ours, misplaced, own, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pod_status import (

@@ -29,7 +29,7 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.roles_model import DeclareRoles
 from lakebase_operator.platform.bootstrap_database import Declaration, declare
 from lakebase_operator.platform.calls import call, outcome_of

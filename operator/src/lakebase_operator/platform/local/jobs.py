@@ -11,7 +11,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, StoreAnswer
-from lakebase_operator.plan.operations.backup.steps import BackupJob, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.files import make_way, write_durably

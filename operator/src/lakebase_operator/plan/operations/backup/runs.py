@@ -23,7 +23,7 @@ from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.storage_costs import PROGRESS_MS
 from lakebase_operator.plan.model import BACKUP_REQUESTS, JobState, ObservedJob, RemoveJob, RequestKind, Result
 from lakebase_operator.plan.operations.backup.due_times import next_part, time_limit_ms, with_times
-from lakebase_operator.plan.operations.backup.steps import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
 from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
 
 FLUSH_MS_MAX = 30_000

@@ -29,7 +29,7 @@ from lakebase_operator.plan.core.requests import displace_request, pending_reque
 from lakebase_operator.plan.model import Endpoints, Fence, FenceReply, PointEndpoints, RequestKind
 from lakebase_operator.plan.operations.failover.detection import agree, signals_of
 from lakebase_operator.plan.operations.failover.retarget import retarget
-from lakebase_operator.plan.operations.failover.steps import Demote, Grant
+from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 
 RECORDS_MAX = 5
 """How many records of finished changes the status keeps."""

@@ -12,7 +12,7 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import Result
 from lakebase_operator.plan.operations.failover.decision import add_extra_compute
 from lakebase_operator.plan.operations.failover.detection import STARTING_MS_MAX, agree, finds_no_quorum, signals_of
-from lakebase_operator.plan.operations.failover.steps import Grant
+from lakebase_operator.plan.operations.failover.step_types import Grant
 
 _TERM_SPENT = {"fenced", "other_writer", "stale_term"}
 """Refusals of a grant which mean that the agent can never be elected in this term."""

@@ -35,7 +35,7 @@ from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import Log, registered_generations
 from lakebase_operator.plan.model import RemoveMember
 from lakebase_operator.plan.operations.reshard.autoscaling import Proposal, propose
-from lakebase_operator.plan.operations.reshard.steps import ChangeShardMap, ForgetShard, MapStep
+from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard, MapStep
 from lakebase_operator.plan.reports import CallProblem, PageServerReport, ShardRange, Standing
 from lakebase_operator.resources.site import Role
 

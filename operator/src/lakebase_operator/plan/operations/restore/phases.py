@@ -22,7 +22,7 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.operations.restore.reopening import await_clients
 from lakebase_operator.plan.operations.restore.requests import new_successor, take_up_request
 from lakebase_operator.plan.operations.restore.saved_restores import are_saved, as_record, keep_records
-from lakebase_operator.plan.operations.restore.steps import SetMain
+from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ComputeReport, ShardRange
 
 PREPARATION_MS_MAX = 600_000

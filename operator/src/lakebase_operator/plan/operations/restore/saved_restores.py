@@ -12,7 +12,7 @@ from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import Result
-from lakebase_operator.plan.operations.restore.steps import ReadRestores, SavedRestores, SaveRestores
+from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
 
 _SWITCH_MS = 10_000
 """The switch follows the phase `start` within this time, the poolers' pause included."""

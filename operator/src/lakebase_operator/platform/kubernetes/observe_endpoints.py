@@ -1,4 +1,4 @@
-"""Translates between the planner's `Endpoints` and the EndpointSlices of a lakebase."""
+"""Reads the planner's `Endpoints` from the EndpointSlices of a lakebase, and says where each slice should lead."""
 
 from typing import cast
 
