@@ -86,6 +86,24 @@ def test_check_names_what_differs(postgres: Installation, version: str, planted:
     assert result.returncode == (0 if "passed" in expected else 1)
 
 
+def test_a_release_does_not_pass_by_the_work_of_its_replacement(postgres: Installation) -> None:
+    """A package manager replaces a bad release after `initdb` has begun. A mark for it would let it run later without a check."""
+    postgres.install("17.99")
+    good = (postgres.bin / "postgres").replace(postgres.bin / "postgres.good")
+    postgres.install("17.98", "meaning")
+    initdb = postgres.bin / "initdb"
+    real = initdb.resolve()
+    initdb.unlink()
+    initdb.write_text(f'#!/bin/sh\ncat {good} > {postgres.bin}/postgres\nexec {shlex.quote(str(real))} "$@"\n')
+    initdb.chmod(0o755)
+    (postgres.bin / "postgres").chmod(0o777)
+
+    result = postgres.check()
+
+    assert "17.98 has failed the check: the program `postgres` was replaced during the check" in result.stderr
+    assert result.returncode == 1
+
+
 def test_rollout_waits_for_a_release_that_passes(postgres: Installation) -> None:
     """The planted record has a known shape: only the comparison of pages finds it, and in the log it would falsify a row."""
     postgres.install("17.12")

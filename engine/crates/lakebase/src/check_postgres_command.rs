@@ -44,7 +44,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     let passed = postgres_check::check(&installation, &scratch)
         .map_err(|error| format!("{release} has failed the check: {error}"))?;
     if let Some(marks) = marks {
-        postgres_check::remember(&installation, minor, &marks)?;
+        postgres_check::remember(&passed, &marks)?;
     }
     let seconds = began.elapsed().as_secs_f64();
     println!("{release} has passed: {} records and {} pages compared in {seconds:.1} s", passed.records, passed.pages);

@@ -18,14 +18,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use compute_postgres::{FileRights, User, program};
+use compute_postgres::{FileRights, User, program, stamp};
 use pgtypes::PgMajor;
 
-use crate::scratch::Scratch;
 pub use crate::{
     marks::{MARKS_VARIABLE, remember},
     watch::{Verdict, Watch},
 };
+use crate::{replay::Compared, scratch::Scratch};
 
 /// The minor releases on which the engine's test suites have passed. The compute agent checks all others before it starts them.
 const TESTED_MINORS: &[u32] = &[11, 12];
@@ -43,12 +43,14 @@ pub struct Installation {
     pub user: Option<User>,
 }
 
-/// What a check has covered.
-#[derive(Clone, Copy, Debug)]
+/// A check that a program has passed, and what it has covered.
+#[derive(Clone, Debug)]
 pub struct Passed {
     pub records: u64,
     /// How often a page was compared.
     pub pages: u64,
+    /// The name of that program's mark.
+    mark: String,
 }
 
 /// Why a PostgreSQL must not run. The text is for the person who installed it.
@@ -64,6 +66,8 @@ pub enum CheckError {
     /// PostgreSQL does something that the engine does not understand.
     #[error("{0}")]
     Differs(String),
+    #[error("the program `postgres` was replaced during the check")]
+    Replaced,
     /// The check did not get to its end.
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
@@ -101,6 +105,18 @@ fn supported(major: PgMajor, minor: u32) -> Result<u32, CheckError> {
 /// # Errors
 /// See [`CheckError`].
 pub fn check(installation: &Installation, directory: &Path) -> Result<Passed, CheckError> {
+    // The check runs the program several times. If a package manager replaces it meanwhile, neither one was checked.
+    let installed = || stamp(&installation.program()).map_err(io_error("postgres.bin_dir"));
+    let before = installed()?;
+    let mark = marks::name(installation, installation.minor()?)?;
+    let compared = run_and_compare(installation, directory);
+    if installed()? != before {
+        return Err(CheckError::Replaced);
+    }
+    compared.map(|Compared { records, pages }| Passed { records, pages, mark })
+}
+
+fn run_and_compare(installation: &Installation, directory: &Path) -> Result<Compared, CheckError> {
     let scratch = Scratch::create(installation, directory)?;
     // PostgreSQL's user owns the files, and could have made them links.
     let as_user =

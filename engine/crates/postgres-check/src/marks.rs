@@ -4,27 +4,23 @@
 
 use std::{fs, path::Path};
 
-use crate::{CheckError, Installation, MAJOR, io_error};
+use crate::{CheckError, Installation, MAJOR, Passed, io_error};
 
 /// The environment variable that names the directory of marks for a compute agent.
 pub const MARKS_VARIABLE: &str = "LAKEBASE_CHECKED_POSTGRES";
 
-/// Notes in `directory` that this PostgreSQL has passed.
+/// Notes in `directory` that a PostgreSQL has passed.
 ///
 /// # Errors
-/// The program cannot be read, or the directory cannot be written.
-pub fn remember(installation: &Installation, minor: u32, directory: &Path) -> Result<(), CheckError> {
-    write(directory, &name(installation, minor)?)
+/// The directory cannot be written.
+pub fn remember(passed: &Passed, directory: &Path) -> Result<(), CheckError> {
+    fs::create_dir_all(directory)
+        .and_then(|()| fs::write(directory.join(&passed.mark), ""))
+        .map_err(io_error(directory.display()))
 }
 
 pub(crate) fn name(installation: &Installation, minor: u32) -> Result<String, CheckError> {
     let path = installation.program();
     let checksum = wal::crc32c(0, &fs::read(&path).map_err(io_error(path.display()))?);
     Ok(format!("postgresql-{MAJOR}.{minor}-{checksum:08x}-lakebase-{}", env!("CARGO_PKG_VERSION")))
-}
-
-pub(crate) fn write(directory: &Path, name: &str) -> Result<(), CheckError> {
-    fs::create_dir_all(directory)
-        .and_then(|()| fs::write(directory.join(name), ""))
-        .map_err(io_error(directory.display()))
 }

@@ -10,10 +10,16 @@ use pgformat::ControlFile;
 use redo::{BlockTag, Context, Event, Page, Reason, apply, blocks_of, events_of, mask::mask};
 use wal::{BlockRef, Decoder, Fork, RECORD_BYTES_MAX, Record, Scanner, restore_image, rmgr, rmgr_name};
 
-use crate::{CheckError, Passed, io_error};
+use crate::{CheckError, io_error};
 
 /// The resource managers of which the workload changes pages. A PostgreSQL that gave nothing to compare must not pass.
 const COMPARED: std::ops::RangeInclusive<u8> = rmgr::HEAP2..=rmgr::BRIN;
+
+/// See [`crate::Passed`].
+pub(crate) struct Compared {
+    pub(crate) records: u64,
+    pub(crate) pages: u64,
+}
 
 pub(crate) fn control_file(pgdata: &Path) -> Result<ControlFile, CheckError> {
     let path = pgdata.join("global/pg_control");
@@ -22,7 +28,7 @@ pub(crate) fn control_file(pgdata: &Path) -> Result<ControlFile, CheckError> {
 }
 
 /// Checks the WAL from the checkpoint of `before` to the database's last one.
-pub(crate) fn check(pgdata: &Path, before: &ControlFile) -> Result<Passed, CheckError> {
+pub(crate) fn check(pgdata: &Path, before: &ControlFile) -> Result<Compared, CheckError> {
     let (last, timeline) = (control_file(pgdata)?.checkpoint_lsn, before.checkpoint.timeline);
     let segment_bytes = u64::from(before.segment_bytes);
     let max_full_xid = before.checkpoint.next_full_xid.saturating_sub(1);
@@ -118,10 +124,10 @@ impl Replay {
         Err(format!("the page differs from PostgreSQL's at byte {same}"))
     }
 
-    fn finish(&self, records: u64) -> Result<Passed, CheckError> {
+    fn finish(&self, records: u64) -> Result<Compared, CheckError> {
         match COMPARED.into_iter().find(|rmgr| !self.compared.contains_key(rmgr)).and_then(rmgr_name) {
             Some(name) => Err(CheckError::Differs(format!("it wrote no record of {name} with a page to compare"))),
-            None => Ok(Passed { records, pages: self.compared.values().sum() }),
+            None => Ok(Compared { records, pages: self.compared.values().sum() }),
         }
     }
 }

@@ -156,9 +156,9 @@ impl Checker {
             return Ok(());
         }
         tracing::info!("{}: checking it", untested(minor));
-        check(&self.installation, &self.scratch)?;
+        let passed = check(&self.installation, &self.scratch)?;
         // An image is read-only, and the compute of a branch may only read the marks.
-        if let Some(Err(error)) = directory.map(|directory| marks::write(&directory, &name)) {
+        if let Some(Err(error)) = directory.map(|directory| marks::remember(&passed, &directory)) {
             tracing::info!(%error, "the next compute will check this PostgreSQL again");
         }
         Ok(())
