@@ -36,6 +36,9 @@ pub enum LogCommand {
         op: OpId,
         /// WAL position at which the segment starts, a multiple of the segment size.
         start: Lsn,
+        /// Every byte must be zero, because the log has no durable record yet. Recovery cannot check the first record's link to
+        /// the one before it. After a torn write, an old record in the second half of a page could pass for it.
+        zeroed: bool,
     },
     /// Write whole blocks.
     Write {
@@ -98,7 +101,7 @@ impl fmt::Debug for LogCommand {
             }
             LogCommand::AskPeers => f.write_str("AskPeers"),
             LogCommand::CatchUp(task) => write!(f, "{task:?}"),
-            LogCommand::TakeSegment { op, start } => write!(f, "TakeSegment({}, {start})", op.0),
+            LogCommand::TakeSegment { op, start, .. } => write!(f, "TakeSegment({}, {start})", op.0),
             LogCommand::Write { op, segment, offset, buffer, durable } => {
                 write!(f, "Write({}, {segment} + {offset}, {}, durable {durable})", op.0, buffer.len())
             }

@@ -534,9 +534,9 @@ impl LogRunner {
                     driver::spawn(async move { peers::catch_up(&*this, task, number).await });
                 }
             }
-            LogCommand::TakeSegment { op, start } => self.operate(op, async move |this| {
+            LogCommand::TakeSegment { op, start, zeroed } => self.operate(op, async move |this| {
                 let destination = this.files.segment_path(start);
-                match this.process.spares.take(&destination, start).await {
+                match this.process.spares.take(&destination, start, zeroed).await {
                     Ok(()) => OpResult::Done,
                     Err(TakeError::DiskFull) => OpResult::NoSpace(None),
                     Err(TakeError::Io(error)) => this.failed("take a segment", &error, None),

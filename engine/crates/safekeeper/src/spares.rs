@@ -142,15 +142,15 @@ impl Spares {
         self.full.load(Ordering::Acquire)
     }
 
-    /// Moves a spare file to `destination`, durably. It becomes the segment that begins at `start`.
+    /// Moves a spare file to `destination`, durably. It becomes the segment that begins at `start`. `zeroed`: a used file will not do.
     ///
     /// # Errors
     /// [`TakeError`]; then there is no file at `destination`, or an unused one.
-    pub async fn take(&self, destination: &Path, start: Lsn) -> Result<(), TakeError> {
+    pub async fn take(&self, destination: &Path, start: Lsn, zeroed: bool) -> Result<(), TakeError> {
         let next = {
             let mut state = self.lock();
             state.taken_at = driver::now();
-            let fitting = state.ready.iter().rposition(|spare| spare.was != Some(start));
+            let fitting = state.ready.iter().rposition(|spare| spare.was.is_none_or(|was| was != start && !zeroed));
             match fitting.map(|index| state.ready.swap_remove(index)) {
                 Some(spare) => Ok(spare),
                 None if self.is_full() => return Err(TakeError::DiskFull),
@@ -442,8 +442,8 @@ mod tests {
             driver::spawn(spares.clone().keep(Arc::default()));
             let segment = |number: u64| wal.join(segment_file_name(Lsn(number << 24)));
 
-            spares.take(&segment(1), Lsn(1 << 24)).await.unwrap();
-            spares.take(&segment(2), Lsn(2 << 24)).await.unwrap();
+            spares.take(&segment(1), Lsn(1 << 24), false).await.unwrap();
+            spares.take(&segment(2), Lsn(2 << 24), false).await.unwrap();
             assert!(std::fs::read(segment(1)).unwrap().iter().all(|byte| *byte == 0));
             while spares.lock().ready.is_empty() {
                 driver::sleep(Duration::from_millis(1)).await;
@@ -471,7 +471,7 @@ mod tests {
             let spares = open(&directory, 2, 0);
             give_segments(&spares, &wal, SURPLUS_MAX + 5).await;
             assert_eq!((SURPLUS_MAX + 2, 0), (names(&directory).len(), names(&wal).len()));
-            spares.take(&wal.join("a"), Lsn(1 << 40)).await.unwrap();
+            spares.take(&wal.join("a"), Lsn(1 << 40), false).await.unwrap();
 
             assert!(spares.unwanted(true, driver::now()).is_none());
             let later = driver::now().after(SURPLUS_IDLE);
@@ -498,7 +498,7 @@ mod tests {
     /// The old pages in the file carry the addresses of the segment that it was. At the same start, they could pass for current
     /// WAL.
     #[test]
-    fn used_segment_is_not_reused_at_its_old_start() {
+    fn used_segment_is_not_reused_at_its_old_start_or_where_zeros_are_needed() {
         with_directory("reuse", async |directory, wal| {
             let used = directory.join("spare-0-0000000001000000");
             std::fs::File::create(&used).unwrap().set_len(SEGMENT_FILE_BYTES).unwrap();
@@ -506,14 +506,15 @@ mod tests {
             let same = {
                 let destination = wal.join("a");
                 let spares = spares.clone();
-                driver::spawn(async move { spares.take(&destination, Lsn(1 << 24)).await })
+                driver::spawn(async move { spares.take(&destination, Lsn(1 << 24), false).await })
             };
             driver::sleep(Duration::from_millis(20)).await;
             assert!(used.exists());
             driver::spawn(spares.clone().keep(Arc::default()));
             same.await.unwrap();
+            spares.take(&wal.join("first"), Lsn(3 << 24), true).await.unwrap();
             assert!(used.exists());
-            spares.take(&wal.join("b"), Lsn(2 << 24)).await.unwrap();
+            spares.take(&wal.join("b"), Lsn(2 << 24), false).await.unwrap();
             assert!(!used.exists());
         });
     }
@@ -528,8 +529,8 @@ mod tests {
             while !spares.is_full() {
                 driver::sleep(Duration::from_millis(1)).await;
             }
-            spares.take(&wal.join("a"), Lsn(1 << 24)).await.unwrap();
-            assert!(matches!(spares.take(&wal.join("b"), Lsn(2 << 24)).await, Err(TakeError::DiskFull)));
+            spares.take(&wal.join("a"), Lsn(1 << 24), false).await.unwrap();
+            assert!(matches!(spares.take(&wal.join("b"), Lsn(2 << 24), false).await, Err(TakeError::DiskFull)));
             assert_eq!(Vec::<String>::new(), names(&directory));
         });
     }

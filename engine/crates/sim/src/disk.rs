@@ -52,8 +52,8 @@ impl Disk {
     }
 
     /// Creates a segment file: from a removed segment with another start, or filled with zeros.
-    pub fn take_segment(&mut self, start: Lsn) {
-        let spare = self.spares.iter().position(|(former, _)| *former != start);
+    pub fn take_segment(&mut self, start: Lsn, zeroed: bool) {
+        let spare = self.spares.iter().position(|(former, _)| *former != start && !zeroed);
         let view = match spare {
             Some(at) => self.spares.swap_remove(at).1,
             None => vec![0; self.file_bytes()],

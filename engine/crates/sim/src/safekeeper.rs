@@ -230,7 +230,7 @@ impl World {
                     LogCommand::Write { segment, offset, buffer, .. } => {
                         safekeeper.disk.write(segment, offset, buffer.as_bytes());
                     }
-                    LogCommand::TakeSegment { start, .. } => safekeeper.disk.take_segment(start),
+                    LogCommand::TakeSegment { start, zeroed, .. } => safekeeper.disk.take_segment(start, zeroed),
                     LogCommand::RemoveSegment { start, complete, .. } => {
                         safekeeper.disk.remove_segment(start, complete);
                     }
@@ -584,8 +584,8 @@ fn perform(
     }
     match command {
         LogCommand::TakeSegment { .. } if now < state.full_until => OpResult::NoSpace(None),
-        LogCommand::TakeSegment { start, .. } => {
-            disk.take_segment(start);
+        LogCommand::TakeSegment { start, zeroed, .. } => {
+            disk.take_segment(start, zeroed);
             OpResult::Done
         }
         LogCommand::Write { segment, offset, buffer, durable, .. } => {

@@ -53,7 +53,8 @@ impl Log {
         if let Some(start) = self.segments.next_to_take() {
             let op = self.begin_op(Purpose::Take { start });
             self.taking = Some(op);
-            self.commands.push_back(LogCommand::TakeSegment { op, start });
+            let zeroed = !self.acceptor.flush().record_start.is_valid();
+            self.commands.push_back(LogCommand::TakeSegment { op, start, zeroed });
         }
     }
 

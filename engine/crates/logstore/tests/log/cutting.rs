@@ -132,6 +132,35 @@ fn restart_log_at(node: &mut Node, ballot: Ballot, start: FrameSummary) {
     node.log.handle_message(1, ProposerMessage::RestartLogAt(begin), node.now);
 }
 
+/// Regression: the log began in a recycled file, and recovery cannot check what the first record links to.
+#[test]
+fn torn_first_write_does_not_make_an_old_record_the_end_of_the_log() {
+    let (mut node, writer, start) = left_behind();
+    let begin = start.record_end;
+    let first = writer.ends.iter().find(|end| end.record_end > begin).unwrap().record_end.bytes_since(begin) as usize;
+    assert!(first > 512);
+    let (_, mut other) = elected_node(SMALL);
+    let old = other.record(1, 100);
+    let old = other.slice(old.record_start, old.record_end);
+    let mut page = [0; 8192];
+    page[first..][..old.len()].copy_from_slice(old);
+    node.spares.push((START, (0..).zip(page.as_chunks::<4096>().0.iter().copied()).collect()));
+    restart_log_at(&mut node, ballot(1, 1), start);
+    node.settle();
+
+    node.append(ballot(1, 1), begin, writer.slice(begin, begin.advance(8192)), begin);
+    node.poll();
+    while !node.disk.segments.contains_key(&begin) {
+        node.end(0);
+    }
+    // Only the first sector of the write reaches the disk.
+    let block = node.disk.segments.get_mut(&begin).unwrap().entry(0).or_insert([0; 4096]);
+    block[..512].copy_from_slice(writer.slice(begin, begin.advance(512)));
+    node.restart();
+
+    assert!(!node.log.acceptor().flush().record_start.is_valid(), "{:?}", node.log.acceptor().flush());
+}
+
 #[test]
 fn log_restart_removes_segments_after_the_control_file() {
     let (mut node, writer, start) = left_behind();

@@ -51,7 +51,7 @@ impl Random {
     }
 }
 
-type Block = [u8; 4096];
+pub type Block = [u8; 4096];
 
 #[derive(Clone, Default)]
 pub struct Disk {
@@ -160,7 +160,7 @@ pub struct Node {
     /// One line for each command, for tests to compare.
     pub trace: Vec<String>,
     /// Complete segments that were removed: a new segment may begin with their contents.
-    spares: Vec<(Lsn, BTreeMap<u64, Block>)>,
+    pub spares: Vec<(Lsn, BTreeMap<u64, Block>)>,
 }
 
 pub fn identity() -> AcceptorIdentity {
@@ -295,9 +295,9 @@ impl Node {
                 (op, OpResult::Failed)
             }
             LogCommand::TakeSegment { op, .. } if self.faults.full => (op, OpResult::NoSpace(None)),
-            LogCommand::TakeSegment { op, start } => {
+            LogCommand::TakeSegment { op, start, zeroed } => {
                 // The contents that [`LogCommand::TakeSegment`] allows: zeros, or a complete segment with another start.
-                let spare = self.spares.iter().position(|(former, _)| *former != start);
+                let spare = self.spares.iter().position(|(former, _)| *former != start && !zeroed);
                 let contents = spare.map(|at| self.spares.swap_remove(at).1).unwrap_or_default();
                 assert!(self.disk.segments.insert(start, contents).is_none(), "{start} was there already");
                 (op, OpResult::Done)
