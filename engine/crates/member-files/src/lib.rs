@@ -1,5 +1,5 @@
-//! What safekeepers, page servers and computes have in common: reading the configuration file, listing its keys, and the
-//! data directory.
+//! What safekeepers, page servers and computes have in common: reading the configuration file, listing its keys, the data
+//! directory, and the limit of memory.
 //!
 //! It promises that one process at a time uses a data directory, and that a crash leaves a small file either old or new, never
 //! torn. It may not know the settings of a particular member, nor what that member stores: see `config.rs` and `data_dir.rs` of
@@ -9,6 +9,7 @@ mod config_file;
 mod data_dir;
 mod durations;
 mod keys;
+mod memory_limit;
 mod ports;
 mod tls;
 mod values;
@@ -17,6 +18,7 @@ pub use config_file::{ConfigError, from_toml, load};
 pub use data_dir::{DataDirError, create_directory, lock, sync_directory, write_durably};
 pub use durations::parse_duration;
 pub use keys::{Change, DurationText, Key, SizeText, keys};
+pub use memory_limit::memory_limit;
 pub use ports::check_ports;
 pub use tls::{TlsConfig, TlsMode};
 pub use values::{LogFormat, duration, member, size};

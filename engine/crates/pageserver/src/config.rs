@@ -22,6 +22,10 @@ const HASHES: u64 = 1 << 32;
 /// More safekeepers than any membership has. A longer list is a mistake.
 const SAFEKEEPERS_MAX: usize = 16;
 
+/// The smallest limit of memory that the sizes follow, and the part of a limit that is not for indexes in any case.
+const MEMORY_MIN: u64 = 384 << 20;
+const OTHER_MEMORY: u64 = 320 << 20;
+
 /// Default time that a request waits for WAL. The reader then gets an error that says what is missing, and can ask again.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
@@ -193,6 +197,16 @@ impl Config {
         Ok(config)
     }
 
+    /// Lowers the sizes of what is kept in memory, so that a process with this limit is not killed. Returns whether it did.
+    pub fn fit_into_memory(&mut self, limit: u64) -> bool {
+        let limit = limit.max(MEMORY_MIN);
+        let lower = |size: &mut u64, most: u64| std::mem::replace(size, most.min(*size)) > most;
+        // Up to three layers are in memory, and one of them once more while its file is written.
+        lower(&mut self.ingest.freeze_bytes, limit / 16)
+            | lower(&mut self.block_cache_bytes, limit / 16)
+            | lower(&mut self.index_cache_bytes, (limit - OTHER_MEMORY) / 2)
+    }
+
     /// The log that the shard belongs to.
     pub fn log(&self) -> LogId {
         LogId { cluster: self.cluster, branch: self.branch }
@@ -339,6 +353,19 @@ mod tests {
         assert_eq!(86_400, config.retention.history.as_secs());
         let week = parse(&format!("{GOOD}[retention]\nhistory = \"7d\"")).unwrap().retention.history;
         assert_eq!(7 * 86_400, week.as_secs());
+    }
+
+    /// Regression: a page server with a limit of 512 MiB was killed in a long load.
+    #[test]
+    fn sizes_follow_the_limit_of_memory() {
+        for (limit_mib, expected_mib) in
+            [(0, [24, 24, 32]), (512, [32, 32, 96]), (1024, [64, 64, 352]), (4096, [64, 64, 1024])]
+        {
+            let mut config = parse(GOOD).unwrap();
+            assert_eq!(limit_mib < 4096, config.fit_into_memory(limit_mib << 20));
+            let sizes = [config.ingest.freeze_bytes, config.block_cache_bytes, config.index_cache_bytes];
+            assert_eq!(expected_mib, sizes.map(|bytes| bytes >> 20));
+        }
     }
 
     /// Each invalid file is refused with an error that names the key.

@@ -36,7 +36,15 @@ const FAREWELL: Duration = Duration::from_millis(200);
 ///
 /// # Errors
 /// [`StartError`].
-pub fn run(config: Config) -> Result<(), StartError> {
+pub fn run(mut config: Config) -> Result<(), StartError> {
+    if member_files::memory_limit().is_some_and(|limit| config.fit_into_memory(limit)) {
+        tracing::info!(
+            freeze_bytes = config.ingest.freeze_bytes,
+            block_cache_bytes = config.block_cache_bytes,
+            index_cache_bytes = config.index_cache_bytes,
+            "sizes are lowered to fit into the limit of memory"
+        );
+    }
     driver::raise_descriptor_limit().map_err(doing("raise the limit of open files"))?;
     let driver = driver::probe().map_err(doing("start the I/O driver"))?;
     if driver == driver::DriverKind::Polling {

@@ -12,9 +12,6 @@ const BYTES_MAX: u64 = 192 << 20;
 /// What a safekeeper needs under load without any recent WAL.
 const OTHER_BYTES: u64 = 128 << 20;
 
-/// Where a container finds its limit of memory, with cgroup v2 and v1.
-const LIMIT_FILES: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
-
 #[derive(Clone)]
 pub struct WalMemory {
     bytes_max: u64,
@@ -29,11 +26,9 @@ pub struct Share {
 }
 
 impl WalMemory {
-    /// As much as the limit of this process's container allows.
+    /// As much as this process's limit of memory allows.
     pub fn of_this_process(used: Gauge) -> Self {
-        // Without a limit the files are missing, or say "max".
-        let limit = LIMIT_FILES.iter().find_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok());
-        Self::within(limit, used)
+        Self::within(member_files::memory_limit(), used)
     }
 
     fn within(limit: Option<u64>, used: Gauge) -> Self {
