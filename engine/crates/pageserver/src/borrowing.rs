@@ -69,7 +69,7 @@ async fn attempt(owner: &Owner) -> Result<(), Box<dyn std::error::Error>> {
         }
         let scratch = owner.process.config.data_dir.clone();
         // The scratch file needs room on the disk, which cached layers may have filled.
-        owner.files.reserve(copy.bytes)?;
+        let _room = owner.files.reserve(copy.bytes)?;
         // One lost layer must not keep the others in the backup.
         match behind(&loan, move |loan| loan.copy_if_needed(&copy, &scratch)).await {
             Ok(()) => left -= copy.bytes,

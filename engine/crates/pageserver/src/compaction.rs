@@ -196,7 +196,7 @@ impl Owner {
         };
         // Layers without a local file are read from object storage. Fetching their files would evict what readers use.
         let pins: Vec<_> = removed.iter().map(|layer| self.files.pin(layer.id)).collect::<Result<_, _>>()?;
-        self.files.reserve(bytes)?;
+        let room = self.files.reserve(bytes)?;
         let first = self.storage.take_identities(NUMBERS_RESERVED);
         let job = Job {
             source: self.layer_reader(*map),
@@ -207,7 +207,7 @@ impl Owner {
         // The thread has a lower priority than reads and ingest. After a bulk load compaction runs for minutes, and a new primary
         // waits for both.
         let made = driver::unblock_behind(move || job.run(inputs)).await;
-        drop(pins);
+        drop((pins, room));
         let made = match made {
             Ok(made) => made,
             Err(error) => {

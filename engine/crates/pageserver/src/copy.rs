@@ -90,7 +90,7 @@ impl Owner {
             copies: copies.clone(),
             piece,
         };
-        self.files.reserve((copies.block_count_of(piece) * PAGE_BYTES) as u64 + layer.file_bytes)?;
+        let _room = self.files.reserve((copies.block_count_of(piece) * PAGE_BYTES) as u64 + layer.file_bytes)?;
         driver::unblock(move || job.run()).await
     }
 

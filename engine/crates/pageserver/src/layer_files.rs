@@ -118,6 +118,8 @@ pub struct LayerFiles {
     kept_free: u64,
     entries: RefCell<QuickMap<LayerId, Entry>>,
     local_bytes: Cell<u64>,
+    /// Room for files that are being written.
+    reserved_bytes: Cell<u64>,
     clock: Cell<u64>,
     lost: RefCell<BTreeMap<LayerId, String>>,
     blocks: BlockCache,
@@ -142,6 +144,19 @@ impl Drop for Pin {
     }
 }
 
+/// Keeps other files from taking the room that was made below the limit, until it is dropped.
+#[must_use]
+pub struct Reservation<'a> {
+    files: &'a LayerFiles,
+    bytes: u64,
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        self.files.reserved_bytes.update(|reserved| reserved - self.bytes);
+    }
+}
+
 impl LayerFiles {
     /// Starts with no known files in `directory`.
     pub fn new(directory: LayerDirectory, store: ShardStore, bounds: Bounds, metrics: Metrics) -> Rc<LayerFiles> {
@@ -153,6 +168,7 @@ impl LayerFiles {
             kept_free: bounds.kept_free,
             entries: RefCell::default(),
             local_bytes: Cell::new(0),
+            reserved_bytes: Cell::new(0),
             clock: Cell::new(0),
             lost: RefCell::default(),
             blocks: BlockCache::new(usize::try_from(bounds.block_bytes).unwrap_or(usize::MAX)),
@@ -502,10 +518,10 @@ impl LayerFiles {
         self.discard(layer, cause);
     }
 
-    /// Evicts the least recently used local copies until `bytes` more fit below the limit.
+    /// Evicts the least recently used local copies until `bytes` more fit below the limit, beside the files that are being fetched or written.
     pub fn make_room(&self, bytes: u64) {
         if self.local_bytes_max > 0 {
-            self.evict((self.local_bytes.get() + bytes).saturating_sub(self.local_bytes_max));
+            self.evict((self.taken_bytes() + bytes).saturating_sub(self.local_bytes_max));
         }
     }
 
@@ -515,15 +531,21 @@ impl LayerFiles {
     ///
     /// # Errors
     /// There is no room.
-    pub fn reserve(&self, bytes: u64) -> Result<(), NoRoom> {
+    pub fn reserve(&self, bytes: u64) -> Result<Reservation<'_>, NoRoom> {
+        self.reserve_disk(bytes)?;
+        self.make_room(bytes);
+        self.reserved_bytes.update(|reserved| reserved + bytes);
+        Ok(Reservation { files: self, bytes })
+    }
+
+    fn reserve_disk(&self, bytes: u64) -> Result<(), NoRoom> {
         let wanted = bytes + self.kept_free;
         let free = free_bytes(&self.directory.path)?;
         let idle: u64 = self.entries.borrow().values().filter(|entry| entry.is_idle()).map(|entry| entry.bytes).sum();
         if free + idle < wanted {
             return Err(NoRoom::Full { wanted, free, idle });
         }
-        self.make_room(bytes);
-        self.evict(wanted.saturating_sub(free_bytes(&self.directory.path)?));
+        self.evict(wanted.saturating_sub(free));
         Ok(())
     }
 
@@ -589,14 +611,14 @@ mod tests {
     const LOG: LogId = LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) };
 
     /// A new directory, and layer files in it with an object store of their own.
-    fn files_in(name: &str) -> (PathBuf, Rc<LayerFiles>) {
+    fn files_in(name: &str, local_bytes: u64) -> (PathBuf, Rc<LayerFiles>) {
         let root = std::env::temp_dir().join(format!("pageserver-{name}-{}", std::process::id()));
         std::fs::create_dir_all(root.join("objects")).unwrap();
         let storage = RemoteStorage::open(&format!("file://{}/objects", root.display())).unwrap();
         let files = LayerFiles::new(
             LayerDirectory { path: root.clone(), branch: LOG.branch },
             ShardStore::new(storage, LOG, ShardId(1)),
-            Bounds { local_bytes: 0, kept_free: 0, block_bytes: 0 },
+            Bounds { local_bytes, kept_free: 0, block_bytes: 0 },
             Metrics::register(&mut Registry::default()),
         );
         (root, files)
@@ -624,7 +646,7 @@ mod tests {
     /// the next start.
     #[test]
     fn upload_clears_an_earlier_read_error() {
-        let (root, files) = files_in("layer-files");
+        let (root, files) = files_in("layer-files", 0);
         let finished = layer_of(1, 7);
         let (layer, id) = (finished.file.description, finished.file.description.id);
         files.add_written(&layer);
@@ -642,10 +664,42 @@ mod tests {
         std::fs::remove_dir_all(&root).unwrap();
     }
 
+    /// Regression: each of two fetches made room for itself alone, and fetches took the room of a running compaction.
+    #[test]
+    fn fetches_and_reservations_together_stay_below_the_limit() {
+        let finished = [100, 101, 102, 103].map(|keys| layer_of(keys, 1000));
+        let layers = finished.each_ref().map(|layer| layer.file.description);
+        let limit = layers[2].file_bytes + layers[3].file_bytes;
+        let (root, files) = files_in("two-fetches", limit);
+        let owner = block_on(files.store.claim(ShardGeneration(1))).unwrap();
+        for (layer, finished) in layers.iter().zip(&finished) {
+            std::fs::write(root.join("upload"), &finished.output).unwrap();
+            block_on(owner.put_layer(layer.id, &root.join("upload"))).unwrap();
+            files.add_uploaded(layer, false);
+        }
+
+        driver::run_core(async {
+            for two in layers.chunks(2) {
+                try_join(files.fetch_now(two[0].id), files.fetch_now(two[1].id)).await.unwrap();
+            }
+        })
+        .unwrap();
+
+        assert_eq!((2, limit), (files.local_count(), files.local_bytes()));
+
+        let reservation = files.reserve(layers[2].file_bytes).unwrap();
+        driver::run_core(files.fetch_now(layers[0].id)).unwrap().unwrap();
+
+        assert_eq!(layers[0].file_bytes, files.local_bytes());
+        drop(reservation);
+        assert_eq!(layers[0].file_bytes, files.taken_bytes());
+        std::fs::remove_dir_all(&root).unwrap();
+    }
+
     /// A small object is read whole. Of a larger one both ends are read at once, and then what the end lacks of the index.
     #[test]
     fn index_needs_few_requests() {
-        let (root, files) = files_in("index-requests");
+        let (root, files) = files_in("index-requests", 0);
         let owner = block_on(files.store.claim(ShardGeneration(1))).unwrap();
         let gets = || {
             let all = files.store.storage().metrics().snapshot();

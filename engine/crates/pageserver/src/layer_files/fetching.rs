@@ -79,10 +79,11 @@ impl LayerFiles {
         self.taken_bytes() + bytes <= self.capacity_bytes() / 4 * 3
     }
 
-    /// Bytes of the local files and of those that are being fetched.
-    fn taken_bytes(&self) -> u64 {
+    /// Bytes of the local files and of those that are being fetched or written.
+    pub(super) fn taken_bytes(&self) -> u64 {
         let entries = self.entries.borrow();
-        entries.values().filter(|entry| entry.is_local || entry.is_fetched).map(|entry| entry.bytes).sum()
+        let files = entries.values().filter(|entry| entry.is_local || entry.is_fetched);
+        files.map(|entry| entry.bytes).sum::<u64>() + self.reserved_bytes.get()
     }
 
     /// Bytes that local files may take: their limit, or less if the disk is smaller.
@@ -160,10 +161,11 @@ impl LayerFiles {
     /// Fetches a file. The caller has already set `is_fetched`.
     async fn fetch(&self, layer: LayerId) -> Result<(), LayerFault> {
         let wanted = self.entries.borrow().get(&layer).map_or(0, |entry| entry.bytes);
-        if let Err(error) = self.reserve(wanted) {
+        if let Err(error) = self.reserve_disk(wanted) {
             self.entries.borrow_mut().entry(layer).and_modify(|entry| entry.is_fetched = false);
             return Err(LayerFault::Unavailable { layer, cause: error.to_string() });
         }
+        self.make_room(0);
         let path = self.directory.file(layer);
         // The file gets its name only when it is complete. Its directory need not be synced: after a power loss the object is
         // still there.
