@@ -29,7 +29,7 @@ setup: ## Make this machine ready (Debian 12 or 13; idempotent, says what it doe
 	@scripts/setup
 
 build: ## Build the engine (PROFILE=dev or release) and write build/env.sh
-	@[ -f build/setup.env ] || scripts/setup
+	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
 	$(ENGINE) $(CARGO) build --profile $(PROFILE) $(BUILT)
 	@scripts/env $(PROFILE)
 
@@ -67,7 +67,7 @@ lint: setup build ## Check formatting, clippy, types and import layers, and comp
 
 # The planner's random walks take minutes, so they are left to `make check`.
 quick: ## The inner loop, within a minute once built: the pure crates' tests that need no server, and the planner's rules
-	@[ -f build/setup.env ] || scripts/setup
+	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
 	@scripts/quick
 	@$(VENV)/pytest -c operator/pyproject.toml --rootdir operator -q tests/unit/plan \
 	  --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
@@ -97,7 +97,7 @@ wheel: ## Build one wheel with operator, engine and library in build/wheel/ (doc
 	@scripts/wheel
 
 wheel-postgres: export LAKEBASE_SETUP_SUITES := wheel-postgres
-wheel-postgres: setup ## Build the wheel lakebase-postgres, a PostgreSQL 17 that runs from any directory, in build/wheel-postgres/dist/ (compiles for minutes)
+wheel-postgres: setup ## Build the wheel lakebase-postgres, PostgreSQL 17 and 18 that run from any directory, in build/wheel-postgres/dist/ (compiles for minutes)
 	@scripts/wheel-postgres
 
 release: ## Build the artifacts of a release: images, and build/release/ with chart, wheels, licences and checksums (docs/internals/release.md)

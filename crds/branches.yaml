@@ -79,6 +79,14 @@ spec:
               postgres:
                 description: How the PostgreSQL of a branch differs from that of the lakebase.
                 properties:
+                  majorVersion:
+                    enum:
+                    - 17
+                    - 18
+                    type: integer
+                    description: A later major than the lakebase's makes the branch an upgraded copy, for trying. It is read once, when
+                      the branch is made, and does not go with `parent` or `at`.
+                    format: int64
                   superuserAccess:
                     description: Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser.
                     type: boolean
@@ -92,11 +100,12 @@ spec:
                     x-kubernetes-validations:
                     - message: 'a setting that Lakebase makes itself: leave it out (docs/reference/compute.md lists them)'
                       rule: self.all(name, !(name in ['archive_cleanup_command', 'archive_command', 'archive_library', 'archive_mode',
-                        'config_file', 'data_directory', 'external_pid_file', 'fsync', 'full_page_writes', 'hba_file', 'hot_standby',
-                        'ident_file', 'listen_addresses', 'port', 'primary_conninfo', 'primary_slot_name', 'recovery_end_command', 'recovery_prefetch',
-                        'recovery_target', 'recovery_target_action', 'recovery_target_inclusive', 'recovery_target_lsn', 'recovery_target_name',
-                        'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid', 'restart_after_crash', 'restore_command',
-                        'summarize_wal', 'unix_socket_directories', 'wal_init_zero', 'wal_segment_size', 'wal_sync_method']))
+                        'config_file', 'data_directory', 'external_pid_file', 'file_copy_method', 'fsync', 'full_page_writes', 'hba_file',
+                        'hot_standby', 'ident_file', 'io_method', 'listen_addresses', 'port', 'primary_conninfo', 'primary_slot_name',
+                        'recovery_end_command', 'recovery_prefetch', 'recovery_target', 'recovery_target_action', 'recovery_target_inclusive',
+                        'recovery_target_lsn', 'recovery_target_name', 'recovery_target_time', 'recovery_target_timeline', 'recovery_target_xid',
+                        'restart_after_crash', 'restore_command', 'summarize_wal', 'unix_socket_directories', 'wal_init_zero', 'wal_segment_size',
+                        'wal_sync_method']))
                     - message: 'wal_level must be replica or logical: the log is what everything is made of'
                       rule: '!(''wal_level'' in self) || self[''wal_level''] != ''minimal'''
                     - message: 'synchronous_standby_names: leave it out, the safekeepers are the synchronous copies'
@@ -364,6 +373,10 @@ spec:
                     format: int64
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              postgresMajor:
+                description: The major version of PostgreSQL that writes this log.
+                type: integer
+                format: int64
               term:
                 description: The highest term granted. During a failover it is the failover's term.
                 type: integer
@@ -1421,7 +1434,7 @@ spec:
                 type: integer
                 format: int64
               restore:
-                description: A restore or an undo in progress.
+                description: A restore, an undo or a major upgrade in progress.
                 properties:
                   kind:
                     description: Where a restore leads.
@@ -1502,6 +1515,10 @@ spec:
                             format: int64
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
+                      postgresMajor:
+                        description: The major version of PostgreSQL that writes this log.
+                        type: integer
+                        format: int64
                       term:
                         description: The highest term granted. During a failover it is the failover's term.
                         type: integer
@@ -1951,6 +1968,24 @@ spec:
                         description: Only with `spec.roles`, `spec.databases` or `spec.pooler`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
+                  upgrade:
+                    description: What a restore has besides if it is a major upgrade. The old state then has no writer from the start.
+                    properties:
+                      toMajor:
+                        type: integer
+                        format: int64
+                      limitMs:
+                        description: The upgrade is given up if writes have waited for this long, and it has not reached the phase `commit`.
+                        type: integer
+                        format: int64
+                      oldPrimary:
+                        type: string
+                      endOfLog:
+                        description: The position behind the old state's last commit; empty until its primary has stopped and its log
+                          is fenced.
+                        type: string
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                   startedMs:
                     type: integer
                     format: int64
@@ -2033,6 +2068,10 @@ spec:
                     lacksEarlier:
                       description: Records of earlier restores may be missing, so times before this one are refused.
                       type: boolean
+                    upgradedTo:
+                      description: The major version of PostgreSQL, if this restore was an upgrade; otherwise 0.
+                      type: integer
+                      format: int64
                     milliseconds:
                       type: integer
                       format: int64

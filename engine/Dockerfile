@@ -1,9 +1,31 @@
-# The engine and PostgreSQL 17: every member of a lakebase runs from this image. `make images` builds it, with the programs of
+# The engine, PostgreSQL 17 and 18: every member of a lakebase runs from this image. `make images` builds it, with the programs of
 # `make build` in the context. Members run as the user `lakebase`, on a root file system that nobody writes to.
 ARG BASE=debian:trixie-slim
+
+# Debian 13 has no PostgreSQL 18, so it is compiled from Debian 14's source, without patches. Both majors then use the same glibc
+# and ICU, and an upgrade does not change the order of text. The extensions need neither, and are Debian 14's binaries.
+FROM $BASE AS postgres-18
+RUN apt-get update \
+ && apt-get install -y --no-install-recommends bison bzip2 flex gcc libc6-dev libicu-dev libkrb5-dev libldap-dev liblz4-dev \
+      libpam0g-dev libreadline-dev libssl-dev libxml2-dev libxslt1-dev libzstd-dev make perl pkgconf uuid-dev zlib1g-dev
+WORKDIR /build
+COPY debian-14 /usr/local/bin/
+RUN debian-14 source --download-only --tar-only postgresql-18 \
+ && debian-14 download postgresql-18-cron postgresql-18-pgaudit postgresql-18-pgvector \
+ && tar xf postgresql-18_*.orig.tar.bz2 --strip-components=1 \
+ && ./configure --quiet --prefix=/usr/lib/postgresql/18 --datadir=/usr/share/postgresql/18 --with-system-tzdata=/usr/share/zoneinfo \
+      --with-icu --with-ssl=openssl --with-lz4 --with-zstd --with-libxml --with-libxslt --with-uuid=e2fs --with-gssapi --with-ldap \
+      --with-pam CFLAGS='-O2 -fstack-protector-strong' CPPFLAGS=-D_FORTIFY_SOURCE=2 LDFLAGS=-Wl,-z,relro,-z,now \
+ && make --silent --jobs "$(nproc)" world-bin \
+ && make --silent install-world-bin DESTDIR=/installed \
+ && strip --strip-unneeded /installed/usr/lib/postgresql/18/bin/* /installed/usr/lib/postgresql/18/lib/*.so \
+ && for package in *.deb; do dpkg-deb --extract "$package" /installed; done \
+ && install -D -m 644 COPYRIGHT /installed/usr/share/doc/postgresql-18/copyright \
+ && rm -rf /installed/usr/lib/postgresql/18/lib/bitcode /installed/usr/lib/postgresql/18/lib/*.a
+
 FROM $BASE
 LABEL org.opencontainers.image.title="Lakebase engine" \
-      org.opencontainers.image.description="Safekeeper, page server and compute agent of Lakebase, with PostgreSQL 17, pgvector, pgaudit and pg_cron" \
+      org.opencontainers.image.description="Safekeeper, page server and compute agent of Lakebase, with PostgreSQL 17 and 18, pgvector, pgaudit and pg_cron" \
       org.opencontainers.image.licenses="Apache-2.0"
 # Debian's packages would make a database, and a certificate, whose key everybody who has the image would know. LLVM, for compiling
 # long queries (jit), is two fifths of it all: PostgreSQL goes without, as in all our tests. Its packages stay registered, so that
@@ -27,6 +49,7 @@ RUN export SOURCE_DATE_EPOCH=0 \
  && rm -rf /usr/lib/*/libLLVM* /usr/lib/*/libz3.so* /usr/lib/llvm-* \
       /usr/lib/postgresql/17/lib/llvmjit* /usr/lib/postgresql/17/lib/bitcode \
  && rm -rf /var/lib/apt/lists/* /var/cache/apt /var/cache/debconf/* /var/cache/ldconfig/aux-cache /var/log/*
+COPY --from=postgres-18 /installed/usr /usr
 COPY lakebase /usr/bin/lakebase
 COPY liblakebase_vfs.so /usr/lib/lakebase/liblakebase_vfs.so
 COPY doc /usr/share/doc/lakebase
@@ -35,6 +58,8 @@ COPY doc /usr/share/doc/lakebase
 ENV PATH=/usr/lib/postgresql/17/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 # The build fails if the engine cannot keep the data of Debian's PostgreSQL. Computes trust the mark that a pass leaves.
 ENV LAKEBASE_CHECKED_POSTGRES=/usr/lib/lakebase/checked-postgres
-RUN lakebase check-postgres --postgres-user lakebase --remember
+RUN for major in 17 18; do \
+      lakebase check-postgres --postgres-bin /usr/lib/postgresql/$major/bin --postgres-user lakebase --remember || exit; \
+    done
 USER 10001:10001
 CMD ["lakebase", "--help"]

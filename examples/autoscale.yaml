@@ -4,6 +4,8 @@ kind: LakebaseCluster
 metadata:
   name: elastic
 spec:
+  postgres:
+    majorVersion: 18
   pageServers:
     autoscale: {min: 2, max: 8} # during a change, old and new page servers run side by side
     resources: {requests: {cpu: "1"}} # a page server counts as busy from 70 % of a core on

@@ -17,6 +17,7 @@ spec:
       sql: SELECT count(*) > 0 FROM pg_tables # a check of your own: an error or `false` fails the proof
   # The rest is the same as in cluster.yaml.
   postgres:
+    majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

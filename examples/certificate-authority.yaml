@@ -5,6 +5,8 @@ kind: LakebaseCluster
 metadata:
   name: signed
 spec:
+  postgres:
+    majorVersion: 18
   certificateAuthority:
     secretName: company # `tls.crt` and `tls.key` of a CA certificate, in the lakebase's namespace
   objectStorage:

@@ -7,7 +7,7 @@ metadata:
   name: demo
 spec:
   postgres:
-    majorVersion: 17
+    majorVersion: 18 # or 17
     parameters:
       max_connections: "200" # values of PostgreSQL's settings are strings
   bootstrap:

@@ -5,6 +5,8 @@ kind: LakebaseCluster
 metadata:
   name: inhouse
 spec:
+  postgres:
+    majorVersion: 18
   objectStorage:
     url: s3://shop-lakebase/production
     endpoint: https://s3.corp.example

@@ -5,6 +5,8 @@ kind: LakebaseCluster
 metadata:
   name: disposable
 spec:
+  postgres:
+    majorVersion: 18
   deletionPolicy: Delete # the default, Retain, keeps the data
   objectStorage:
     url: s3://lakebase/disposable

@@ -8,6 +8,7 @@ spec:
   fenced: true # no commit is acknowledged; replicas still answer queries
   # The rest is the same as in cluster.yaml.
   postgres:
+    majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

@@ -10,6 +10,7 @@ spec:
     undoFor: 2d # how long a restore can be undone; the default is 1d
   # The rest is the same as in cluster.yaml.
   postgres:
+    majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

@@ -1,4 +1,4 @@
-# A lakebase that starts from an existing PostgreSQL 17 data directory, with all its databases, users and passwords.
+# A lakebase that starts from an existing PostgreSQL 17 or 18 data directory, with all its databases, users and passwords.
 # Shut the old server down cleanly first. Its volume is only read. Details: docs/guides/import.md.
 apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster

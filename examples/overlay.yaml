@@ -5,6 +5,8 @@ kind: LakebaseCluster
 metadata:
   name: placed
 spec:
+  postgres:
+    majorVersion: 18
   overlay:
     compute:
       metadata:

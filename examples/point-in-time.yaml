@@ -7,6 +7,7 @@ metadata:
   name: before
 spec:
   postgres: # as in the original
+    majorVersion: 18
     parameters:
       max_connections: "200"
   bootstrap:

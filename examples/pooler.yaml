@@ -5,6 +5,8 @@ kind: LakebaseCluster
 metadata:
   name: pooled
 spec:
+  postgres:
+    majorVersion: 18
   pooler:
     instances: 2
     mode: transaction

@@ -7,6 +7,7 @@ metadata:
 spec:
   mustSurvive: Zone # waits for nodes in three zones; with fewer zones, write Node
   postgres:
+    majorVersion: 18
     hba: ["hostnossl all all all reject"] # clients must use TLS
     parameters:
       shared_buffers: 4GB

@@ -14,6 +14,7 @@ spec:
       database: app
       owner: app # gets a new password, in the Secret restored-app; other users keep theirs
   postgres: # A backup has no manifest: declare the original's image and parameters again.
+    majorVersion: 18
     parameters: {max_connections: "200"}
   compute:
     cache: {size: 1Gi}

@@ -25,6 +25,7 @@ spec:
       extensions: [{name: pg_trgm}]
   # The rest is the same as in cluster.yaml.
   postgres:
+    majorVersion: 18
     parameters: {max_connections: "200"}
   bootstrap:
     initdb: {database: app, owner: app}

@@ -5,6 +5,8 @@ kind: LakebaseCluster
 metadata:
   name: sleepy
 spec:
+  postgres:
+    majorVersion: 18
   compute:
     replicas: 0
     sleepAfter: 10m

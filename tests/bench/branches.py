@@ -53,11 +53,11 @@ def measure_restore() -> list[Row]:
             with lakebase.connect() as connection:
                 position = str(value(connection, "select pg_current_wal_flush_lsn()::text"))
             for kind, found in gaps.items():
-                _await_rows(inserters)
+                await_rows(inserters)
                 began_at = time.monotonic()
                 record = lakebase.restore(position) if kind == "restore" else lakebase.undo()
                 seconds = time.monotonic() - began_at
-                _await_rows(inserters)
+                await_rows(inserters)
                 found.append(longest_gap(inserters.acknowledged(), began_at, time.monotonic()))
                 print(
                     f"  {kind}: {seconds:.1f} s; no write for {found[-1]:.2f} s, {record.standstill_ms} ms by the record"
@@ -142,7 +142,8 @@ def pgbench_dsn(lakebase: LocalLakebase) -> str:
     return superuser_dsn(lakebase.directory, lakebase.status().primary, "postgres")
 
 
-def _await_rows(inserters: Inserters) -> None:
+def await_rows(inserters: Inserters) -> None:
+    """Waits until the clients have made 100 more commits."""
     wanted = inserters.count() + 100
     wait_for("100 more rows", lambda: inserters.count() >= wanted)
 

@@ -36,6 +36,7 @@ class Acceptor:
     disk: str
     up: bool = True
     has_log: bool = False
+    postgres_major: int = 17
     known: tuple[str, int] = "", 0
     """The disk on which the log was created, and the generation of its configuration at that time."""
     ballot: Ballot = (0, 0)
@@ -93,6 +94,7 @@ class Acceptor:
             timeline=1,
             timelines=((1, Lsn(0)),),
             system_id="7",
+            postgres_major=self.postgres_major,
             segment_bytes=16 << 20,
             max_full_xid="1",
             shards=tuple(ShardOwner(s, g, connected=True) for s, g in sorted(self.shards.items())),

@@ -177,6 +177,21 @@ def _whole_restore(world: World, first: int, second: int) -> None:
         world.tick()
 
 
+def _upgrade(world: World, first: int, second: int) -> None:
+    """An upgrade, or the undo of the last one, and rounds enough to get it into any of its phases."""
+    world.storage.has_subscriptions = first % 3 == 0
+    kind, to = (RequestKind.UPGRADE, "18") if world.host.status.postgres_major == 17 else (RequestKind.UNDO, "")
+    world.ask(kind, to)
+    for _ in range(second % 45):
+        world.round(world.operators[first & 1])
+        world.tick()
+
+
+def _rehearse(world: World, first: int, _: int) -> None:
+    if (name := NAMES[first % len(NAMES)]) not in world.branches:
+        world.declare_branch(name, postgres={"majorVersion": 18})
+
+
 def _change_primary(world: World, first: int, second: int) -> None:
     agent = _agent(world, first)
     kind = RequestKind.FAILOVER if second % 3 == 0 else RequestKind.SWITCHOVER
@@ -398,6 +413,8 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "restore": _restore,
     "undo": _undo,
     "whole restore": _whole_restore,
+    "upgrade": _upgrade,
+    "rehearse": _rehearse,
     "change primary": _change_primary,
     "back up": _back_up,
     "client": _client,

@@ -1,14 +1,17 @@
-"""A model of the one-shot jobs: the import, backups, lookups and proofs."""
+"""A model of the one-shot jobs: the import, backups, lookups, proofs and upgrades."""
 
 import json
 from dataclasses import replace
 
-from control_plane.acceptor import START_LSN
+from control_plane.acceptor import START_LSN, Refused
 from control_plane.page_service import numbers
 from control_plane.storage import Storage
-from lakebase_operator.api.quantities import Lsn, format_lsn
+from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
+from lakebase_operator.plan.branch_model import MakeBranch, UpgradeJob
+from lakebase_operator.plan.cluster.branch_point import even_shards
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, RemoveJob
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
+from lakebase_operator.resources.upgrade import UPGRADE_JOB, Conversion
 
 _RUN_MS = 400
 
@@ -24,8 +27,10 @@ class Jobs:
         """The branch and the position of each backup, oldest first."""
         self._begun: dict[str, tuple[int, tuple[str, int] | None]] = {}
         """By job: when it began, and the backup that it is making."""
+        self._converting: tuple[int, Conversion] | None = None
+        """When the last job of an upgrade began, and what it was asked."""
 
-    def carry_out(self, step: ImportJob | BackupJob | LookupJob | ProofJob | RemoveJob, now: int) -> None:
+    def carry_out(self, step: ImportJob | BackupJob | LookupJob | ProofJob | UpgradeJob | RemoveJob, now: int) -> None:
         """Starts or removes a job. A backup copies what the main branch has flushed at this moment."""
         name = "proof" if isinstance(step, ProofJob) else "backup"
         if isinstance(step, RemoveJob):
@@ -33,6 +38,10 @@ class Jobs:
         elif isinstance(step, ImportJob):
             self.storage.take_import(step.identity)
             self.by_name["import"] = ObservedJob("import", step.key, JobState.SUCCEEDED)
+        elif isinstance(step, UpgradeJob):
+            if UPGRADE_JOB not in self.by_name:
+                self.by_name[UPGRADE_JOB] = ObservedJob(UPGRADE_JOB, step.asked.branch, JobState.RUNNING)
+                self._converting = now, step.asked
         elif name not in self.by_name:
             main = self.storage.list.main
             data = self.storage.data[main]
@@ -42,6 +51,9 @@ class Jobs:
 
     def run(self, now: int) -> None:
         """Lets the jobs succeed whose time is over."""
+        job = self.by_name.get(UPGRADE_JOB)
+        if job and job.state is JobState.RUNNING and self._converting and now - self._converting[0] >= _RUN_MS:
+            self.by_name[UPGRADE_JOB] = self._convert(job, self._converting[1])
         for name, (begun_ms, backup) in self._begun.items():
             job = self.by_name.get(name)
             if job is None or job.state is not JobState.RUNNING or now - begun_ms < _RUN_MS:
@@ -52,3 +64,17 @@ class Jobs:
                 report = {"lsn": format_lsn(Lsn(backup[1])), "bytes": 2, "copied_bytes": 1, "kept": len(self.backups)}
             message = json.dumps({"number": len(self.backups), "newest_commit": None, **report})
             self.by_name[name] = replace(job, state=JobState.SUCCEEDED, message=message)
+
+    def _convert(self, job: ObservedJob, asked: Conversion) -> ObservedJob:
+        """Makes the branch once the parent's shards have shared their layers; returns the job's next state."""
+        parent, lsn = self.storage.data[asked.parent.branch], parse_lsn(asked.lsn)
+        if any(parent.shared.get(shard, 0) < lsn for shard in numbers(parent.maps.newest.serving)):
+            return job
+        shards = even_shards(asked.shard_count or len(asked.parent_shards), asked.first_shard)
+        step = MakeBranch("", asked.branch, asked.name, lsn, asked.at_ms, shards, not asked.name, asked.expires_ms)
+        try:
+            self.storage.make(asked.parent.branch, asked.parent_shards[0], step)
+        except Refused as refusal:
+            return replace(job, state=JobState.FAILED, message=str(refusal))
+        self.storage.data[asked.branch].postgres_major = asked.majors[1]
+        return replace(job, state=JobState.SUCCEEDED)

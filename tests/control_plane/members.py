@@ -9,6 +9,7 @@ from control_plane.door import Door
 from control_plane.nodes import Nodes
 from control_plane.page_service import PageServer
 from control_plane.safekeeper import Safekeeper
+from control_plane.site import SimulatedSite
 from control_plane.storage import Storage
 from control_plane.violation import Violation
 from lakebase_operator.api.quantities import Lsn
@@ -174,6 +175,8 @@ class Members:
         agent.disk = agent.disk or self._new_id()
         if not agent.running:
             text = manifest.files["compute.toml"]
+            if f'"{SimulatedSite().postgres_bin_dir(self.storage.data[branch].postgres_major)}"' not in text:
+                raise Violation(f"{name} is started with another major than that of its data")
             version, *shards = map(int, re.findall(r"^(?:version|shard) = (\d+)$", text, re.MULTILINE))
             self.give_map(agent, version, tuple(shards))
             agent.is_spare = "standby = true" not in text

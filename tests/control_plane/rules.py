@@ -54,6 +54,8 @@ class Rules:
         """The status has been neither lost nor put back since the last restore began."""
         self._done: set[str] = set()
         """The requests that have changed the main branch."""
+        self._upgrades: set[str] = set()
+        """The requests that have begun an upgrade."""
         self._request_of: dict[str, str] = {}
         """By state: the last request that was to lead to it."""
         self._expected: dict[str, frozenset[int]] = {}
@@ -91,10 +93,25 @@ class Rules:
         """Checks an acknowledged commit."""
         if agent.branch in self._left:
             raise Violation(f"{agent.name} commits to a state that clients have left, and no undo has begun")
+        main = self.storage.list.main
+        if (
+            self._request_of.get(main) in self._upgrades
+            and agent.branch == self._parent_of(main)
+            and not self._is_undone(agent.branch)
+        ):
+            raise Violation(f"{agent.name} commits to the state that an upgrade has replaced")
         has_clients = agent.name == self.host.endpoints.read_write and self._is_switch_seen
         if agent.branch in self.fenced or (self.fenced and has_clients):
             raise Violation(f"{agent.name} commits in term {agent.term}, but the status says that nobody does")
         self.writers.judge_commit(agent, commit, now)
+
+    def _parent_of(self, branch: str) -> str:
+        listed = self.storage.list.get(branch)
+        return listed.parent if listed else ""
+
+    def _is_undone(self, branch: str) -> bool:
+        """Whether an undo has begun to return to a state."""
+        return self._request_of.get(branch, "") not in ("", *self._done)
 
     def note_statements(self, loop: Loop, agent: Agent, step: DeclareDatabase) -> None:
         """Records that a branch's first statements have run."""
@@ -175,6 +192,7 @@ class Rules:
             self.oldest_read, self._is_switch_seen = self.switches, True
             self._request_of[after.restore.branch] = after.restore.request
             self._left.discard(after.restore.branch)
+            self._upgrades |= {after.restore.request} if after.restore.upgrade else set()
         if (
             not after.restores
             or before.lacks_restores
@@ -207,6 +225,9 @@ class Rules:
             request = self._request_of[after.main]
             if request in self._done:
                 raise Violation("one request changes the main branch twice")
+            lacking = set(self.acknowledged[before.main]) - self.storage.data[after.main].inherited
+            if request in self._upgrades and lacking:
+                raise Violation(f"an upgrade loses the acknowledged commits {sorted(lacking)}")
             self.switches += 1
             self._done.add(request)
             self._have_been_main.add(before.main)

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from types import MappingProxyType
 
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.resources.site import Place, Port, Role
 
 PORTS = {port: 7000 + number for number, port in enumerate(Port)}
@@ -11,7 +12,6 @@ PORTS = {port: 7000 + number for number, port in enumerate(Port)}
 class SimulatedSite:
     """Addresses and paths for manifests, which nothing in the simulation uses."""
 
-    postgres_bin_dir = "/postgresql/bin"
     vfs_library = "/liblakebase_vfs.so"
     postgres_user = ""
     postgres_parameters: Mapping[str, str] = MappingProxyType({})
@@ -22,9 +22,13 @@ class SimulatedSite:
     ends_with_term = False
     object_storage_url = "file:///objects"
 
-    def has_library(self, name: str) -> bool:
+    def postgres_bin_dir(self, major: int) -> str:
+        """Every major counts as installed."""
+        return "/postgresql/bin" if major == POSTGRES_MAJOR else f"/postgresql/{major}/bin"
+
+    def has_library(self, name: str, major: int) -> bool:
         """Every library counts as installed."""
-        del name
+        del name, major
         return True
 
     def place(self, name: str, role: Role) -> Place:

@@ -16,6 +16,7 @@ from lakebase_operator.plan.branch_model import (
     RemoveBranch,
     SetDefaultLog,
     ShareLayers,
+    UpgradeJob,
 )
 from lakebase_operator.plan.client_model import PausePooler, ResumePooler, SetRoute
 from lakebase_operator.plan.model import (
@@ -66,7 +67,7 @@ class Steps:
             case PointEndpoints(endpoints):
                 loop.endpoints = endpoints
                 self.rules.judge_route(loop, endpoints)
-            case ImportJob() | BackupJob() | LookupJob() | ProofJob() | RemoveJob():
+            case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob() | RemoveJob():
                 self.jobs.carry_out(step, now)
             case SetRoute() | PausePooler() | ResumePooler():
                 self._call_door(loop, step, now)
@@ -118,6 +119,7 @@ class Steps:
                 raise Refused("disk_full" if safekeeper.is_full else "other_disk")
             if not acceptor.has_log:
                 acceptor.create(step.configuration)
+                acceptor.postgres_major = step.postgres_major
                 acceptor.shards = dict.fromkeys(step.shards, 0)
                 acceptor.failed = acceptor.is_disk_broken = safekeeper.is_disk_broken
             return None

@@ -35,6 +35,7 @@ class Data:
     """By shard: the position up to which a backup finds its layers."""
     restores: tuple[RestoreRecord, ...] = ()
     """The records that the operator has saved in the database."""
+    postgres_major: int = 17
 
     @property
     def end(self) -> int:
@@ -89,7 +90,9 @@ class Storage:
             return None
         data, identity = self.data[listed.branch], Identity(cluster=self.cluster, branch=listed.branch)
         found = ClusterDescription(identity, "7", 16 << 20, Lsn(START_LSN), 1, "743", 2048, data.first_shards)
-        return replace(found, may_be_written=bool(data.claims), shard_map=data.maps.newest)
+        return replace(
+            found, postgres_major=data.postgres_major, may_be_written=bool(data.claims), shard_map=data.maps.newest
+        )
 
     def make(self, parent: str, shard: int, step: MakeBranch) -> None:
         """`PUT /v1/branches/{branch}` on a shard of the parent. Raises: Refused, perhaps after the branch was listed."""
@@ -143,7 +146,7 @@ class Storage:
         first = numbers(step.shards)
         maps = ShardMaps(StoredShardMap(0, max(first) + 1, step.shards), set(first), have_served=set(first))
         inherited = source.inherited | {commit for commit, _ in source.commits[: step.lsn - START_LSN]}
-        self.data[step.branch] = Data(step.shards, maps, inherited)
+        self.data[step.branch] = Data(step.shards, maps, inherited, postgres_major=source.postgres_major)
         return listed
 
     def _change(self, changed: dict[str, ListedBranch]) -> None:

@@ -78,10 +78,23 @@ BRANCHES = Mix({"compute": {"replicas": 1}}, _ROUNDS, _BRANCHING)
 EVERYTHING = Mix(
     {**SLEEP.spec, "backup": BACKUP},
     {**_ROUNDS, "quiet": 6, "night": 6, "declare branch": 3, "whole restore": 5},
-    {**dict.fromkeys(ACTS, 1), "restore": 3, "reshard": 3, "back up": 3, "client": 3, "safekeeper fault": 2},
+    {
+        **dict.fromkeys((it for it in ACTS if it not in ("upgrade", "rehearse")), 1),
+        "restore": 3,
+        "reshard": 3,
+        "back up": 3,
+        "client": 3,
+        "safekeeper fault": 2,
+    },
 )
 SPARES = Mix({"compute": {"replicas": 1, "spares": 1}}, {**_BUSY, "declare": 3, "change primary": 6})
+UPGRADES = Mix(
+    {"compute": {"replicas": 1}, "pooler": {}},
+    {**_ROUNDS, "upgrade": 8},
+    {**_BRANCHING, "rehearse": 2, "job fault": 4, "kill primary": 2, "cut agent": 2, "lose machine": 1, "lose call": 2},
+)
 MIXES = {
+    "upgrades": UPGRADES,
     "failovers": FAILOVERS,
     "resharding": RESHARDING,
     "sleep": SLEEP,

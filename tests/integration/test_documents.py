@@ -19,6 +19,7 @@ from lakebase_operator.platform.local.directory import is_free, port_range
 from lakebase_testing.documents import TOP, blocks, commands, furnish
 from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, scratch
 from lakebase_testing.local import LocalLakebase
+from lakebase_testing.majors import upgradable_environment
 from lakebase_testing.page_service import storage_url
 from lakebase_testing.ports import free_port
 
@@ -85,6 +86,18 @@ def before(data: Path) -> str:
     manifest = yaml.safe_load((TOP / "examples" / "point-in-time.yaml").read_text())
     manifest["spec"]["bootstrap"]["import"]["from"] = {"path": str(data)}
     return yaml.safe_dump(manifest)
+
+
+@pytest.mark.soak
+def test_the_major_upgrade(place: Path) -> None:
+    """The commands of docs/guides/major-upgrade.md. In `make test`, test_major_upgrade.py has the same ones."""
+    (script,) = commands("docs/guides/major-upgrade.md", "Rehearse, upgrade, undo")
+    try:
+        seen = typed(f"set -e\nlakebase up\n{script}", place, upgradable_environment())
+    finally:
+        typed("lakebase down --delete-data", place)
+
+    assert re.search(r"PostgreSQL 18\.\d.*demo runs PostgreSQL 18.*It runs PostgreSQL 17 again", seen, re.DOTALL)
 
 
 def test_a_first_lakebase_on_this_machine(place: Path) -> None:

@@ -49,13 +49,17 @@ class Here:
         """Places all members below the directory."""
         self.directory = directory
         self.names: dict[str, int] = {}
-        self.postgres_bin_dir = str(environment().postgres_bin)
         self.vfs_library = str(environment().vfs)
         self.postgres_user = postgres_owner().pw_name
 
-    def has_library(self, name: str) -> bool:
+    def postgres_bin_dir(self, major: int) -> str:
+        """The tested PostgreSQL stands for every major."""
+        del major
+        return str(environment().postgres_bin)
+
+    def has_library(self, name: str, major: int) -> bool:
         """Every library counts as installed."""
-        del name
+        del name, major
         return True
 
     def place(self, name: str, role: Role) -> Place:

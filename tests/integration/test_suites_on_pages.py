@@ -18,7 +18,7 @@ from lakebase_testing.environment import environment
 from lakebase_testing.page_service import ObjectStorage, PageServiceSettings
 from lakebase_testing.postgres import amcheck
 from lakebase_testing.stock_recovery import StockRecovery
-from lakebase_testing.suites import PARAMETERS, Suite, assert_passes, run_suite
+from lakebase_testing.suites import PARAMETERS, Suite, assert_passes, contrib_modules, run_contrib, run_suite
 
 SMALL_CACHE = PageServiceSettings(shards=4, cache_bytes=64 << 20)
 NO_CACHE = PageServiceSettings(shards=4, evict="always", ingest_delay_ms=20)
@@ -100,3 +100,17 @@ def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: 
             ]
         amcheck(successor.port, databases)
         assert_blocks_are_exported(cluster, successor, recovery, blocks_min=_BLOCKS_MIN[suite])
+
+
+@pytest.mark.timeout(1800)
+def test_the_suites_of_contrib_pass() -> None:
+    """Every module that is installed, and that needs no settings of its own, while no clean block is kept."""
+    with LocalCluster(
+        segment_mib=64, page_service=replace(NO_CACHE, ingest_delay_ms=0), in_place_tablespaces=True
+    ) as cluster:
+        writer = cluster.start_writer({**PARAMETERS, "shared_buffers": "16MB"})
+        runs = {module: run_contrib(module, cluster.directory / "contrib", writer.port) for module in contrib_modules()}
+        print(f"contrib: {sum(len(run.passed) for run in runs.values())} tests of {len(runs)} modules have passed")
+        assert {module: run.shown for module, run in runs.items() if run.failed or not run.passed} == {}
+        assert len(runs) >= 35
+        assert_blocks_are_exported(cluster, writer)

@@ -12,6 +12,8 @@ IS_SOAK = bool(os.environ.get("LAKEBASE_SOAK"))
 """Whether tests run in their long form, with all repetitions."""
 SAVES_CPU = "PYTEST_VERSION" in os.environ and not IS_SOAK
 """Whether background load and polls are slower, and commands are forked. Never in benchmarks, chaos runs or long forms."""
+TESTED_MAJOR = int(os.environ.get("LAKEBASE_TEST_MAJOR", "17"))
+"""The major version of PostgreSQL in `Environment`."""
 
 
 class Unavailable(Exception):

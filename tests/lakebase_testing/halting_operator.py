@@ -1,4 +1,4 @@
-"""An operator that freezes itself at a chosen point of a change of the writer.
+"""An operator that freezes itself at a chosen point of a change of the writer, or of an upgrade.
 
 A phase may last only some milliseconds, so a test that polls the status misses it on a quick machine. This module is also the
 program that the supervisor runs in the operator's place: the real operator, with a check after each step.
@@ -11,7 +11,6 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Literal
 
 from lakebase_operator.__main__ import main
 from lakebase_operator.api.cluster import Declared
@@ -22,11 +21,13 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import OPERATOR
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.members import Phase, WantedMember
+from lakebase_operator.view_model import restore_doing
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.waiting import wait_for
 
-# Right after the status with this phase is stored, or right after a compute has accepted its term.
-Point = FailoverPhase | Literal["granted"]
+# Right after the status with this phase is stored, or right after a compute has accepted its term (`granted`).
+# The points of an upgrade are its phases as `view_model.restore_doing` names them.
+Point = FailoverPhase | str
 
 
 @contextmanager
@@ -74,6 +75,8 @@ def _run(lakebase: LocalLakebase, operator: WantedMember) -> procfs.Process:
 
 def _has_reached(point: str, step: Step) -> bool:
     if isinstance(step, WriteStatus):
+        if step.status.restore is not None:
+            return restore_doing(step.status.restore) == point
         return step.status.failover is not None and step.status.failover.phase == point
     return isinstance(step, Grant) and point == "granted"
 

@@ -39,7 +39,14 @@ from lakebase_operator.resources.site import Port
 from lakebase_testing.admin import AdminClient
 from lakebase_testing.certificates import Credentials
 from lakebase_testing.clients import Inserters, stored_ids
-from lakebase_testing.environment import SAVES_CPU, as_ordinary_user, environment, give_to_postgres, scratch
+from lakebase_testing.environment import (
+    SAVES_CPU,
+    TESTED_MAJOR,
+    as_ordinary_user,
+    environment,
+    give_to_postgres,
+    scratch,
+)
 from lakebase_testing.forked_command import run_forked
 from lakebase_testing.postgres import Connection, parse_lsn, run_as_postgres
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
@@ -67,7 +74,10 @@ class LocalLakebase:
         places: Mapping[str, object] | None = None,
         ordinary_user: bool = False,
         up: bool = True,
+        major: int | None = None,
     ) -> None:
+        self.major = major or TESTED_MAJOR
+        """What the manifest declares; for 17 it names none."""
         self.root = scratch("local")
         self.directory = Directory(self.root / "lakebase")
         self.manifest_file = self.root / "cluster.yaml"
@@ -166,7 +176,9 @@ class LocalLakebase:
 
     def write_manifest(self) -> None:
         """Writes the manifest as JSON, which is valid YAML."""
-        self.manifest_file.write_text(json.dumps(self.manifest))
+        spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
+        named = {} if self.major == 17 else {"postgres": {"majorVersion": self.major, **spec.get("postgres", {})}}
+        self.manifest_file.write_text(json.dumps({**self.manifest, "spec": spec | named}))
 
     def change(self, **sections: object) -> None:
         """Replaces whole sections of the spec: `compute={"replicas": 1}`."""

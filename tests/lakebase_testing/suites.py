@@ -6,6 +6,7 @@ differ, with the same output.
 """
 
 import re
+import shutil
 import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -58,6 +59,42 @@ def run_suite(suite: Suite, out: Path, server: list[str]) -> Run:
         ]  # fmt: skip
     else:
         command = [str(directory / "pg_isolation_regress"), *common, f"--schedule={directory}/isolation_schedule"]
+    return _run(command, out)
+
+
+def contrib_modules() -> list[str]:
+    """The modules of contrib that have tests for a running server, and are installed."""
+    config = [environment().postgres_bin / "pg_config", "--pkglibdir"]
+    libraries = Path(subprocess.check_output(config, text=True).strip())
+    makefiles = {
+        it.parent.name: it.read_text() for it in sorted(environment().postgres_tests.glob("contrib/*/Makefile"))
+    }
+    return [
+        name
+        for name, text in makefiles.items()
+        if re.search("^REGRESS ", text, re.MULTILINE)
+        and not re.search("^NO_INSTALLCHECK|^REGRESS_OPTS.*--temp-config|pl(perl|python)|sepgsql", text, re.MULTILINE)
+        and any(libraries.glob(f"{ {'intarray': '_int', 'xml2': 'pgxml'}.get(name, name) }.so"))
+    ]
+
+
+def run_contrib(module: str, parent: Path, port: int) -> Run:
+    """Runs a module's tests by its own makefile, in a copy below `parent`."""
+    out = Path(shutil.copytree(environment().postgres_tests / "contrib" / module, parent / module))
+    config, regress = environment().postgres_bin / "pg_config", environment().postgres_tests / "regress"
+    server = ["PGHOST=127.0.0.1", f"PGPORT={port}", "PGUSER=postgres"]
+    make = [
+        "make",
+        "--silent",
+        "USE_PGXS=1",
+        f"PG_CONFIG={config}",
+        f"EXTRA_REGRESS_OPTS=--dlpath={regress}",
+        "installcheck",
+    ]
+    return _run(["env", "--unset=MAKEFLAGS", "--unset=MAKELEVEL", *server, *make], give_to_postgres(out))
+
+
+def _run(command: list[str], out: Path) -> Run:
     result = subprocess.run(
         command,
         capture_output=True,

@@ -3,6 +3,7 @@
 Needs `scripts/released`.
 """
 
+import hashlib
 import re
 import shutil
 import subprocess
@@ -10,6 +11,8 @@ import sys
 import time
 from dataclasses import dataclass
 from pathlib import Path
+
+import pytest
 
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform.local import procfs
@@ -145,6 +148,34 @@ def test_a_released_lakebase_keeps_its_slots_once_it_is_updated() -> None:
         changes = sql(lakebase, "select data from pg_logical_slot_get_changes('kept', null, null)")
         decoded = set(map(int, re.findall(r"id\[bigint\]:(\d+)", changes)))
         assert decoded >= {each.id for each in inserters.sent_after(created_at)} != set()
+
+
+@pytest.mark.parametrize("commit", ["bc584d94", "85773778"])
+def test_a_released_engine_refuses_a_lakebase_of_18_and_removes_nothing(commit: str) -> None:
+    """Today's operator starts the released engine, as after a rollback of the engine's image alone."""
+    with LocalLakebase(shards=1, major=18, up=False) as lakebase:
+        released = install_released(commit, lakebase.root / "released")
+        start(lakebase, checkout())
+        sql(lakebase, "alter system set work_mem = '7MB'")
+        write_table(lakebase, 0)
+        lakebase.command("down")
+        assert manifest_formats(lakebase) == {4}
+        logs = list((lakebase.directory.root / "volumes").glob("*-sk-*/data/logs"))
+
+        def stored() -> dict[Path, bytes]:
+            files = objects(lakebase) | {path for log in logs for path in log.rglob("*") if path.is_file()}
+            return {path: hashlib.sha256(path.read_bytes()).digest() for path in files}
+
+        before = stored()
+        choose(lakebase, Version(released.engine, released.vfs, checkout().operator_source))
+        assert lakebase.up("--timeout=15", check=False).returncode != 0
+        assert "format version 3" in lakebase.directory.log(f"{NAME}-sk-0").read_text()
+        assert "manifest format 4 is not known" in lakebase.directory.log(page_server(NAME, 0)).read_text()
+        lakebase.command("down")
+        assert before.items() <= stored().items()
+
+        start(lakebase, checkout())
+        assert_whole(lakebase, tables=1)
 
 
 def checkout() -> Version:

@@ -48,7 +48,8 @@ def refusal(
 
 
 @pytest.mark.parametrize(
-    ("version", "needed"), [("15.8", "PostgreSQL 17"), ("18.1", "PostgreSQL 17"), ("17.5", "17.11")]
+    ("version", "needed"),
+    [("15.8", "PostgreSQL 17 or 18"), ("19rc1", "PostgreSQL 17 or 18"), ("18.1", "18.6"), ("17.5", "17.11")],
 )
 def test_up_refuses_another_postgres(user: Installation, place: Path, version: str, needed: str) -> None:
     """The line names the version that was found, the one that is needed, and where to get it."""

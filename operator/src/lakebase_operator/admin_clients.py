@@ -18,6 +18,7 @@ from pydantic import BaseModel, Field, RootModel, ValidationError
 from pydantic_core import from_json
 
 from lakebase_operator.api import door as wire
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn
 from lakebase_operator.api.status import Configuration, Identity
@@ -194,6 +195,8 @@ class Safekeeper(AdminClient):
             "configuration": _configuration(step.configuration),
             "shards": list(step.shards),
         }
+        if step.postgres_major != POSTGRES_MAJOR:
+            body["postgres_major"] = step.postgres_major
         await self._call("PUT", _log(step.identity), Reply, body, LONG_CALL_SECONDS)
 
     async def fence(self, identity: Identity, term: int, writer: str) -> FenceReply:
@@ -407,6 +410,7 @@ def _log_report(reply: replies.LogStatus) -> LogReport:
         writer_silent_ms=reply.writer_silent_ms,
         disk_full=reply.disk_full,
         failed=reply.state == "failed",
+        postgres_major=reply.postgres_major or POSTGRES_MAJOR,
     )
 
 

@@ -19,7 +19,7 @@ LABEL_BRANCH = f"{API_GROUP}/branch"
 LABEL_BRANCH_OF = f"{API_GROUP}/branch-of"
 """On the objects of a Branch: the name of its LakebaseCluster."""
 LABEL_ROLE = "app.kubernetes.io/component"
-"""A member's role, such as `compute`; `import`, `export`, `backup`, `proof` or `removal` on the pods of those jobs."""
+"""A member's role, such as `compute`; `import`, `export`, `backup`, `proof`, `upgrade` or `removal` on the pods of those jobs."""
 LABEL_POSTGRES = f"{API_GROUP}/postgres"
 """On a compute's pod: `primary`, `replica` or `spare`. Informational only: Services do not select pods by this label."""
 LABEL_MEMBER = f"{API_GROUP}/member"
@@ -56,7 +56,7 @@ ANNOTATION_REFUSED_SIZE = f"{API_GROUP}/refused-size"
 ANNOTATION_REFUSAL = f"{API_GROUP}/refusal"
 """On a volume claim: the API server's message when it refused the expansion."""
 ANNOTATION_REQUEST = f"{API_GROUP}/request"
-"""On a LakebaseCluster: a user's request for a switchover, a failover, a restore, an undo, a backup or a proof, as JSON."""
+"""On a LakebaseCluster: a user's request, such as for a switchover, a restore or a backup, as JSON."""
 
 CLUSTER_PATTERN = "[a-z]([a-z0-9-]{0,38}[a-z0-9])?"
 _CLUSTER = re.compile(CLUSTER_PATTERN)
@@ -169,6 +169,11 @@ def backup_job(cluster: str) -> str:
 def proof_job(cluster: str) -> str:
     """Returns the name of the pod that proves a backup."""
     return f"{check_cluster_name(cluster)}-proof"
+
+
+def upgrade_job(cluster: str) -> str:
+    """Returns the name of the pod that converts the catalogs for a later major of PostgreSQL."""
+    return f"{check_cluster_name(cluster)}-upgrade"
 
 
 def removal(cluster: str, identity: str) -> str:

@@ -195,6 +195,8 @@ class Restore:
     """The time that the database goes back to; 0 if unknown."""
     doing: str = ""
     """What happens in the current phase; empty once it has ended."""
+    upgrades_to: int = 0
+    """The major version of PostgreSQL, if it is an upgrade."""
     problem: str = ""
     """Why it failed."""
     lost_after_lsn: str = ""
@@ -236,6 +238,8 @@ class Moment:
     page_servers: str
     replicas: str
     commit_lsn: str = ""
+    postgres_major: int = 0
+    """0 until the lakebase has a log."""
     """The highest position that any member reports as committed; empty without an observation."""
     members: tuple[Member, ...] = ()
     """Sorted by role (computes first), then by number, so that rows stay put in a failover. Empty without an observation."""
@@ -282,6 +286,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         name=name,
         phase=status.phase,
         primary=status.primary,
+        postgres_major=status.postgres_major if status.shards else 0,
         term=status.term,
         safekeepers=status.members.safekeepers,
         page_servers=status.members.page_servers,
@@ -374,7 +379,15 @@ def _branch_row(lakebase: str, entry: BranchEntry, depth: int) -> BranchRow:
 
 
 def _restoring(state: RestoreState) -> Restore:
-    return Restore(state.kind is RestoreKind.UNDO, state.lsn, state.at_ms, doing=RESTORE_PHASES[state.phase])
+    major = state.upgrade.to_major if state.upgrade else 0
+    return Restore(state.kind is RestoreKind.UNDO, state.lsn, state.at_ms, restore_doing(state), major)
+
+
+def restore_doing(state: RestoreState) -> str:
+    """What happens in the present phase of a restore, an undo or an upgrade."""
+    if state.upgrade is not None and state.phase is RestorePhase.BRANCH:
+        return "converting the catalogs" if state.upgrade.end_of_log else "stopping the primary"
+    return RESTORE_PHASES[state.phase]
 
 
 def _restored(record: RestoreRecord) -> Restore:
@@ -382,6 +395,7 @@ def _restored(record: RestoreRecord) -> Restore:
         is_undo=record.kind is RestoreKind.UNDO,
         lsn=record.lsn,
         at_ms=record.at_ms,
+        upgrades_to=record.upgraded_to,
         problem=record.problem,
         lost_after_lsn=record.lost_after_lsn,
         end_of_log=record.end_of_log,

@@ -1,6 +1,5 @@
 """Which PostgreSQL `up` chooses, and what it checks before it writes."""
 
-import re
 import shutil
 from pathlib import Path
 
@@ -8,7 +7,7 @@ import pytest
 
 from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.engine import POSTGRES_MINOR_MIN, NotReady, find_engine
+from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.manifests import DEFAULT, read_wish
 from lakebase_operator.platform.local.preflight import claim_setup
 from lakebase_testing.documents import TOP
@@ -22,28 +21,25 @@ def test_a_postgres_of_another_version_is_passed_over(tmp_path: Path, monkeypatc
             (tmp_path / directory / name).write_text(f"#!/bin/sh\necho '{name} (PostgreSQL) {version}'\n")
             (tmp_path / directory / name).chmod(0o755)
     directories = [str(tmp_path / "path"), str(tmp_path / "extra")]
-    monkeypatch.setattr("lakebase_operator.platform.local.engine.postgres_directories", {17: directories}.get)
+    monkeypatch.setattr(
+        "lakebase_operator.platform.local.engine.postgres_directories", dict.fromkeys((17, 18), directories).get
+    )
     monkeypatch.setattr("os.geteuid", lambda: 1000)
     monkeypatch.setenv("LAKEBASE_BIN", directories[0])
-    for name in ("LAKEBASE_TEST_PG", "LAKEBASE_VFS"):
+    for name in ("LAKEBASE_TEST_PG", "LAKEBASE_PG17", "LAKEBASE_PG18", "LAKEBASE_VFS"):
         monkeypatch.delenv(name, raising=False)
 
     assert find_engine().describe_postgres() == f"PostgreSQL 17.12 from {tmp_path}/extra"
+    with pytest.raises(NotReady, match="but PostgreSQL 18 is needed: install PostgreSQL 18"):
+        find_engine(18)
 
     shutil.rmtree(directories.pop())
-    with pytest.raises(NotReady, match=r"15\.8, but PostgreSQL 17 is needed: install"):
+    with pytest.raises(NotReady, match=r"15\.8, but PostgreSQL 17 or 18 is needed: install"):
         find_engine()
 
     directories.clear()
     with pytest.raises(NotReady, match="postgres is not on PATH: install PostgreSQL 17"):
         find_engine()
-
-
-def test_up_and_the_agent_agree_on_the_oldest_minor_release() -> None:
-    """Otherwise `up` would refuse a PostgreSQL that works, or create a lakebase that cannot start."""
-    sources = "".join(path.read_text() for path in (TOP / "engine" / "crates").glob("*/src/**/*.rs"))
-
-    assert re.findall(r"const OLDEST_MINOR: u32 = (\d+);", sources) == [str(POSTGRES_MINOR_MIN)]
 
 
 def test_default_has_a_replica_three_safekeepers_and_a_page_server(tmp_path: Path) -> None:

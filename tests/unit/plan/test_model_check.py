@@ -16,7 +16,7 @@ from hypothesis import strategies as st
 
 from control_plane.acts import ACTS, SLEEPY
 from control_plane.clusters import demo
-from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SLEEP, SPARES, Act, Mix, run, walk
+from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SLEEP, SPARES, UPGRADES, Act, Mix, run, walk
 from control_plane.world import World
 from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import FailoverCause
@@ -108,6 +108,13 @@ def test_no_walk_with_branches_and_restores_breaks_a_rule() -> None:
     events = {event.reason for world in walks(BRANCHES, WALKS // 2) for event in world.events}
     if WALKS >= 20:
         assert {"BranchMade", "BranchDeleted", "RestoreFinished", "UndoFinished", "MembershipChanged"} <= events
+
+
+def test_no_upgrade_loses_a_commit_or_gets_stuck() -> None:
+    """Faults of operators, members, jobs and statuses in every phase, between rehearsals, undos and restores."""
+    events = {event.reason for world in walks(UPGRADES, WALKS // 2) for event in world.events}
+    if WALKS >= 20:
+        assert {"UpgradeFinished", "UpgradeFailed", "UndoFinished"} <= events
 
 
 @pytest.mark.parametrize("replicas", [0, 1])

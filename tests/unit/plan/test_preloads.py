@@ -17,7 +17,7 @@ CRON = {LIBRARIES: "pg_cron", "cron.database_name": "shop", "cron.use_background
 class WithoutPgaudit(SimulatedSite):
     """A machine that lacks one library."""
 
-    def has_library(self, name: str) -> bool:
+    def has_library(self, name: str, major: int) -> bool:
         """All but pgaudit."""
         return name != "pgaudit"
 
@@ -53,14 +53,14 @@ def test_installed_libraries_are_added_to_those_of_the_manifest(
     """The user's own settings win."""
     spec = cluster(databases=databases, postgres={"parameters": parameters}).spec
 
-    assert preload_settings(spec, WithoutPgaudit()) == expected
+    assert preload_settings(spec, WithoutPgaudit(), 17) == expected
 
 
 def test_the_list_of_an_imported_database_is_not_replaced_unseen() -> None:
     """Its postgresql.conf may load a library without which its tables cannot be read."""
     spec = cluster(databases=shop("pg_cron"), bootstrap={"import": {"from": {"path": "/old"}}}).spec
 
-    assert preload_settings(spec, SimulatedSite()) == {}
+    assert preload_settings(spec, SimulatedSite(), 17) == {}
 
 
 def test_an_entry_waits_until_the_primary_has_its_libraries() -> None:
@@ -121,4 +121,4 @@ def test_pgaudit_stays_loaded_while_it_is_declared_absent() -> None:
     """Branches still have its event triggers, which fail without the library."""
     databases = [{"name": "shop", "owner": "app", "extensions": [{"name": "pgaudit", "ensure": "absent"}]}]
 
-    assert preload_settings(cluster(databases=databases).spec, SimulatedSite()) == {LIBRARIES: "pgaudit"}
+    assert preload_settings(cluster(databases=databases).spec, SimulatedSite(), 17) == {LIBRARIES: "pgaudit"}

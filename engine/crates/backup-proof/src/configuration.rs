@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use pgtypes::LogId;
+use pgtypes::{LogId, PgMajor};
 use serde_json::{Value, json};
 
 use crate::Postgres;
@@ -82,6 +82,7 @@ pub(crate) fn pageserver(addresses: &Addresses, log: LogId, shard: u32, object_s
 
 /// What the compute's file has besides the user's choices.
 pub(crate) struct Compute<'a> {
+    pub(crate) major: PgMajor,
     pub(crate) log: LogId,
     pub(crate) shard: u32,
     pub(crate) stripe_blocks: u32,
@@ -103,7 +104,7 @@ pub(crate) fn compute(addresses: &Addresses, compute: &Compute<'_>, postgres: &P
         // Nothing that this PostgreSQL writes is kept, so it needs no check.
         "allow_untested_minor": true,
         "postgres": {
-            "bin_dir": postgres.bin_dir.to_string_lossy(),
+            "bin_dir": postgres.bin_dirs[&compute.major].to_string_lossy(),
             "vfs_library": postgres.vfs_library.to_string_lossy(),
             "hba_file": compute.directory.join("pg_hba.conf").to_string_lossy(),
             "ident_file": "/dev/null",

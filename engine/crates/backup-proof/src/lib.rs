@@ -17,7 +17,7 @@ mod temporary;
 use std::{fmt::Display, path::PathBuf, time::Duration};
 
 use backup_store::{BackupError, Backups, Damage, ReadingHold, Record, Summary};
-use pgtypes::ClusterId;
+use pgtypes::{ClusterId, PgMajor};
 use transfer::Progress;
 
 pub use crate::part::Part;
@@ -50,7 +50,8 @@ pub struct Proof {
 
 /// How PostgreSQL runs, as in the table `[postgres]` of `compute.toml`.
 pub struct Postgres {
-    pub bin_dir: PathBuf,
+    /// The backup decides which of them is used.
+    pub bin_dirs: std::collections::BTreeMap<PgMajor, PathBuf>,
     pub vfs_library: PathBuf,
     pub user: Option<String>,
     pub parameters: Vec<(String, String)>,
@@ -72,6 +73,14 @@ pub struct Proven {
 pub fn prove(proof: &Proof, progress: &dyn Progress) -> Result<Proven, Failure> {
     let backups = Backups::open(&proof.from, proof.of)?;
     let (record, _hold) = hold(&backups, proof.number)?;
+    let major = record.snapshot.description.major();
+    if !proof.postgres.bin_dirs.contains_key(&major) {
+        return Err(format!(
+            "backup {} is of PostgreSQL {major}: name its programs in --postgres-bin",
+            record.summary().number
+        )
+        .into());
+    }
     let lakebase = Temporary::prepare(proof, progress)?;
     examine(proof, &backups, &record, &lakebase, progress).map_err(|error| {
         if progress.is_interrupted() {

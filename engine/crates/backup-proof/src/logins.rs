@@ -23,9 +23,6 @@ const NAME: std::ops::Range<usize> = 4..68;
 const ROLSUPER: usize = 68;
 const ROLCANLOGIN: usize = 72;
 const DATALLOWCONN: usize = 78;
-/// `SizeOfPageHeaderData` and `LP_NORMAL` (`bufpage.h`, `itemid.h`).
-const PAGE_HEADER_BYTES: usize = 24;
-const ITEM_IN_USE: u32 = 1;
 
 /// Names that allow a login, or once did.
 pub(crate) struct Candidates {
@@ -45,7 +42,7 @@ pub(crate) async fn read(config: ClientConfig) -> Result<Candidates, Failure> {
     let forks = client.sizes(lsn, deadline).await?.forks;
     let read_names = async |catalog: u32, flags: &[usize]| -> Result<Vec<Vec<u8>>, Failure> {
         let missing = || format!("the catalog with OID {catalog} is missing");
-        let file = mapped_file(map, catalog).ok_or_else(missing)?;
+        let (_, file) = pgformat::mapped_files(map).find(|(oid, _)| *oid == catalog).ok_or_else(missing)?;
         let (relation, fork) =
             (RelFileLocator { tablespace: GLOBAL_TABLESPACE, database: 0, relation: file }, Fork::Main);
         let length =
@@ -65,23 +62,11 @@ pub(crate) async fn read(config: ClientConfig) -> Result<Candidates, Failure> {
     })
 }
 
-/// The file number of a catalog: behind magic and count, the map has pairs of OID and number (`RelMapFile`, relmapper.c).
-fn mapped_file(map: &[u8], catalog: u32) -> Option<u32> {
-    let pair = map.chunks_exact(8).skip(1).find(|pair| pair.starts_with(&catalog.to_le_bytes()))?;
-    pair.last_chunk().copied().map(u32::from_le_bytes)
-}
-
 /// The names in those rows of a heap page in which the columns at the offsets `flags` are all true.
 fn names_in(page: &[u8], flags: &[usize]) -> Vec<Vec<u8>> {
-    let pd_lower = page.get(12..).and_then(<[u8]>::first_chunk).map_or(0, |bytes| u16::from_le_bytes(*bytes));
-    let (items, _) = page.get(PAGE_HEADER_BYTES..usize::from(pd_lower)).unwrap_or_default().as_chunks();
-    let in_use = items.iter().map(|item| u32::from_le_bytes(*item)).filter(|item| (item >> 15) & 3 == ITEM_IN_USE);
-    let name = |item: u32| {
-        let tuple = page.get((item & 0x7FFF) as usize..)?;
-        let t_hoff = *tuple.get(22)?;
-        let row = tuple.get(usize::from(t_hoff)..)?;
+    let name = |row: &[u8]| {
         let name = row.get(NAME)?.split(|byte| *byte == 0).next()?;
         flags.iter().all(|flag| row.get(*flag) == Some(&1)).then(|| name.to_vec())
     };
-    in_use.filter_map(name).collect()
+    pgformat::heap_rows(page).filter_map(name).collect()
 }

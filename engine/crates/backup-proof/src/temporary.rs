@@ -132,7 +132,8 @@ impl<'a> Temporary<'a> {
         let writer = &Uuid::new_v4().to_string();
         self.administer("fence", &[&safekeeper, &cluster, &branch, "--term=1", "--writer", writer])?;
         let (directory, socket_directory) = (self.scratch.path(), self.socket_directory.as_path());
-        let compute = Compute { log, shard, stripe_blocks, writer, directory, socket_directory };
+        let compute =
+            Compute { major: description.major(), log, shard, stripe_blocks, writer, directory, socket_directory };
         self.start_compute(&configuration::compute(addresses, &compute, &proof.postgres))?;
         Ok(candidates)
     }

@@ -34,4 +34,4 @@ pub use relations::{RelationError, RelationFile, RelationPages};
 pub use replica::{ReplicaSource, plan_replica};
 pub use slots::{Slots, WalLayout};
 pub use slru_files::SlruError;
-pub use synthetic_checkpoint::{SyntheticCheckpoint, WalFile, WalPageError, WalPiece};
+pub use synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalFile, WalPageError, WalPiece};

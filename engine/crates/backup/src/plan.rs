@@ -26,7 +26,7 @@ use crate::{
     },
     slots::Slots,
     slru_files::{SlruError, metadata_slru, slru_files},
-    synthetic_checkpoint::{SyntheticCheckpoint, WalPageError},
+    synthetic_checkpoint::{SyntheticCheckpoint, WalFacts, WalPageError},
     transaction_ids::settle_next_xid,
 };
 
@@ -199,10 +199,11 @@ pub(crate) fn contents(
     let forks = all_forks.iter().copied().filter(|(relation, ..)| has_directory(*relation));
     let relations = relation_files(forks, &listing.databases, segment_blocks, unlogged)?;
     let (mut files, mut left_out) = advisory_files(&listing);
+    files.push(SmallFile { path: VERSION_FILE.into(), contents: control.major.version_file() });
     let maps = free_space_files(&listing.advisory, all_forks);
     files.extend(maps.files);
     left_out.extend(maps.left_out);
-    files.extend(database_files(&listing));
+    files.extend(database_files(&listing, control.major));
     files.extend(slru_files(mem::take(&mut listing.slru_pages))?);
     files.extend(two_phase_files(&listing)?);
     files.push(SmallFile {
@@ -251,8 +252,7 @@ fn synthetic_checkpoint(
 ) -> Result<SyntheticCheckpoint, WalPageError> {
     let checkpoint =
         pgformat::CheckPoint { wal_level: counters.settings.wal_level, time: source.time, ..counters.checkpoint };
-    let segment_bytes = u64::from(template.segment_bytes);
-    SyntheticCheckpoint::new(&source.summary, checkpoint, template.system_id, segment_bytes, source.page_before)
+    SyntheticCheckpoint::new(&source.summary, checkpoint, WalFacts::of(template), source.page_before)
 }
 
 /// Takes the cluster's constants from the template, and the counters from the log.
@@ -282,10 +282,10 @@ pub fn files_outside_wal(metadata: Vec<(Key, Vec<u8>)>) -> Result<Vec<SmallFile>
 
 /// The advisory files that a PGDATA gets, and the paths of those that it must not have.
 fn advisory_files(listing: &MetadataListing) -> (Vec<SmallFile>, Vec<String>) {
-    let version = PgMajor::SUPPORTED.version_file();
-    let mut files: BTreeMap<&str, &[u8]> = BTreeMap::from([(VERSION_FILE, version.as_slice())]);
+    let mut files: BTreeMap<&str, &[u8]> = BTreeMap::new();
     let mut left_out = Vec::new();
-    for file in &listing.advisory {
+    // The version follows from `pg_control`.
+    for file in listing.advisory.iter().filter(|file| file.name != VERSION_FILE) {
         if is_advisory(&file.name) {
             files.insert(&file.name, &file.contents);
         } else if file.name != CONTROL_FILE && free_space_map_of(&file.name).is_none() {
@@ -297,12 +297,12 @@ fn advisory_files(listing: &MetadataListing) -> (Vec<SmallFile>, Vec<String>) {
 }
 
 /// The version file and relation map of each database. A database that is being created may not have a map yet.
-fn database_files(listing: &MetadataListing) -> Vec<SmallFile> {
+fn database_files(listing: &MetadataListing, major: PgMajor) -> Vec<SmallFile> {
     let mut files = Vec::new();
     for database in &listing.databases {
         let Some(directory) = directory(*database) else { continue };
         if database.tablespace == DEFAULT_TABLESPACE {
-            let contents = PgMajor::SUPPORTED.version_file();
+            let contents = major.version_file();
             files.push(SmallFile { path: format!("{directory}/{VERSION_FILE}"), contents });
         }
     }

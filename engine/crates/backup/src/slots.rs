@@ -10,7 +10,7 @@ use wal::{LONG_PAGE_HEADER_BYTES, PageHeader};
 
 use crate::{
     plan::{PlanError, SmallFile, listing_of},
-    synthetic_checkpoint::first_header,
+    synthetic_checkpoint::{WalFacts, first_header},
 };
 
 /// The logical slots that outlive a server.
@@ -89,8 +89,8 @@ impl WalLayout {
     pub fn header_for(&self, page: &PageHeader, present: &[u8; LONG_PAGE_HEADER_BYTES]) -> Option<Vec<u8>> {
         let segment = page.address.floor(self.segment_bytes);
         let will_do = |header: PageHeader| header.address == segment && header.timeline <= page.timeline;
-        (!PageHeader::parse(present).is_some_and(will_do))
-            .then(|| first_header(segment, page.timeline, self.system_id, self.segment_bytes))
+        let facts = WalFacts { major: page.major()?, system_id: self.system_id, segment_bytes: self.segment_bytes };
+        (!PageHeader::parse(present).is_some_and(will_do)).then(|| first_header(segment, page.timeline, facts))
     }
 }
 
@@ -116,7 +116,8 @@ mod tests {
     /// PostgreSQL refuses a page whose timeline is below that of the segment's header.
     #[test]
     fn header_is_replaced_only_if_it_is_missing_or_of_a_later_timeline() {
-        let header = |timeline| first_header(Lsn(SEGMENT), PgTimeline(timeline), SystemId(7), SEGMENT);
+        let facts = WalFacts { major: pgtypes::PgMajor::V18, system_id: SystemId(7), segment_bytes: SEGMENT };
+        let header = |timeline| first_header(Lsn(SEGMENT), PgTimeline(timeline), facts);
         let page = PageHeader { address: Lsn(SEGMENT + 8192), ..PageHeader::parse(&header(2)).expect("a header") };
         for (present, expected) in [(vec![0; 40], Some(header(2))), (header(3), Some(header(2))), (header(1), None)] {
             assert_eq!(expected, layout().header_for(&page, &present.try_into().expect("a long header")));

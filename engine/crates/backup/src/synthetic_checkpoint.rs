@@ -6,11 +6,11 @@
 
 use alloc::{format, string::String, vec, vec::Vec};
 
-use pgformat::{CheckPoint, segment_file_name};
-use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId};
+use pgformat::{CheckPoint, ControlFile, segment_file_name};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline, SystemId};
 use wal::{
-    LongPageHeader, PAGE_BYTES, PAGE_MAGIC, PageHeader, RecordSpec, WalWriter, main_data, page_flags,
-    page_header_bytes, rmgr, xlog_info,
+    LongPageHeader, PAGE_BYTES, PageHeader, RecordSpec, WalWriter, main_data, page_flags, page_header_bytes,
+    page_magic, rmgr, xlog_info,
 };
 
 /// The synthetic checkpoint record, with the WAL files that contain it.
@@ -27,6 +27,20 @@ pub struct SyntheticCheckpoint {
     pub bytes: Vec<u8>,
     /// One file, or two if the record crosses the end of a segment.
     pub files: Vec<WalFile>,
+}
+
+/// What the page headers of a log have in common.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct WalFacts {
+    pub major: PgMajor,
+    pub system_id: SystemId,
+    pub segment_bytes: u64,
+}
+
+impl WalFacts {
+    pub fn of(control: &ControlFile) -> WalFacts {
+        WalFacts { major: control.major, system_id: control.system_id, segment_bytes: control.segment_bytes.into() }
+    }
 }
 
 /// A WAL segment file in `pg_wal`. Most of it is a hole.
@@ -82,15 +96,14 @@ impl SyntheticCheckpoint {
     pub fn new(
         summary: &FrameSummary,
         checkpoint: CheckPoint,
-        system_id: SystemId,
-        segment_bytes: u64,
+        facts: WalFacts,
         page_before: &[u8],
     ) -> Result<SyntheticCheckpoint, WalPageError> {
-        let x = summary.record_end;
+        let (x, WalFacts { major, system_id, segment_bytes }) = (summary.record_end, facts);
         if x.offset_in(8) != 0 || !x.is_valid() {
             return Err(WalPageError::Position(x));
         }
-        let page_timeline = check_page_before(summary, system_id, segment_bytes, page_before)?;
+        let page_timeline = check_page_before(summary, facts, page_before)?;
         let record_start = match x.offset_in(PAGE_BYTES) {
             0 => x.advance(page_header_bytes(x, segment_bytes) as u64),
             _ => x,
@@ -103,7 +116,8 @@ impl SyntheticCheckpoint {
             oldest_active_xid: 0,
             ..checkpoint
         };
-        let mut writer = WalWriter::new(x, summary.record_start, segment_bytes, system_id, summary.timeline);
+        let mut writer =
+            WalWriter::new(x, summary.record_start, segment_bytes, system_id, summary.timeline).with_major(major);
         let payload = main_data(&checkpoint.to_bytes());
         let (start, end) = writer.append(RecordSpec {
             rmgr: rmgr::XLOG,
@@ -113,7 +127,7 @@ impl SyntheticCheckpoint {
         });
         debug_assert_eq!(record_start, start);
         let bytes = writer.take_bytes();
-        let first_header = |segment| first_header(segment, page_timeline, system_id, segment_bytes);
+        let first_header = |segment| first_header(segment, page_timeline, facts);
         let files = wal_files(x, &bytes, summary.timeline, segment_bytes, page_before, first_header);
         Ok(SyntheticCheckpoint { begin: x, record_start, end, checkpoint, bytes, files })
     }
@@ -123,8 +137,7 @@ impl SyntheticCheckpoint {
 /// timeline continues it.
 fn check_page_before(
     summary: &FrameSummary,
-    system_id: SystemId,
-    segment_bytes: u64,
+    WalFacts { major, system_id, segment_bytes }: WalFacts,
     page_before: &[u8],
 ) -> Result<PgTimeline, WalPageError> {
     let x = summary.record_end;
@@ -138,7 +151,7 @@ fn check_page_before(
     let page = x.floor(PAGE_BYTES);
     let header = page_before.get(..page_header_bytes(page, segment_bytes)).and_then(PageHeader::parse);
     let fits = |header: &PageHeader| {
-        header.magic == PAGE_MAGIC
+        header.major() == Some(major)
             && header.address == page
             && header.timeline <= summary.timeline
             && header.long.is_none_or(|long| long.system_id == system_id)
@@ -179,11 +192,12 @@ fn wal_files(
 /// Header of a segment's first page. PostgreSQL reads this header before any other page of the segment (`ReadPageInternal`), and
 /// the timelines of pages must not fall (`XLogReaderValidatePageHeader`). So it gets the timeline of the next page that has
 /// contents.
-pub(crate) fn first_header(segment: Lsn, timeline: PgTimeline, system_id: SystemId, segment_bytes: u64) -> Vec<u8> {
+pub(crate) fn first_header(segment: Lsn, timeline: PgTimeline, facts: WalFacts) -> Vec<u8> {
+    let WalFacts { major, system_id, segment_bytes } = facts;
     let long = LongPageHeader { system_id, segment_bytes: segment_bytes as u32, page_bytes: PAGE_BYTES as u32 };
     let mut header = Vec::new();
     PageHeader {
-        magic: PAGE_MAGIC,
+        magic: page_magic(major),
         flags: page_flags::LONG_HEADER,
         timeline,
         address: segment,

@@ -9,7 +9,7 @@ use std::{
 };
 
 use backup::SmallFile;
-use compute_postgres::{FileRights, Stamp, User, stamp};
+use compute_postgres::{FileRights, Stamp, User, drained_slots, stamp};
 use wal::crc32c;
 use wire::page::ADVISORY_BYTES_MAX;
 
@@ -83,14 +83,26 @@ impl AdvisoryFiles {
         Ok(changed)
     }
 
-    /// After a clean stop: the changed configuration files, and the statistics if they changed.
+    /// After a clean stop: the changed configuration files, the statistics if they changed, and the drained slots.
     ///
     /// # Errors
     /// A file cannot be read.
     pub fn changed_at_stop(&mut self) -> io::Result<Vec<ChangedFile>> {
         let mut changed = self.changed_configuration()?;
         changed.extend(self.changed(&STATISTICS)?);
+        match self.drained_slots() {
+            Ok(file) => changed.extend(file),
+            // Only an upgrade needs the file, and it refuses to go on without it.
+            Err(error) => tracing::info!(%error, "no logical slot counts as drained"),
+        }
         Ok(changed)
+    }
+
+    fn drained_slots(&self) -> io::Result<Option<ChangedFile>> {
+        let (_rights, path) = (FileRights::of(self.user.as_ref())?, self.pgdata.join(drained_slots::FILE));
+        let Some(text) = drained_slots::describe(&self.pgdata)? else { return Ok(None) };
+        fs::write(&path, &text)?;
+        Ok(Some(ChangedFile { name: drained_slots::FILE, contents: text.into_bytes(), stamp: stamp(&path)? }))
     }
 
     /// Replaces configuration files by the `newest` ones of the page service, except those that were changed here. `write`

@@ -67,15 +67,16 @@ pub fn read_control(pgdata: &Path) -> Result<ControlFile, BaseError> {
 /// Checks whether a lakebase can begin with `pgdata`, and finds the end of its WAL.
 ///
 /// # Errors
-/// `pgdata` is not of PostgreSQL 17, was not shut down cleanly, has tablespaces, or was written with `wal_level = minimal`; or
+/// `pgdata` is of no supported major, was not shut down cleanly, has tablespaces, or was written with `wal_level = minimal`; or
 /// its last WAL segment is missing or damaged.
 pub fn inspect_base(pgdata: &Path) -> Result<Base, BaseError> {
     let version_path = pgdata.join("PG_VERSION");
     let version = fs::read_to_string(&version_path).map_err(|e| error(&version_path, e))?;
-    let expected = PgMajor::SUPPORTED;
-    if version.trim() != expected.to_string() {
-        return Err(error(&version_path, format!("PostgreSQL {}, expected {expected}", version.trim())));
-    }
+    let number = version
+        .trim()
+        .parse::<u32>()
+        .map_err(|_| error(&version_path, format!("PostgreSQL {} is not supported", version.trim())))?;
+    PgMajor::try_from(number).map_err(|unknown| error(&version_path, unknown))?;
     if pgdata.join("postmaster.pid").exists() {
         return Err(error(pgdata, "a server runs on it (postmaster.pid exists)"));
     }

@@ -20,8 +20,10 @@ mod activity;
 mod area;
 mod base;
 mod block_map;
+pub mod contained;
 mod data_dir;
 mod descriptor;
+pub mod drained_slots;
 pub mod exit_reason;
 mod file_rights;
 mod isolation;
@@ -61,6 +63,6 @@ pub use crate::{
     sql_metrics::SqlMetrics,
     stamp::{Stamp, stamp},
     superuser::Superuser,
-    user::{User, find_user},
+    user::{User, find_user, name_own_user},
     write_back::WriteBack,
 };

@@ -2,26 +2,38 @@
 
 use std::{
     collections::BTreeMap,
-    fs, io,
+    fmt, fs, io,
     path::Path,
     process::{Command, Stdio},
 };
 
 use pgtypes::PgMajor;
 
-/// The major and minor version from `postgres --version`.
+/// A release of a supported major.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Release {
+    pub major: PgMajor,
+    pub minor: u32,
+}
+
+impl fmt::Display for Release {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.major, self.minor)
+    }
+}
+
+/// The release from `postgres --version`.
 ///
 /// # Errors
-/// The program cannot be run, or its answer is not understood.
-pub fn version(program: &Path) -> io::Result<(PgMajor, u32)> {
+/// The program cannot be run, or it is no release of a supported major.
+pub fn version(program: &Path) -> io::Result<Release> {
     let output = Command::new(program)
         .arg("--version")
         .stdin(Stdio::null())
         .output()
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", program.display())))?;
     let text = String::from_utf8_lossy(&output.stdout);
-    parse_version(&text)
-        .ok_or_else(|| io::Error::other(format!("{}: unknown answer to --version: {text:?}", program.display())))
+    parse_version(&text).map_err(|why| io::Error::other(format!("{}: {why}", program.display())))
 }
 
 /// Whether PostgreSQL was built with LZ4. False, too, if the program cannot be run.
@@ -95,10 +107,17 @@ fn fatal_message(log: &str) -> String {
 }
 
 /// Parses a text like `postgres (PostgreSQL) 17.11 (Debian 17.11-0+deb13u1)`.
-fn parse_version(text: &str) -> Option<(PgMajor, u32)> {
-    let number = text.split_once("(PostgreSQL) ")?.1.split_ascii_whitespace().next()?;
-    let (major, minor) = number.split_once('.')?;
-    Some((PgMajor(major.parse().ok()?), minor.parse().ok()?))
+fn parse_version(text: &str) -> Result<Release, String> {
+    let unknown = || format!("unknown answer to --version: {text:?}");
+    let word = text.split_once("(PostgreSQL) ").and_then(|(_, rest)| rest.split_ascii_whitespace().next());
+    let word = word.ok_or_else(unknown)?;
+    let (major, rest) = word.split_at(word.find(|c: char| !c.is_ascii_digit()).unwrap_or(word.len()));
+    let major = PgMajor::try_from(major.parse::<u32>().map_err(|_| unknown())?).map_err(|error| error.to_string())?;
+    let minor = rest.strip_prefix('.').and_then(|minor| minor.parse().ok());
+    Ok(Release {
+        major,
+        minor: minor.ok_or_else(|| format!("PostgreSQL {word} is no release: install one of {major}"))?,
+    })
 }
 
 #[cfg(test)]
@@ -106,11 +125,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_read() {
-        assert_eq!(Some((PgMajor(17), 11)), parse_version("postgres (PostgreSQL) 17.11 (Debian 17.11-0+deb13u1)\n"));
-        assert_eq!(Some((PgMajor(17), 0)), parse_version("postgres (PostgreSQL) 17.0\n"));
-        assert_eq!(None, parse_version("postgres (PostgreSQL) 18beta1\n"));
-        assert_eq!(None, parse_version(""));
+    fn versions_are_read_or_refused_by_name() {
+        for (version, expected) in [
+            ("17.11 (Debian 17.11-0+deb13u1)", "17.11"),
+            ("18.0", "18.0"),
+            ("18beta1", "PostgreSQL 18beta1 is no release"),
+            ("19rc1", "PostgreSQL 19 is not supported"),
+            ("16.4", "PostgreSQL 16 is not supported"),
+            ("", "unknown answer"),
+        ] {
+            let found = parse_version(&format!("postgres (PostgreSQL) {version}\n"));
+            assert!(found.map_or_else(|why| why, |release| release.to_string()).starts_with(expected), "{version}");
+        }
     }
 
     #[test]

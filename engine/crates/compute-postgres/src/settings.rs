@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pgtypes::LogId;
+use pgtypes::{LogId, PgMajor};
 
 /// Settings with a fixed value. The third text is the reason that the agent gives if a user sets one.
 pub const FIXED_SETTINGS: &[(&str, &str, &str)] = &[
@@ -21,6 +21,13 @@ pub const FIXED_SETTINGS: &[(&str, &str, &str)] = &[
     ("recovery_prefetch", "try", "the replay announces blocks through it"),
     ("hot_standby", "on", "it is set by the agent for each start"),
     ("recovery_target_action", "promote", "recovery belongs to the agent"),
+];
+
+/// The same for settings that PostgreSQL has from 18 on.
+pub const FIXED_SINCE_18: &[(&str, &str, &str)] = &[
+    // With `io_uring` no read would pass the library. I/O workers know nothing of a statement, so no cancel would reach them.
+    ("io_method", "sync", "each backend has to read through the library, which fetches absent pages ahead"),
+    ("file_copy_method", "copy", "a clone of a file would lack its absent pages"),
 ];
 
 /// Settings that the agent sets itself.
@@ -195,7 +202,7 @@ pub fn check_parameter(name: &str, value: &str) -> Result<(), String> {
         return Err(format!("{name}: the value contains a zero byte"));
     }
     let lower = name.to_ascii_lowercase();
-    if let Some((name, fixed, reason)) = FIXED_SETTINGS.iter().find(|(name, ..)| *name == lower) {
+    if let Some((name, fixed, reason)) = FIXED_SETTINGS.iter().chain(FIXED_SINCE_18).find(|(name, ..)| *name == lower) {
         return Err(format!("{name} is fixed to {fixed}: {reason}"));
     }
     if OWNED_SETTINGS.contains(&lower.as_str()) {
@@ -229,6 +236,7 @@ const OTHER_TARGETS: [&str; 4] =
 /// The settings that differ from start to start.
 #[derive(Clone, Debug)]
 pub struct Start<'a> {
+    pub major: PgMajor,
     /// Path of PGDATA.
     pub data_directory: &'a str,
     /// Path of [`FILE`].
@@ -272,6 +280,7 @@ pub fn arguments(user: &BTreeMap<String, String>, start: &Start<'_>) -> Vec<Stri
     settings.extend(
         FIXED_SETTINGS
             .iter()
+            .chain(if start.major >= PgMajor::V18 { FIXED_SINCE_18 } else { &[] })
             .filter(|(name, ..)| *name != "recovery_target_action")
             .map(|(name, value, _)| ((*name).to_owned(), (*value).to_owned())),
     );
@@ -424,6 +433,7 @@ mod tests {
 
     fn start() -> Start<'static> {
         Start {
+            major: PgMajor::V17,
             data_directory: "/pgdata",
             config_file: "/pgdata/lakebase.conf",
             listen_addresses: "",
@@ -442,7 +452,7 @@ mod tests {
     /// A user's setting never overrides one on which durability depends, however its name is written.
     #[test]
     fn fixed_settings_override_the_users() {
-        for (name, ..) in FIXED_SETTINGS {
+        for (name, ..) in FIXED_SETTINGS.iter().chain(FIXED_SINCE_18) {
             assert!(check_parameter(&name.to_uppercase(), "x").is_err(), "{name}");
         }
         let user = BTreeMap::from([("FSYNC".to_owned(), "off".to_owned()), ("work_mem".to_owned(), "64MB".to_owned())]);
@@ -450,6 +460,14 @@ mod tests {
         assert!(arguments.contains(&"fsync=on".to_owned()));
         assert!(!arguments.contains(&"fsync=off".to_owned()));
         assert!(arguments.contains(&"work_mem=64MB".to_owned()));
+    }
+
+    /// 17 would not start with a setting that it lacks.
+    #[test]
+    fn reads_are_synchronous_from_18_on() {
+        let is_fixed =
+            |major| arguments(&BTreeMap::new(), &Start { major, ..start() }).contains(&"io_method=sync".to_owned());
+        assert_eq!([false, true], PgMajor::ALL.map(is_fixed));
     }
 
     /// Settings that `check_parameter` refuses must not come from a file of PGDATA, either: the command line overrides files.

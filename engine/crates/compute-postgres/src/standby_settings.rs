@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use pgformat::{ServerSettings, WalLevel};
+use pgtypes::PgMajor;
 
 /// Names of these settings, with the defaults of PostgreSQL or of the agent (`settings.rs`).
 const COMPARED: [(&str, i32); 5] = [
@@ -45,10 +46,13 @@ impl Configured<'_> {
 
     /// The name and the required value of a setting, if it is configured lower.
     fn raise(&self, (name, default): (&str, i32), required: i32) -> Option<(String, i32)> {
-        let found = self.parameter(name).or_else(|| self.files.iter().rev().find_map(|file| value_in(file, name)));
         // PostgreSQL itself refuses a value that is not a number.
-        let own = found.map_or(Some(default), |value| value.trim().parse().ok())?;
+        let own = self.value(name).map_or(Some(default), |value| value.trim().parse().ok())?;
         (own < required).then(|| (name.to_owned(), required))
+    }
+
+    fn value(&self, name: &str) -> Option<&str> {
+        self.parameter(name).or_else(|| self.files.iter().rev().find_map(|file| value_in(file, name)))
     }
 
     fn parameter(&self, name: &str) -> Option<&str> {
@@ -81,6 +85,14 @@ pub fn raised_for_slots(count: usize, configured: Configured<'_>) -> BTreeMap<St
     let is_logical = configured.parameter("wal_level").is_some_and(|level| level.eq_ignore_ascii_case("logical"));
     let level = (count > 0 && !is_logical).then(|| ("wal_level".to_owned(), WalLevel::Logical as i32));
     configured.raise(("max_replication_slots", 10), count as i32).into_iter().chain(level).collect()
+}
+
+/// The room for replication origins that 18 needs to have as much as 17, which takes it from `max_replication_slots`; `None` if it is
+/// configured. With too little, PostgreSQL does not start (`StartupReplicationOrigin`, origin.c).
+pub fn room_for_origins(major: PgMajor, configured: Configured<'_>) -> Option<(String, i32)> {
+    const ORIGINS: &str = "max_active_replication_origins";
+    let slots: i32 = configured.value("max_replication_slots")?.trim().parse().ok()?;
+    (major >= PgMajor::V18 && slots > 10 && configured.value(ORIGINS).is_none()).then(|| (ORIGINS.to_owned(), slots))
 }
 
 /// The settings for the `pg_control` of a standby that begins at a shutdown checkpoint. Nothing from before the checkpoint has to
@@ -155,6 +167,16 @@ mod tests {
             assert_eq!(expected, found.get("max_connections").copied(), "{user:?} {files:?}");
             assert_eq!(usize::from(expected.is_some()), found.len());
         }
+    }
+
+    #[test]
+    fn origins_have_the_room_of_slots_unless_it_is_configured() {
+        let user = BTreeMap::from([("max_replication_slots".to_owned(), "20".to_owned())]);
+        let room = |major, file: &str| {
+            room_for_origins(major, Configured { user: &user, files: &[file.to_owned()] }).map(|it| it.1)
+        };
+        assert_eq!((None, Some(20)), (room(PgMajor::V17, ""), room(PgMajor::V18, "")));
+        assert_eq!(None, room(PgMajor::V18, "max_active_replication_origins = 5"));
     }
 
     /// With lower settings than those under which the transactions were prepared, PostgreSQL does not start: `maximum number of

@@ -40,3 +40,25 @@ pub fn find_user(name: &str) -> io::Result<Option<User>> {
         (error, _) => Err(io::Error::from_raw_os_error(error)),
     }
 }
+
+/// The environment with which PostgreSQL's programs find a name for this process's user; empty if it has one. A user ID that a
+/// Kubernetes cluster chose has none, so `libnss_wrapper`, which is in the engine's image, provides one from a file in `directory`.
+///
+/// # Errors
+/// That file cannot be written.
+pub fn name_own_user(directory: &std::path::Path) -> io::Result<Vec<(String, String)>> {
+    // SAFETY: no pointers are passed, and the one that is returned is not followed.
+    let (uid, gid, has_name) =
+        unsafe { (libc::geteuid(), libc::getegid(), !libc::getpwuid(libc::geteuid()).is_null()) };
+    if has_name {
+        return Ok(Vec::new());
+    }
+    let passwd = directory.join("passwd");
+    std::fs::write(&passwd, format!("lakebase:x:{uid}:{gid}::/nonexistent:/usr/sbin/nologin\n"))?;
+    let others = std::env::var("LD_PRELOAD").unwrap_or_default();
+    Ok(vec![
+        ("LD_PRELOAD".to_owned(), format!("libnss_wrapper.so {others}")),
+        ("NSS_WRAPPER_PASSWD".to_owned(), passwd.display().to_string()),
+        ("NSS_WRAPPER_GROUP".to_owned(), "/etc/group".to_owned()),
+    ])
+}

@@ -43,7 +43,7 @@ use compute_postgres::{
 use compute_proposer::{ElectedEvent, ProposerThread, SessionCommand, SessionEvent, ThreadEnded};
 use consensus::{Configuration, Grant, Member};
 use identity::Tls;
-use pgtypes::{Ballot, DiskId, Generation, Incarnation, Lsn, PgTimeline, SystemId, Term, WriterId};
+use pgtypes::{Ballot, DiskId, Generation, Incarnation, Lsn, PgMajor, PgTimeline, SystemId, Term, WriterId};
 use vfs_abi::Written;
 use wire::page::ReaderRole;
 
@@ -202,6 +202,8 @@ pub struct Settings {
     pub isolation: Isolation,
     /// The user that PostgreSQL runs as, unless it is the agent's.
     pub user: Option<User>,
+    /// The major of the installed PostgreSQL.
+    pub major: PgMajor,
     /// Whether PostgreSQL was built with LZ4.
     pub has_lz4: bool,
     /// Certificates; `None` only with the development flag.

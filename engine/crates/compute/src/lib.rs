@@ -1,4 +1,4 @@
-//! The compute agent: runs an unmodified PostgreSQL 17 whose WAL goes to a quorum of safekeepers.
+//! The compute agent: runs an unmodified PostgreSQL whose WAL goes to a quorum of safekeepers.
 //!
 //! The agent decides when PostgreSQL starts, in which role, and when it ends. It promises that PostgreSQL starts as the writer
 //! only after an election, from a PGDATA that ends where the log ends, and that all its processes end when another writer takes
@@ -37,7 +37,6 @@ use compute_postgres::{
 };
 use compute_proposer::{Greeting, ProposerThread, ProposerView, SessionContext};
 use identity::{Role, Tls};
-use pgtypes::PgMajor;
 use postgres_check::{CheckError, Installation, Watch};
 use prometheus_client::registry::Registry;
 
@@ -127,7 +126,7 @@ pub fn run(config: Config) -> Result<(), Error> {
         let watch = Watch::start(installation, data_dir.check(), config.allow_untested_minor);
         (watch, has_lz4.join().unwrap_or(false))
     });
-    let (major, (watch, minor)) = (PgMajor::SUPPORTED, watch?);
+    let (watch, release) = watch?;
     let helper = PathBuf::from(OWN_PROGRAM);
     let isolation = choose_isolation(&helper, config.postgres.isolation)
         .map_err(io_error("choose how PostgreSQL's processes are held together"))?;
@@ -135,7 +134,7 @@ pub fn run(config: Config) -> Result<(), Error> {
     tracing::info!(
         writer = %config.writer,
         log = %config.log_id(),
-        postgres = format!("{major}.{minor}"),
+        postgres = release.to_string(),
         isolation = isolation_name(isolation),
         driver = driver.as_str(),
         source = source.as_str(),
@@ -152,7 +151,7 @@ pub fn run(config: Config) -> Result<(), Error> {
         cluster: config.cluster.to_string(),
         branch: config.branch.to_string(),
         writer: config.writer.to_string(),
-        postgres_version: format!("{major}.{minor}"),
+        postgres_version: release.to_string(),
         isolation: isolation_name(isolation),
         driver: driver.as_str(),
     };
@@ -190,7 +189,8 @@ pub fn run(config: Config) -> Result<(), Error> {
         Source::BaseBackup(_) => None,
         Source::PageService(_) => Some(PagesThread::start().map_err(io_error("start the pages' thread"))?),
     };
-    let settings = Settings { config, source, tls: tls_of_agent, helper, isolation, user, has_lz4 };
+    let settings =
+        Settings { config, source, tls: tls_of_agent, helper, isolation, user, major: release.major, has_lz4 };
     let result =
         Agent::new(settings, data_dir, proposer, pages, (mailbox, events), status, metrics).and_then(Agent::run);
     admin_server.stop();

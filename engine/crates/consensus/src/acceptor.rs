@@ -20,8 +20,8 @@ use alloc::{collections::VecDeque, string::String, vec::Vec};
 use core::time::Duration;
 
 use pgtypes::{
-    Ballot, DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId, PgTimeline, SystemId, Term,
-    WriterId,
+    Ballot, DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId, PgMajor, PgTimeline,
+    SystemId, Term, WriterId,
 };
 
 pub use self::command::{AcceptorCommand, CatchUpTask, FenceAccepted};
@@ -41,6 +41,8 @@ pub struct AcceptorIdentity {
     pub log: LogId,
     /// PostgreSQL's system identifier. WAL pages with another one do not belong to this log.
     pub system: SystemId,
+    /// The same for pages of another major.
+    pub major: PgMajor,
     /// Number of this safekeeper in the configuration.
     pub member: MemberId,
     pub disk: DiskId,

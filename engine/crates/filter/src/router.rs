@@ -1,7 +1,7 @@
 //! The router: decodes committed WAL once, for all shards.
 
 use layers::Striping;
-use pgtypes::{FrameSummary, Lsn};
+use pgtypes::{FrameSummary, Lsn, PgMajor};
 use wal::{Decoder, RECORD_BYTES_MAX, Record, Scanner, WalError};
 
 use crate::route::{Route, is_for_somebody};
@@ -32,8 +32,8 @@ impl Router {
     /// # Panics
     /// When `segment_bytes` is no valid segment size or `from.record_end` is not aligned to 8 bytes. Callers check both where
     /// they read them.
-    pub fn new(from: FrameSummary, segment_bytes: u64, striping: Striping) -> Router {
-        let scanner = Scanner::resume(from, segment_bytes);
+    pub fn new(from: FrameSummary, segment_bytes: u64, major: PgMajor, striping: Striping) -> Router {
+        let scanner = Scanner::resume(from, segment_bytes).with_major(major);
         Router { decoder: Decoder::new(scanner, RECORD_BYTES_MAX).wanting(is_for_somebody), striping }
     }
 

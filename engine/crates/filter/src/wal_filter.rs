@@ -1,7 +1,7 @@
 //! The WAL filter: plain WAL in, batches of one shard out.
 
 use layers::{HashRange, Striping};
-use pgtypes::{FrameSummary, Lsn, Term};
+use pgtypes::{FrameSummary, Lsn, PgMajor, Term};
 use wal::WalError;
 
 use crate::{batch::Batch, cutter::Cutter, router::Router};
@@ -24,8 +24,17 @@ impl WalFilter {
     /// # Panics
     /// When `segment_bytes` is no valid segment size or `from.record_end` is not aligned to 8 bytes. Callers check both where
     /// they read them.
-    pub fn new(from: FrameSummary, segment_bytes: u64, range: HashRange, striping: Striping) -> WalFilter {
-        WalFilter { router: Router::new(from, segment_bytes, striping), cutter: Cutter::new(from, range, striping) }
+    pub fn new(
+        from: FrameSummary,
+        segment_bytes: u64,
+        major: PgMajor,
+        range: HashRange,
+        striping: Striping,
+    ) -> WalFilter {
+        WalFilter {
+            router: Router::new(from, segment_bytes, major, striping),
+            cutter: Cutter::new(from, range, striping),
+        }
     }
 
     /// Position of the next byte that [`WalFilter::feed`] expects.

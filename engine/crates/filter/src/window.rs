@@ -3,7 +3,7 @@
 use alloc::collections::VecDeque;
 
 use layers::Striping;
-use pgtypes::{FrameSummary, Lsn};
+use pgtypes::{FrameSummary, Lsn, PgMajor};
 use wal::WalError;
 
 use crate::{
@@ -37,8 +37,8 @@ impl Window {
     ///
     /// # Panics
     /// As [`Router::new`].
-    pub fn new(from: FrameSummary, segment_bytes: u64, striping: Striping) -> Window {
-        let router = Router::new(from, segment_bytes, striping);
+    pub fn new(from: FrameSummary, segment_bytes: u64, major: PgMajor, striping: Striping) -> Window {
+        let router = Router::new(from, segment_bytes, major, striping);
         Window { router, striping, begin: from.record_end, records: VecDeque::new(), bytes: 0 }
     }
 

@@ -2,7 +2,6 @@
 
 use std::{path::PathBuf, time::Instant};
 
-use pgtypes::PgMajor;
 use postgres_check::Installation;
 
 use crate::{
@@ -38,8 +37,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         bin_dir: existing("--postgres-bin", &arguments.postgres_bin)?,
         user: compute::postgres_user(arguments.postgres_user.as_deref())?,
     };
-    let minor = installation.minor()?;
-    let release = format!("PostgreSQL {}.{minor}", PgMajor::SUPPORTED);
+    let release = format!("PostgreSQL {}", installation.release()?);
     let scratch = existing("--scratch", &arguments.scratch)?.join(format!("lakebase-check-{}", uuid::Uuid::new_v4()));
     let passed = postgres_check::check(&installation, &scratch)
         .map_err(|error| format!("{release} has failed the check: {error}"))?;

@@ -19,13 +19,14 @@ pub(crate) fn run() -> CommandResult {
             "safekeeper": keys::<safekeeper::config::Config>(),
         },
         "refused_settings": {
-            "fixed": settings::FIXED_SETTINGS,
+            "fixed": ([settings::FIXED_SETTINGS, settings::FIXED_SINCE_18].concat()),
             "owned": settings::OWNED_SETTINGS,
             "empty": settings::EMPTY_SETTINGS,
             "values": settings::REFUSED_VALUES,
         },
         "constants": {
-            "postgres_major": PgMajor::SUPPORTED.0,
+            "postgres_major": PgMajor::default().number(),
+            "oldest_minors": PgMajor::ALL.map(|major| (major.number(), postgres_check::tested_minors(major)[0])),
             "compute_cache_bytes_min": compute::CACHE_BYTES_MIN,
             "durable_lag_bytes_default": compute::BackpressureConfig::default().durable_lag_bytes,
             "lag_limits_in_wal_room": compute_cache::LIMITS_IN_ROOM,

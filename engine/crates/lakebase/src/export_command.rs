@@ -23,6 +23,9 @@ use crate::{
     transfer_progress::{ProgressArguments, with_progress},
 };
 
+/// The default of `--requests`.
+const REQUESTS: u16 = 64;
+
 #[derive(clap::Args, Clone)]
 pub(crate) struct Arguments {
     /// Where to: an empty directory, or one that does not exist yet
@@ -59,7 +62,7 @@ pub(crate) struct Arguments {
     #[arg(long, value_name = "DIR", default_value_os_t = std::env::temp_dir(), conflicts_with = "shards")]
     scratch: PathBuf,
     /// Reads of up to 64 pages in flight at once
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=4096))]
+    #[arg(long, value_name = "N", default_value_t = REQUESTS, value_parser = clap::value_parser!(u16).range(1..=4096))]
     requests: u16,
     #[command(flatten)]
     tls: TlsArguments,
@@ -67,7 +70,7 @@ pub(crate) struct Arguments {
     progress: ProgressArguments,
 }
 
-fn parse_shard(text: &str) -> Result<(u32, String), String> {
+pub(crate) fn parse_shard(text: &str) -> Result<(u32, String), String> {
     let wrong = || "expected N=HOST:PORT, as in 0=ps-0:7003".to_owned();
     let (shard, address) = text.split_once('=').ok_or_else(wrong)?;
     let (host, port) = address.rsplit_once(':').ok_or_else(wrong)?;
@@ -150,6 +153,22 @@ fn write(
         to: arguments.to.clone(),
         at: arguments.at,
         from_storage: arguments.shards.is_empty(),
+        requests_max: arguments.requests.into(),
+        ..export_of(cluster, shards, tls)?
+    };
+    Ok(driver::run_core(export::run(&export, progress))??)
+}
+
+/// An export from these page servers, as of now, that has no directory yet.
+pub(crate) fn export_of(
+    cluster: &ClusterDescription,
+    shards: &[(u32, String)],
+    tls: Option<Tls>,
+) -> Result<Export, String> {
+    Ok(Export {
+        to: PathBuf::new(),
+        at: None,
+        from_storage: false,
         client: ClientConfig {
             log: cluster.log(),
             system_id: cluster.system_id,
@@ -161,9 +180,8 @@ fn write(
         segment_bytes: u64::from(cluster.segment_bytes),
         timeline: cluster.timeline,
         has_checksums: cluster.checksums,
-        requests_max: arguments.requests.into(),
-    };
-    Ok(driver::run_core(export::run(&export, progress))??)
+        requests_max: REQUESTS.into(),
+    })
 }
 
 /// The shards of the lakebase with the addresses from the command line.

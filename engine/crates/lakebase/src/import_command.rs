@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// A cleanly shut down PGDATA of PostgreSQL 17; it is read only
+    /// A cleanly shut down PGDATA of PostgreSQL 17 or 18; it is read only
     #[arg(long, value_name = "DIR")]
     from_pgdata: PathBuf,
     /// Where the lakebase keeps its pages: file:///DIR, s3://BUCKET/PREFIX, gs://… or az://…, with credentials from the

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use pgtypes::{Lsn, PgTimeline, SystemId};
+use pgtypes::{Lsn, PgMajor, PgTimeline, SystemId};
 use reqwest::Method;
 use safekeeper::api::{ConfigurationJson, CreateLog, LogStatus, MemberJson};
 
@@ -63,6 +63,7 @@ pub(crate) fn run(command: &Command) -> CommandResult {
     }
     let body = CreateLog {
         system_id: beginning.system_id.0,
+        postgres_major: beginning.major.stated(),
         segment_bytes: beginning.segment_bytes,
         start_lsn: beginning.start_lsn,
         timeline: beginning.timeline.0,
@@ -81,6 +82,7 @@ pub(crate) fn run(command: &Command) -> CommandResult {
 /// The position and settings that a new log begins with.
 struct Beginning {
     system_id: SystemId,
+    major: PgMajor,
     /// Length of PostgreSQL's WAL segments.
     segment_bytes: u64,
     start_lsn: Lsn,
@@ -95,6 +97,7 @@ impl Beginning {
         let base = compute_postgres::inspect_base(directory)?;
         Ok(Beginning {
             system_id: base.control.system_id,
+            major: base.control.major,
             segment_bytes: base.segment_bytes(),
             start_lsn: base.start_lsn,
             // Not the timeline of the checkpoint: the log begins with the segment, which may have started before a promotion.
@@ -108,6 +111,7 @@ impl Beginning {
         let description = store::read_cluster(url, log, store::OF_OPERATOR)?;
         Ok(Beginning {
             system_id: description.system_id,
+            major: description.major(),
             segment_bytes: u64::from(description.segment_bytes),
             start_lsn: description.start_lsn,
             timeline: description.timeline,

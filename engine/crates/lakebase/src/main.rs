@@ -31,6 +31,7 @@ mod status;
 mod store;
 mod stored_shards;
 mod transfer_progress;
+mod upgrade_command;
 
 use std::{ffi::OsString, process::ExitCode};
 
@@ -75,7 +76,7 @@ enum Command {
     Ca(ca::Command),
     /// Make a new lakebase of a stopped PGDATA: its pages become the first layers on object storage
     Import(import_command::Arguments),
-    /// Write a lakebase, as of now or earlier, to an ordinary PGDATA that stock PostgreSQL 17 starts
+    /// Write a lakebase, as of now or earlier, to an ordinary PGDATA that stock PostgreSQL starts
     Export(export_command::Arguments),
     /// Backups in a second object store
     #[command(subcommand)]
@@ -88,6 +89,10 @@ enum Command {
     /// Branches in object storage, for a lakebase that runs without the operator
     #[command(subcommand)]
     Branch(branch_command::Command),
+    /// Make a branch with the catalogs of a later major of PostgreSQL: the job behind `lakebase upgrade`
+    ///
+    /// Stock pg_upgrade works on the catalogs alone, and the branch shares all tables with its parent, which is not changed.
+    UpgradeBranch(upgrade_command::Arguments),
     /// Logs on safekeepers
     #[command(subcommand)]
     Log(log_command::Command),
@@ -149,6 +154,7 @@ fn main() -> ExitCode {
         Command::AdminSchemas => admin_schemas::run(),
         Command::Ca(command) => ca::run(&command),
         Command::Branch(command) => branch_command::run(&command),
+        Command::UpgradeBranch(arguments) => upgrade_command::run(arguments),
         Command::Log(command) => log_command::run(&command),
         Command::Fence(arguments) => fence::run(&arguments),
         Command::Grant(arguments) => grant::run(&arguments),

@@ -140,6 +140,7 @@ fn create_on_new_members(
     let section = donor.timelines.first().ok_or("the log has no timeline")?;
     let body = CreateLog {
         system_id: donor.system_id,
+        postgres_major: donor.postgres_major,
         segment_bytes: donor.segment_bytes,
         start_lsn: section.start_lsn,
         timeline: section.timeline,

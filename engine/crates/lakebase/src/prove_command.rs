@@ -1,6 +1,7 @@
 //! The command `lakebase backup prove`.
 
 use std::{
+    collections::BTreeMap,
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
@@ -8,6 +9,7 @@ use std::{
 };
 
 use backup_proof::{Part, Postgres, Proof, Proven};
+use pgtypes::PgMajor;
 use serde_json::json;
 
 use crate::{
@@ -23,9 +25,9 @@ pub(crate) struct Arguments {
     /// Which backup; the newest without it
     #[arg(long, value_name = "N")]
     number: Option<u64>,
-    /// Directory with the `postgres` program
-    #[arg(long, value_name = "DIR")]
-    postgres_bin: PathBuf,
+    /// Directory with the `postgres` program. Give one for each major if the backup may be from before an upgrade
+    #[arg(long, value_name = "DIR", required = true)]
+    postgres_bin: Vec<PathBuf>,
     /// Path of liblakebase_vfs.so
     #[arg(long, value_name = "FILE")]
     vfs_library: PathBuf,
@@ -58,7 +60,6 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     let began = Instant::now();
     // Find mistakes now: PostgreSQL starts only after all layers are read, which may take hours.
     check_user(arguments.postgres_user.as_deref())?;
-    existing("--postgres-bin", &arguments.postgres_bin.join("postgres"))?;
     let read = |path: &Path| fs::read_to_string(path).map_err(|error| format!("--sql: {}: {error}", path.display()));
     let proof = Proof {
         from: arguments.source.from.clone(),
@@ -66,7 +67,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
         number: arguments.number,
         part: arguments.part,
         postgres: Postgres {
-            bin_dir: existing("--postgres-bin", &arguments.postgres_bin)?,
+            bin_dirs: by_major(&arguments.postgres_bin)?,
             vfs_library: existing("--vfs-library", &arguments.vfs_library)?,
             user: arguments.postgres_user.clone(),
             parameters: arguments.parameters.clone(),
@@ -95,7 +96,16 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     write_report(arguments.report.as_deref(), &report)
 }
 
-fn parse_parameter(text: &str) -> Result<(String, String), String> {
+/// The absolute path of each installation, by its major.
+fn by_major(bin_dirs: &[PathBuf]) -> Result<BTreeMap<PgMajor, PathBuf>, Box<dyn std::error::Error>> {
+    let of = |bin_dir: &PathBuf| {
+        let program = existing("--postgres-bin", &bin_dir.join("postgres"))?;
+        Ok((compute_postgres::program::version(&program)?.major, existing("--postgres-bin", bin_dir)?))
+    };
+    bin_dirs.iter().map(of).collect()
+}
+
+pub(crate) fn parse_parameter(text: &str) -> Result<(String, String), String> {
     let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     compute_postgres::settings::check_parameter(name, value)?;
     Ok((name.to_owned(), value.to_owned()))

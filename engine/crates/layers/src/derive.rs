@@ -6,7 +6,7 @@
 
 use alloc::vec::Vec;
 
-use pgtypes::{BranchId, FrameSummary, LogId, Lsn, SystemId};
+use pgtypes::{BranchId, FrameSummary, LogId, Lsn, PgMajor, SystemId};
 use thiserror::Error;
 
 use crate::{
@@ -54,6 +54,7 @@ pub struct BranchPoint {
     /// Summary of the branch's empty log, which begins behind `at`.
     pub start: FrameSummary,
     pub system_id: SystemId,
+    pub major: PgMajor,
     /// Whether positions before `at` stay readable in the branch.
     pub keeps_history: bool,
 }
@@ -73,7 +74,7 @@ pub fn derive(parents: &[Manifest], heir: ShardId, range: HashRange) -> Result<M
     if has_gap || first.range.begin > range.begin || last.range.end < range.end {
         return Err(DeriveError::Uncovered);
     }
-    let facts = |of: &Manifest| (of.log, of.system_id, of.stripe_blocks, of.segment_bytes, of.checksums);
+    let facts = |of: &Manifest| (of.log, of.system_id, of.major, of.stripe_blocks, of.segment_bytes, of.checksums);
     if parents.iter().any(|parent| facts(parent) != facts(first)) {
         return Err(DeriveError::Unrelated);
     }
@@ -125,6 +126,7 @@ pub fn derive_branch(
         log: LogId { branch: point.branch, ..whole.log },
         sequence: 1,
         system_id: point.system_id,
+        major: point.major,
         horizon,
         through: point.start,
         next_layer: bridge.id.number + 1,

@@ -5,7 +5,7 @@
 
 use alloc::{collections::BTreeSet, vec::Vec};
 
-use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, PgTimeline, SystemId, UnknownMajor};
 use thiserror::Error;
 
 use crate::{
@@ -15,21 +15,24 @@ use crate::{
     key::{HashRange, KEY_BYTES, Key, KeyRange},
 };
 
-/// The highest version that can be read. A shard writes the lowest that it can: 3 if its lakebase has branches, else 2 if it took
-/// part in a split or merge, else 1.
-pub const MANIFEST_VERSION: u16 = 3;
+/// The highest version that can be read. A shard writes the lowest that it can: 4 if its major is not 17, else 3 if its
+/// lakebase has branches, else 2 if it took part in a split or merge, else 1.
+pub const MANIFEST_VERSION: u16 = 4;
 /// The most layers that a manifest names. Their manifest has 120 MB; compaction leaves far fewer. A shard with more has to be
 /// compacted or split before it can write another manifest.
 pub const MANIFEST_LAYERS_MAX: usize = 1 << 20;
 
 const MAGIC: &[u8; 8] = b"LBMANIF\0";
 const HEADER_BYTES: usize = 160;
-/// Versions 2 and 3 have [`Manifest::map_version`] behind the header of version 1.
+/// Later versions have [`Manifest::map_version`] behind the header of version 1.
 const MAP_VERSION_BYTES: usize = 8;
-/// Version 3 then names the *sources*: the other branches whose layers the shard has.
+/// From version 3 on, they then name the *sources*: the other branches whose layers the shard has.
 const SOURCE_BYTES: usize = 32;
 const LAYER_BYTES: usize = 112;
 const CHECKSUM_BYTES: usize = 4;
+/// The flags. Only version 4 has the second one.
+const HAS_CHECKSUMS: u8 = 1;
+const KNOWS_BRANCHES: u8 = 2;
 
 /// The durable state of a shard: its layers, and the position up to which they have the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,6 +49,9 @@ pub struct Manifest {
     pub stripe_blocks: u32,
     /// System identifier in PostgreSQL's `pg_control`.
     pub system_id: SystemId,
+    /// The major that writes the log. The history from before an upgrade has records of an earlier one. Except for 17 the format
+    /// is version 4, so that an engine that knows only 17 refuses the shard instead of misreading its records.
+    pub major: PgMajor,
     /// Bytes of a WAL segment of PostgreSQL: a power of two from 1 MiB to 1 GiB.
     pub segment_bytes: u32,
     /// Whether PostgreSQL's pages carry checksums (`data_checksum_version` is not 0).
@@ -82,6 +88,8 @@ pub enum ManifestError {
         /// Version number in the manifest.
         found: u16,
     },
+    #[error("manifest: {0}")]
+    Major(#[from] UnknownMajor),
     #[error("manifest: checksum mismatch")]
     Checksum,
     /// The manifest is truncated, or bytes follow it.
@@ -124,8 +132,12 @@ impl Manifest {
         let mut bytes = Vec::with_capacity(HEADER_BYTES + layers.len() * LAYER_BYTES + CHECKSUM_BYTES);
         bytes.extend_from_slice(MAGIC);
         put(&mut bytes, self.version());
-        put(&mut bytes, u8::from(self.checksums));
-        put(&mut bytes, 0u8);
+        let flag = |flag, is_set| if is_set { flag } else { 0 };
+        put(
+            &mut bytes,
+            flag(HAS_CHECKSUMS, self.checksums) | flag(KNOWS_BRANCHES, self.knows_branches && self.version() > 3),
+        );
+        put(&mut bytes, self.major.stated().unwrap_or(0) as u8);
         put(&mut bytes, self.shard.0);
         bytes.extend_from_slice(&self.log.cluster.0);
         bytes.extend_from_slice(&self.log.branch.0);
@@ -213,6 +225,7 @@ impl Manifest {
 
     fn version(&self) -> u16 {
         match (self.knows_branches, self.map_version) {
+            _ if self.major.stated().is_some() => 4,
             (true, _) => 3,
             (false, 1..) => 2,
             (false, 0) => 1,
@@ -278,12 +291,12 @@ impl Manifest {
 /// Decodes everything but the sources and the layers; returns how many of each have to follow.
 fn decode_header(header: &[u8], version: u16) -> Result<(Manifest, u32, u32), ManifestError> {
     let mut fields = Fields(&header[10..]);
-    let checksums = match fields.u8()? {
-        0 => false,
-        1 => true,
-        _ => return Err(ManifestError::Malformed("flags")),
-    };
-    let reserved = fields.u8()?;
+    let flags = fields.u8()?;
+    if flags > if version > 3 { HAS_CHECKSUMS | KNOWS_BRANCHES } else { HAS_CHECKSUMS } {
+        return Err(ManifestError::Malformed("flags"));
+    }
+    let stated = u32::from(fields.u8()?);
+    let major = PgMajor::of_stated((version > 3).then_some(stated))?;
     let shard = ShardId(fields.u32()?);
     let log = LogId { cluster: ClusterId(fields.array()?), branch: BranchId(fields.array()?) };
     let generation = ShardGeneration(fields.u64()?);
@@ -304,7 +317,7 @@ fn decode_header(header: &[u8], version: u16) -> Result<(Manifest, u32, u32), Ma
     let count = fields.u32()?;
     let next_layer = fields.u64()?;
     let (sources, unused) = (fields.u32()?, fields.u32()?);
-    if reserved != 0 || unused != 0 || version < 3 && sources != 0 {
+    if major.stated().unwrap_or(0) != stated || unused != 0 || version < 3 && sources != 0 {
         return Err(ManifestError::Malformed("reserved bytes"));
     }
     let map_version = if version == 1 { 0 } else { fields.u64()? };
@@ -319,13 +332,14 @@ fn decode_header(header: &[u8], version: u16) -> Result<(Manifest, u32, u32), Ma
         range,
         stripe_blocks,
         system_id,
+        major,
         segment_bytes,
-        checksums,
+        checksums: flags & HAS_CHECKSUMS != 0,
         horizon,
         through,
         next_layer,
         map_version,
-        knows_branches: version == 3,
+        knows_branches: version == 3 || flags & KNOWS_BRANCHES != 0,
         layers: Vec::new(),
     };
     Ok((manifest, sources, count))

@@ -11,7 +11,7 @@ use consensus::{
 };
 use layers::{ShardGeneration, ShardId};
 use pgtypes::{
-    Attempt, Ballot, BranchId, ClusterId, DiskId, FrameSummary, Generation, Incarnation, LogId, Lsn, MemberId,
+    Attempt, Ballot, BranchId, ClusterId, DiskId, FrameSummary, Generation, Incarnation, LogId, Lsn, MemberId, PgMajor,
     PgTimeline, SystemId, Term, WriterId,
 };
 use thiserror::Error;
@@ -33,7 +33,9 @@ pub const CONSUMER_NAME_BYTES_MAX: usize = 64;
 const MAGIC: [u8; 8] = *b"LBLOGCTL";
 /// The format without shards. Logs without shards are still written in it, so that an earlier program can continue with them.
 const VERSION_WITHOUT_SHARDS: u32 = 1;
-const VERSION: u32 = 2;
+const VERSION_WITH_SHARDS: u32 = 2;
+/// The format that names the major. Only logs of other majors than 17 have it: an earlier program would take their WAL for damaged.
+const VERSION: u32 = 3;
 /// Bytes of a shard: number, generation, position.
 const SHARD_BYTES: usize = 20;
 /// Magic, version, length, sequence.
@@ -76,7 +78,7 @@ pub struct ControlFile {
 pub enum ControlError {
     #[error("not a control file, or a damaged one")]
     Damaged,
-    #[error("control file has format version {0}, this program knows 1 and 2")]
+    #[error("control file has format version {0}, this program knows 1 to {VERSION}")]
     Version(u32),
     /// The checksum matches but the contents contradict themselves.
     #[error("control file contradicts itself: {0}")]
@@ -88,7 +90,13 @@ impl ControlFile {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(512);
         out.extend_from_slice(&MAGIC);
-        put_u32(&mut out, if self.shards.is_empty() { VERSION_WITHOUT_SHARDS } else { VERSION });
+        let major = self.identity.major.stated();
+        let version = match (major, self.shards.is_empty()) {
+            (Some(_), _) => VERSION,
+            (None, false) => VERSION_WITH_SHARDS,
+            (None, true) => VERSION_WITHOUT_SHARDS,
+        };
+        put_u32(&mut out, version);
         put_u32(&mut out, 0);
         put_u64(&mut out, self.sequence);
 
@@ -137,13 +145,16 @@ impl ControlFile {
             put_text(&mut out, &consumer.name);
             put_u64(&mut out, consumer.confirmed_lsn.0);
         }
-        if !self.shards.is_empty() {
+        if version >= VERSION_WITH_SHARDS {
             put_count(&mut out, self.shards.len());
             for shard in &self.shards {
                 put_u32(&mut out, shard.shard.0);
                 put_u64(&mut out, shard.generation.0);
                 put_u64(&mut out, shard.durable_lsn.0);
             }
+        }
+        if let Some(major) = major {
+            put_u32(&mut out, major);
         }
 
         let length = (out.len() + CRC_BYTES) as u32;
@@ -185,7 +196,6 @@ impl ControlFile {
         let segment_bytes = input.u64()?;
         let store_segment_bytes = input.u64()?;
         let start = input.summary()?;
-        let identity = AcceptorIdentity { log, system, member, disk, segment_bytes, start };
         let scan_start = input.summary()?;
         let (oldest_lsn, sealed_lsn) = (Lsn(input.u64()?), Lsn(input.u64()?));
         let acceptor = AcceptorState {
@@ -201,6 +211,14 @@ impl ControlFile {
         };
         let consumers = input.consumers()?;
         let shards = if version == VERSION_WITHOUT_SHARDS { Vec::new() } else { input.shards()? };
+        let stated = if version == VERSION { Some(input.u32()?) } else { None };
+        // A later program may know the major, so this is no damage, and an older copy must not count instead.
+        let major = PgMajor::of_stated(stated).map_err(|_| ControlError::Version(version))?;
+        // Each state has only one encoding.
+        if major.stated() != stated || version == VERSION_WITH_SHARDS && shards.is_empty() {
+            return Err(ControlError::Invalid("its version is higher than its contents need"));
+        }
+        let identity = AcceptorIdentity { log, system, major, member, disk, segment_bytes, start };
         if !input.rest.is_empty() {
             return Err(ControlError::Invalid("bytes behind the last field"));
         }
@@ -461,8 +479,7 @@ impl<'a> Input<'a> {
 
     fn shards(&mut self) -> Result<Vec<Shard>, ControlError> {
         let count = self.count(SHARD_BYTES)?;
-        // A log without shards is written as version 1, so that each state has only one encoding.
-        if count == 0 || count > SHARDS_MAX {
+        if count > SHARDS_MAX {
             return Err(ControlError::Invalid("number of shards"));
         }
         let mut shards = Vec::with_capacity(count);
@@ -504,6 +521,7 @@ pub(crate) mod tests {
             identity: AcceptorIdentity {
                 log: LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) },
                 system: SystemId(0x1234_5678_9ABC_DEF0),
+                major: PgMajor::V17,
                 member: MemberId(1),
                 disk: DiskId([3; 16]),
                 segment_bytes: 16 << 20,
@@ -557,9 +575,14 @@ pub(crate) mod tests {
         ControlFile { shards: vec![shard(0, 1), shard(3, 1 << 40)], ..example() }
     }
 
+    fn of_18(mut file: ControlFile) -> ControlFile {
+        file.identity.major = PgMajor::V18;
+        file
+    }
+
     #[test]
     fn control_file_round_trips_with_padding() {
-        for file in [example(), example_with_shards()] {
+        for file in [example(), example_with_shards(), of_18(example()), of_18(example_with_shards())] {
             let mut bytes = file.encode();
             assert_eq!(Ok(file.clone()), ControlFile::decode(&bytes));
             bytes.resize(bytes.len().next_multiple_of(4096), 0);
@@ -572,7 +595,10 @@ pub(crate) mod tests {
     fn stored_files_of_each_version_are_read_and_written_unchanged() {
         let first: &[u8] = include_bytes!("../../../../tests/compat/control/v1.control");
         let second: &[u8] = include_bytes!("../../../../tests/compat/control/v2.control");
-        for (bytes, file) in [(first, example()), (second, example_with_shards())] {
+        let third: &[u8] = include_bytes!("../../../../tests/compat/control/v3.control");
+        for (bytes, file) in
+            [(first, example()), (second, example_with_shards()), (third, of_18(example_with_shards()))]
+        {
             assert_eq!(bytes, file.encode());
             assert_eq!(Ok(file), ControlFile::decode(bytes));
         }
@@ -657,7 +683,7 @@ pub(crate) mod tests {
     fn old_copy_never_overrules_a_newer_version() {
         let old = example().encode();
         let mut newer = old.clone();
-        newer[8] = 3;
+        newer[8] = 4;
         let crc_at = newer.len() - 4;
         let crc = wal::crc32c(0, &newer[..crc_at]);
         newer[crc_at..].copy_from_slice(&crc.to_le_bytes());

@@ -208,7 +208,8 @@ impl Log {
     pub(crate) fn new(start: Start, now: Instant) -> Log {
         let end = start.acceptor.received();
         let identity = start.acceptor.identity();
-        let scanner = Scanner::resume(end, identity.segment_bytes).with_system_id(identity.system);
+        let scanner =
+            Scanner::resume(end, identity.segment_bytes).with_system_id(identity.system).with_major(identity.major);
         let contents = Contents {
             acceptor_sequence: 0,
             scan_start: start.scan_start,

@@ -101,7 +101,11 @@ impl Log {
         let mut starts = reader.starts()?;
         starts.sort_unstable();
         let scanner = Scanner::resume(file.scan_start, file.identity.segment_bytes);
-        let mut scan = Scan { geometry, starts: &starts, scanner: scanner.with_system_id(file.identity.system) };
+        let mut scan = Scan {
+            geometry,
+            starts: &starts,
+            scanner: scanner.with_system_id(file.identity.system).with_major(file.identity.major),
+        };
         let scan_end = scan.run(reader)?;
         let end = scan.scanner.summary();
         // In an open segment, damage looks like the torn end of the log. A sealed segment has a trailer that shows the

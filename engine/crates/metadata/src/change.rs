@@ -89,7 +89,7 @@ pub enum Change<'a> {
 /// Everything that the record changes except pages of relations, in PostgreSQL's order.
 ///
 /// # Errors
-/// The record's data do not have the layout of its kind, so PostgreSQL 17 did not write it. Apply none of its changes.
+/// The record's data do not have the layout of its kind, so PostgreSQL did not write it. Apply none of its changes.
 pub fn changes_of<'a>(record: &'a Record, context: &Context) -> Result<Vec<Change<'a>>, MetadataError> {
     let mut changes = Vec::new();
     match record.info.rmgr {

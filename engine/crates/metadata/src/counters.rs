@@ -34,6 +34,15 @@ pub struct Counters {
 }
 
 impl Counters {
+    /// The counters with which a branch's log begins on `timeline`. The parent's last checkpoint is not in that log. One before all
+    /// history makes replicas wait for the first writer's, as after an import.
+    #[must_use]
+    pub fn of_new_log(&self, timeline: PgTimeline) -> Counters {
+        let nowhere = Lsn(wal::PAGE_BYTES / 2);
+        let checkpoint = CheckPoint { redo: nowhere, timeline, previous_timeline: timeline, ..self.checkpoint };
+        Counters { checkpoint, checkpoint_lsn: nowhere, settings: self.settings }
+    }
+
     /// Starts from the control file of a cleanly shut down server.
     pub fn from_control(control: &ControlFile) -> Counters {
         Counters { checkpoint: control.checkpoint, checkpoint_lsn: control.checkpoint_lsn, settings: control.settings }

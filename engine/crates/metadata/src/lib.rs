@@ -44,7 +44,7 @@ pub use two_phase::two_phase_file;
 /// A record cannot be read, or was applied to a page that it does not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MetadataError {
-    /// The record's data do not have the layout of its kind: PostgreSQL 17 did not write it.
+    /// The record's data do not have the layout of its kind: PostgreSQL did not write it.
     #[error("the record does not fit its kind: {0}")]
     Record(&'static str),
     /// The caller passed a page that the record does not change.

@@ -10,7 +10,7 @@ const MAGIC: u32 = 0x1257_DADE;
 /// `sizeof(ReplicationStateOnDisk)`: the origin's number (16 bits), padding, a position.
 const ENTRY_BYTES: usize = 16;
 
-/// The file is not `pg_logical/replorigin_checkpoint` of PostgreSQL 17, or it is damaged.
+/// The file is not `pg_logical/replorigin_checkpoint` of PostgreSQL, or it is damaged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("replorigin_checkpoint: {0}")]
 pub struct OriginsError(&'static str);

@@ -18,6 +18,11 @@ const MAGIC: u32 = 0x0105_1CA1;
 const VERSION: u32 = 5;
 /// `NAMEDATALEN`.
 const NAME_BYTES: usize = 64;
+/// Offsets in the state file: 16 more than in `ReplicationSlotPersistentData`.
+const DATABASE: usize = 80;
+const TWO_PHASE: usize = 128;
+const PLUGIN: usize = 129;
+const FAILOVER: usize = 194;
 
 /// `sizeof(LogicalRewriteMappingData)`.
 const MAPPING_ENTRY_BYTES: usize = 36;
@@ -43,7 +48,7 @@ impl<'a> Slot<'a> {
     /// Reads the value of a slot.
     ///
     /// # Errors
-    /// The value does not begin with a state file of PostgreSQL 17.
+    /// The value does not begin with a state file of PostgreSQL.
     pub fn parse(value: &'a [u8]) -> Result<Slot<'a>, MetadataError> {
         let state = Reader::new(value).take(STATE_BYTES)?;
         let mut fields = Reader::new(state);
@@ -61,6 +66,21 @@ impl<'a> Slot<'a> {
         let restart_lsn = (is_valid && restart_lsn.is_valid()).then_some(restart_lsn);
         fields.skip(4)?;
         Ok(Slot { name, is_logical, is_persistent, restart_lsn, confirmed_lsn: Lsn(fields.u64()?), value })
+    }
+
+    /// OID of the slot's database.
+    pub fn database(&self) -> u32 {
+        u32::from_le_bytes(core::array::from_fn(|at| self.value[DATABASE + at]))
+    }
+
+    /// Name of the output plugin's library.
+    pub fn plugin(&self) -> &'a [u8] {
+        self.value[PLUGIN..][..NAME_BYTES].split(|byte| *byte == 0).next().unwrap_or_default()
+    }
+
+    /// The options `two_phase` and `failover`.
+    pub fn options(&self) -> (bool, bool) {
+        (self.value[TWO_PHASE] != 0, self.value[FAILOVER] != 0)
     }
 
     /// The number in the slot's key: FNV-1a of its name.

@@ -33,6 +33,7 @@ pub fn slru_part(record: &Record, slru: Slru, number: u32) -> Result<Option<Vec<
     let operation = if ending.committed { xact_info::COMMIT } else { xact_info::ABORT };
     let mut part = Vec::new();
     part.extend_from_slice(&ending.xid.to_le_bytes());
+    // It names no major: all of them read these fields alike.
     part.extend_from_slice(&[operation | xact_info::HAS_INFO, record.info.rmgr, 0, 0]);
     if ending.origin != 0 {
         part.push(ORIGIN);

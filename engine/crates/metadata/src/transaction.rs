@@ -1,6 +1,6 @@
 //! Records that commit or abort transactions.
 
-use pgtypes::Lsn;
+use pgtypes::{Lsn, PgMajor};
 use wal::{Record, rmgr, xact_info};
 
 use crate::{
@@ -24,10 +24,17 @@ mod xinfo {
 pub(crate) const HAS_SUBXACTS: u32 = xinfo::SUBXACTS;
 
 const LOCATOR_BYTES: usize = 12;
-const STATISTICS_BYTES: usize = 12;
 const INVALIDATION_BYTES: usize = 16;
 /// Lower ids are reserved (`FirstNormalTransactionId`).
 pub(crate) const FIRST_NORMAL_XID: u32 = 3;
+
+/// `sizeof(xl_xact_stats_item)`.
+const fn statistics_bytes(major: PgMajor) -> usize {
+    match major {
+        PgMajor::V17 => 12,
+        PgMajor::V18 => 16,
+    }
+}
 
 /// A commit or an abort.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +43,8 @@ pub struct Ending<'a> {
     /// The transaction, or the subtransaction that was rolled back alone.
     pub xid: u32,
     subtransactions: &'a [u8],
+    /// OID of its database. With `wal_level = logical` every commit names it.
+    pub database: Option<u32>,
     /// Whether the transaction had been prepared.
     pub prepared: bool,
     /// Whether the record lists files of relations to remove.
@@ -72,6 +81,7 @@ impl<'a> Ending<'a> {
             committed,
             xid: record.info.xid,
             subtransactions: &[],
+            database: None,
             prepared,
             removes_files: false,
             ended_at,
@@ -81,7 +91,8 @@ impl<'a> Ending<'a> {
         };
         let flags = if record.info.info & xact_info::HAS_INFO != 0 { main.u32()? } else { 0 };
         if flags & xinfo::DBINFO != 0 {
-            main.skip(8)?;
+            ending.database = Some(main.u32()?);
+            main.skip(4)?;
         }
         if flags & xinfo::SUBXACTS != 0 {
             let count = main.u32()? as usize;
@@ -92,7 +103,7 @@ impl<'a> Ending<'a> {
             main.skip_array(LOCATOR_BYTES)?;
         }
         if flags & xinfo::DROPPED_STATISTICS != 0 {
-            main.skip_array(STATISTICS_BYTES)?;
+            main.skip_array(statistics_bytes(record.info.major))?;
         }
         if committed && flags & xinfo::INVALIDATIONS != 0 {
             main.skip_array(INVALIDATION_BYTES)?;

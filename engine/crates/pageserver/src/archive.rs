@@ -42,7 +42,7 @@ pub async fn all_of_archive(owner: &Owner) -> Result<(), String> {
 /// Ingests all segments that the archive has, and returns the filter behind the last one.
 async fn take_segments(owner: &Owner) -> Result<WalFilter, String> {
     let position = owner.positions.summary();
-    let mut filter = WalFilter::new(position, owner.segment_bytes, owner.range(), owner.striping);
+    let mut filter = WalFilter::new(position, owner.segment_bytes, owner.major, owner.range(), owner.striping);
     let archive = WalArchive::new(owner.store.storage().clone(), owner.log());
     tracing::info!(from = %position.record_end, "reading WAL from the archive");
     while !owner.tasks.is_stopping() {

@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use backup_store::FirstShard;
 use layers::{DeriveError, Key, KeyKind, LeaseRefused, Manifest, Metadata, derive_branch};
 use metadata::Counters;
+use pgformat::ControlFile;
 use pgtypes::{BranchId, Instant, Lsn};
 use remote_storage::{BranchError, BranchListJson, BranchLists, ShardRange};
 use shard::{Advisory, Rebuilt, last_xids};
@@ -222,9 +223,11 @@ impl Owner {
             is_made: false,
             has_subscriptions: true,
             keeps_history,
-            system_id: bridge::system_id_of(id),
+            system_id: Branch::system_id_of(id),
+            // Not this log's major: the history from before an upgrade has the earlier one.
+            major: self.template_at(lsn).await?.major,
             start_lsn: lsn.floor(self.segment_bytes).advance(self.segment_bytes),
-            timeline: bridge::TIMELINE,
+            timeline: Branch::FIRST_TIMELINE,
             next_full_xid: last_full_xid + 1,
             shards: shards.iter().map(ShardRange::span).collect(),
         })
@@ -267,8 +270,11 @@ impl Owner {
         // Files that wait for a position are newer than those in layers, and belong to a branch of the present.
         let is_present = branch.lsn >= self.positions.ingested();
         let mut values = if is_present { self.intake.waiting_advisories() } else { bridge::Values::new() };
-        let control = self.required(Advisory::key_of(bridge::CONTROL_FILE), branch.lsn).await?;
-        values.extend(bridge::first_values(branch, &self.counters_at(branch.lsn).await?, &control).map_err(damaged)?);
+        let template = self.template_at(branch.lsn).await?;
+        if template.major != branch.major {
+            return Err(bad_branch(format!("an upgrade has begun branch {}, and only it can finish that", branch.id)));
+        }
+        values.extend(bridge::first_values(branch, &self.counters_at(branch.lsn).await?, template));
         // The parent's logical slots need WAL that the branch's log does not have.
         let keys = self.lookup.keys_at(branch.lsn, KeyClass::Metadata, false).await.map_err(unreadable)?;
         let slots = keys.into_iter().filter(|key| matches!(key.kind(), Ok(KeyKind::Metadata(Metadata::Slot(_)))));
@@ -281,6 +287,10 @@ impl Owner {
             shards.push(FirstShard { manifest, bridge: layer.id, file });
         }
         Ok(shards)
+    }
+
+    async fn template_at(&self, lsn: Lsn) -> Result<ControlFile, ApiError> {
+        bridge::template(&self.required(Advisory::key_of(bridge::CONTROL_FILE), lsn).await?).map_err(damaged)
     }
 
     async fn counters_at(&self, lsn: Lsn) -> Result<Counters, ApiError> {

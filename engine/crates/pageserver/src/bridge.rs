@@ -8,13 +8,9 @@ use layers::{
     ShardGeneration, ValueKind,
 };
 use metadata::Counters;
-use pgformat::{CheckPoint, ControlFile};
-use pgtypes::{BranchId, Lsn, PgTimeline, SystemId};
+use pgformat::ControlFile;
 use shard::{Advisory, FILES_OUTSIDE_WAL};
 use shardstore::{Branch, Span};
-
-/// Every branch begins on the first timeline, which alone needs no history file. Its system identifier tells it from its parent.
-pub const TIMELINE: PgTimeline = PgTimeline(1);
 
 /// The template of `pg_control`.
 pub const CONTROL_FILE: &str = FILES_OUTSIDE_WAL[0];
@@ -22,30 +18,23 @@ pub const CONTROL_FILE: &str = FILES_OUTSIDE_WAL[0];
 /// Values of metadata by their keys; an empty one stands for a removed file.
 pub type Values = BTreeMap<Key, Vec<u8>>;
 
-/// The system identifier of a branch: FNV-1a of its id, made a positive `bigint` that is not 0.
-pub fn system_id_of(branch: BranchId) -> SystemId {
-    let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
-    SystemId(branch.0.iter().fold(0xCBF2_9CE4_8422_2325, mix) >> 2 | 1 << 62)
-}
-
-/// The values that the log of `branch` begins with. `counters` and the value `control` are the parent's at the branch point.
+/// Decodes the value of [`CONTROL_FILE`].
 ///
 /// # Errors
-/// For people: the template of `pg_control` is damaged.
-pub fn first_values(branch: &Branch, counters: &Counters, control: &[u8]) -> Result<Values, String> {
+/// For people: it is damaged.
+pub fn template(value: &[u8]) -> Result<ControlFile, String> {
     let damaged = |error: &dyn std::fmt::Display| format!("{CONTROL_FILE}: {error}");
-    let file = Advisory::from_bytes(control).map_err(|error| damaged(&error))?;
-    let template = ControlFile::parse(&file.contents).map_err(|error| damaged(&error))?;
+    let file = Advisory::from_bytes(value).map_err(|error| damaged(&error))?;
+    ControlFile::parse(&file.contents).map_err(|error| damaged(&error))
+}
+
+/// The values that the log of `branch` begins with. `counters` and `template` are the parent's at the branch point.
+pub fn first_values(branch: &Branch, counters: &Counters, template: ControlFile) -> Values {
     let contents = ControlFile { system_id: branch.system_id, ..template }.to_bytes().to_vec();
-    let file = Advisory { contents, ..file };
-    // The parent's last checkpoint is not in this log. One before all history makes replicas wait for the first writer's, as after
-    // an import.
-    let nowhere = Lsn(wal::PAGE_BYTES / 2);
-    let timeline = branch.timeline;
-    let checkpoint = CheckPoint { redo: nowhere, timeline, previous_timeline: timeline, ..counters.checkpoint };
-    let counters = Counters { checkpoint, checkpoint_lsn: nowhere, settings: counters.settings };
-    let control = file.to_bytes().map_err(|error| damaged(&error))?;
-    Ok(Values::from([(Key::metadata(Metadata::Checkpoint), counters.to_bytes()), (file.key(), control)]))
+    let file = Advisory { name: CONTROL_FILE.to_owned(), contents };
+    let control = file.to_bytes().expect("pg_control is far below the limit of such files");
+    let counters = counters.of_new_log(branch.timeline).to_bytes();
+    Values::from([(Key::metadata(Metadata::Checkpoint), counters), (file.key(), control)])
 }
 
 /// The bridge of one shard of `branch`, with those of `values` that belong to it: its description and its file. `parent` is any

@@ -6,7 +6,7 @@
 use std::{cell::RefCell, rc::Rc, sync::Arc};
 
 use layers::{HashRange, KeyRange, ShardGeneration, ShardId, Striping};
-use pgtypes::{LogId, Lsn, SystemId};
+use pgtypes::{LogId, Lsn, PgMajor, SystemId};
 use remote_storage::ShardOwner;
 use shardstore::{ShardMachine, Standing};
 
@@ -30,6 +30,8 @@ pub struct Owner {
     pub segment_bytes: u64,
     /// System identifier of the PostgreSQL cluster.
     pub system_id: SystemId,
+    /// The major that writes the log.
+    pub major: PgMajor,
 
     // WAL comes in.
     pub source: Source,
@@ -102,6 +104,7 @@ impl Owner {
             checksums: manifest.checksums,
             segment_bytes: manifest.segment_bytes.into(),
             system_id: manifest.system_id,
+            major: manifest.major,
             history: History::new(&shared.process.config, &machine),
             storage: Storage::new(&shared, store.clone(), machine),
             lookup: Lookup::new(&shared, intake.clone()),

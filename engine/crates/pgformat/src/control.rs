@@ -1,4 +1,4 @@
-//! `global/pg_control` of PostgreSQL 17: a reader with all of PostgreSQL's checks, and a writer.
+//! `global/pg_control`: a reader with all of PostgreSQL's checks, and a writer.
 //!
 //! Source: `catalog/pg_control.h` and `ReadControlFile` (`access/transam/xlog.c`).
 
@@ -15,14 +15,28 @@ use crate::{
 pub const CONTROL_FILE_BYTES: usize = 8192;
 /// Bytes of the data, which is all that PostgreSQL reads (`sizeof(ControlFileData)`).
 pub const CONTROL_DATA_BYTES: usize = 296;
-/// Version of the format, the same in all minor releases of PostgreSQL 17 (`PG_CONTROL_VERSION`).
-pub const CONTROL_VERSION: u32 = 1700;
 
 const CHECKPOINT_OFFSET: usize = 40;
-const NONCE_OFFSET: usize = 256;
-const CRC_OFFSET: usize = 288;
+const NONCE_BYTES: usize = 32;
 /// `FLOATFORMAT_VALUE`: reads differently on a machine with another floating-point format.
 const FLOAT_FORMAT: f64 = 1_234_567.0;
+
+/// What differs in the files of different majors.
+struct Layout {
+    /// `PG_CONTROL_VERSION`, the same in all minor releases.
+    version: u32,
+    /// Offsets.
+    char_is_signed: Option<usize>,
+    nonce: usize,
+    crc: usize,
+}
+
+const fn layout(major: PgMajor) -> Layout {
+    match major {
+        PgMajor::V17 => Layout { version: 1700, char_is_signed: None, nonce: 256, crc: 288 },
+        PgMajor::V18 => Layout { version: 1800, char_is_signed: Some(256), nonce: 257, crc: 292 },
+    }
+}
 
 /// What the server was doing when it last wrote the file (`DBState`).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -71,6 +85,7 @@ pub struct ServerSettings {
 /// Contents of `pg_control`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ControlFile {
+    pub major: PgMajor,
     pub system_id: SystemId,
     /// Format of the system catalogs (`CATALOG_VERSION_NO`).
     pub catalog_version: u32,
@@ -110,20 +125,19 @@ pub struct ControlFile {
     pub float8_by_value: bool,
     /// Version of data checksums, 0 when they are off.
     pub data_checksum_version: u32,
+    /// Whether indexes order `char` as a signed type, as on the machine that made the database. 17 does not store it: false.
+    pub char_is_signed: bool,
     /// Random bytes with which PostgreSQL answers logins of unknown users, so that clients cannot tell which users exist.
     pub mock_authentication_nonce: [u8; 32],
 }
 
-/// The bytes are no `pg_control` of PostgreSQL 17, or the server was built with options that this engine does not support.
+/// The bytes are no `pg_control` of a supported major, or the server was built with options that this engine does not support.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum ControlError {
     #[error("pg_control has {0} bytes, expected {CONTROL_FILE_BYTES}")]
     TooShort(usize),
     /// Another major version wrote the file, or a machine of other endianness.
-    #[error(
-        "pg_control is of version {0}, expected {CONTROL_VERSION} (PostgreSQL {major}, little-endian)",
-        major = PgMajor::SUPPORTED
-    )]
+    #[error("pg_control is of version {0}, expected that of a supported PostgreSQL on a little-endian machine")]
     Version(u32),
     #[error("pg_control's checksum is {stored:08X}, expected {computed:08X}")]
     Crc { stored: u32, computed: u32 },
@@ -159,10 +173,10 @@ impl ControlFile {
             return Err(ControlError::TooShort(file.len()));
         };
         let version = u32_at(bytes, 8);
-        if version != CONTROL_VERSION {
-            return Err(ControlError::Version(version));
-        }
-        let (stored, computed) = (u32_at(bytes, CRC_OFFSET), crc32c(0, &bytes[..CRC_OFFSET]));
+        let major = PgMajor::ALL.into_iter().find(|major| layout(*major).version == version);
+        let major = major.ok_or(ControlError::Version(version))?;
+        let at = layout(major);
+        let (stored, computed) = (u32_at(bytes, at.crc), crc32c(0, &bytes[..at.crc]));
         if stored != computed {
             return Err(ControlError::Crc { stored, computed });
         }
@@ -185,10 +199,11 @@ impl ControlFile {
         let wal_level = |number| WalLevel::from_number(number).ok_or(ControlError::WalLevel(number));
         let mut checkpoint = [0; CHECKPOINT_BYTES];
         checkpoint.copy_from_slice(&bytes[CHECKPOINT_OFFSET..CHECKPOINT_OFFSET + CHECKPOINT_BYTES]);
-        let mut nonce = [0; 32];
-        nonce.copy_from_slice(&bytes[NONCE_OFFSET..CRC_OFFSET]);
+        let mut nonce = [0; NONCE_BYTES];
+        nonce.copy_from_slice(&bytes[at.nonce..][..NONCE_BYTES]);
 
         Ok(ControlFile {
+            major,
             system_id: SystemId(u64_at(bytes, 0)),
             catalog_version: u32_at(bytes, 12),
             state: DatabaseState::ALL.get(state as usize).copied().ok_or(ControlError::State(state))?,
@@ -219,6 +234,7 @@ impl ControlFile {
             large_object_chunk_bytes: u32_at(bytes, 244),
             float8_by_value: bytes[248] != 0,
             data_checksum_version: u32_at(bytes, 252),
+            char_is_signed: at.char_is_signed.is_some_and(|at| bytes[at] != 0),
             mock_authentication_nonce: nonce,
         })
     }
@@ -226,9 +242,9 @@ impl ControlFile {
     /// The whole file in PostgreSQL's layout, checksum included; padding is zero.
     pub fn to_bytes(&self) -> [u8; CONTROL_FILE_BYTES] {
         let mut file = [0; CONTROL_FILE_BYTES];
-        let bytes = &mut file[..];
+        let (bytes, at) = (&mut file[..], layout(self.major));
         put_u64(bytes, 0, self.system_id.0);
-        put_u32(bytes, 8, CONTROL_VERSION);
+        put_u32(bytes, 8, at.version);
         put_u32(bytes, 12, self.catalog_version);
         put_u32(bytes, 16, self.state as u32);
         put_u64(bytes, 24, self.time as u64);
@@ -260,9 +276,12 @@ impl ControlFile {
         put_u32(bytes, 244, self.large_object_chunk_bytes);
         bytes[248] = u8::from(self.float8_by_value);
         put_u32(bytes, 252, self.data_checksum_version);
-        put(bytes, NONCE_OFFSET, &self.mock_authentication_nonce);
-        let crc = crc32c(0, &bytes[..CRC_OFFSET]);
-        put_u32(bytes, CRC_OFFSET, crc);
+        if let Some(at) = at.char_is_signed {
+            bytes[at] = u8::from(self.char_is_signed);
+        }
+        put(bytes, at.nonce, &self.mock_authentication_nonce);
+        let crc = crc32c(0, &bytes[..at.crc]);
+        put_u32(bytes, at.crc, crc);
         file
     }
 }

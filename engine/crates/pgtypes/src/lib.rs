@@ -17,6 +17,6 @@ mod time;
 pub use consensus_ids::{Attempt, Ballot, Generation, Incarnation, Term, WriterId};
 pub use ids::{BranchId, ClusterId, DiskId, LogId, MemberId, ParseIdError, PgTimeline, SystemId};
 pub use lsn::{Lsn, ParseLsnError};
-pub use major::PgMajor;
+pub use major::{PgMajor, UnknownMajor};
 pub use summary::FrameSummary;
 pub use time::Instant;

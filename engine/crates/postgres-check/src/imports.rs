@@ -3,6 +3,8 @@
 //! `xtask hooks` demands a decision about every call that looks like I/O. That suits the builds that Lakebase ships, but other
 //! builds import harmless calls of their own. So only these are refused here.
 
+use pgtypes::PgMajor;
+
 use crate::CheckError;
 
 /// Beginnings of names. `vfs/calls.txt` has them as `absent`; liburing makes its system calls without the C library.
@@ -16,10 +18,16 @@ const SECTION_BYTES: usize = 64;
 const SYMBOL_BYTES: usize = 24;
 
 /// `copied`: the running program, as the workload has written it. The installed `postgres` may be a script that starts it.
-pub(crate) fn check(copied: &[u8]) -> Result<(), CheckError> {
+pub(crate) fn check(copied: &[u8], major: PgMajor) -> Result<(), CheckError> {
     let names = copied.get(COPY_HEADER_BYTES..).and_then(imports).filter(|names| !names.is_empty());
     let names = names.ok_or_else(|| CheckError::Differs("it is no dynamically linked 64-bit program".to_owned()))?;
-    match names.into_iter().find(|name| BYPASSING.iter().any(|start| name.starts_with(start))) {
+    // From 18 on PostgreSQL uses liburing only with `io_method = io_uring`, with which the library lets no server run.
+    let is_switched_off = |name: &&str| major >= PgMajor::V18 && name.starts_with("io_uring_");
+    match names
+        .into_iter()
+        .filter(|name| !is_switched_off(name))
+        .find(|name| BYPASSING.iter().any(|start| name.starts_with(start)))
+    {
         Some(name) => Err(CheckError::Differs(format!("it imports {name}, which would bypass Lakebase's library"))),
         None => Ok(()),
     }
@@ -57,6 +65,7 @@ mod tests {
         for offset in others {
             copied[offset] = b'x';
         }
+        let check = |copied: &[u8]| check(copied, PgMajor::V17);
         assert!(check(&copied).is_ok());
 
         copied[changed..][..14].copy_from_slice(b"io_uring_enter");

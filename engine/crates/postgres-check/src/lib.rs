@@ -18,7 +18,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use compute_postgres::{FileRights, User, program, stamp};
+use compute_postgres::{
+    FileRights, User,
+    program::{self, Release},
+    stamp,
+};
 use pgtypes::PgMajor;
 
 pub use crate::{
@@ -27,12 +31,17 @@ pub use crate::{
 };
 use crate::{replay::Compared, scratch::Scratch};
 
-/// The minor releases on which the engine's test suites have passed. The compute agent checks all others before it starts them.
-const TESTED_MINORS: &[u32] = &[11, 12];
-/// Before this minor release, a record that clears a bit of a visibility map did not refer to the map's page. So the map could be
-/// written before that record was in the log, and then be read back with the bit still set.
-const OLDEST_MINOR: u32 = 11;
-const MAJOR: PgMajor = PgMajor::SUPPORTED;
+/// The minor releases on which the engine's test suites have passed, oldest first. The compute agent checks later ones before it
+/// starts them.
+///
+/// Earlier ones are refused. In them a record that clears a bit of a visibility map did not refer to the map's page. So the map
+/// could be written before that record was in the log, and then be read back with the bit still set.
+pub const fn tested_minors(major: PgMajor) -> &'static [u32] {
+    match major {
+        PgMajor::V17 => &[11, 12],
+        PgMajor::V18 => &[6],
+    }
+}
 
 /// An installed PostgreSQL.
 #[derive(Clone, Debug)]
@@ -56,13 +65,13 @@ pub struct Passed {
 /// Why a PostgreSQL must not run. The text is for the person who installed it.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    #[error("PostgreSQL {major}.{minor} is not supported: expected {MAJOR}")]
-    Major { major: PgMajor, minor: u32 },
     #[error(
-        "PostgreSQL {MAJOR}.{minor} is not supported: its visibility maps may be read back older than their tables. \
-         Install {MAJOR}.{OLDEST_MINOR} or later"
+        "PostgreSQL {0} is not supported: its visibility maps may be read back older than their tables. \
+         Install {major}.{oldest} or later",
+        major = .0.major,
+        oldest = tested_minors(.0.major)[0]
     )]
-    OldMinor { minor: u32 },
+    OldMinor(Release),
     /// PostgreSQL does something that the engine does not understand.
     #[error("{0}")]
     Differs(String),
@@ -82,22 +91,15 @@ impl Installation {
         self.bin_dir.join("postgres")
     }
 
-    /// The number of the minor release.
-    ///
     /// # Errors
     /// The program cannot be run, or is of a release that cannot work with this engine.
-    pub fn minor(&self) -> Result<u32, CheckError> {
-        let (major, minor) = program::version(&self.program()).map_err(io_error("postgres.bin_dir"))?;
-        supported(major, minor)
+    pub fn release(&self) -> Result<Release, CheckError> {
+        supported(program::version(&self.program()).map_err(io_error("postgres.bin_dir"))?)
     }
 }
 
-fn supported(major: PgMajor, minor: u32) -> Result<u32, CheckError> {
-    match (major == MAJOR, minor >= OLDEST_MINOR) {
-        (false, _) => Err(CheckError::Major { major, minor }),
-        (true, false) => Err(CheckError::OldMinor { minor }),
-        (true, true) => Ok(minor),
-    }
+fn supported(release: Release) -> Result<Release, CheckError> {
+    if release.minor < tested_minors(release.major)[0] { Err(CheckError::OldMinor(release)) } else { Ok(release) }
 }
 
 /// Checks a PostgreSQL in some seconds. `directory` is made anew, takes some 100 MB, and is removed at the end.
@@ -108,7 +110,7 @@ pub fn check(installation: &Installation, directory: &Path) -> Result<Passed, Ch
     // The check runs the program several times. If a package manager replaces it meanwhile, neither one was checked.
     let installed = || stamp(&installation.program()).map_err(io_error("postgres.bin_dir"));
     let before = installed()?;
-    let mark = marks::name(installation, installation.minor()?)?;
+    let mark = marks::name(installation, installation.release()?)?;
     let compared = run_and_compare(installation, directory);
     if installed()? != before {
         return Err(CheckError::Replaced);
@@ -126,7 +128,7 @@ fn run_and_compare(installation: &Installation, directory: &Path) -> Result<Comp
     scratch.run(include_str!("workload.sql"))?;
     let _rights = as_user()?;
     let program = scratch.pgdata().join("program");
-    imports::check(&fs::read(&program).map_err(io_error(program.display()))?)?;
+    imports::check(&fs::read(&program).map_err(io_error(program.display()))?, before.major)?;
     replay::check(&scratch.pgdata(), &before)
 }
 
@@ -136,9 +138,8 @@ mod tests {
 
     #[test]
     fn later_minor_releases_are_supported_and_earlier_ones_are_not() {
-        assert!(matches!(supported(PgMajor(17), 11), Ok(11)));
-        assert!(matches!(supported(PgMajor(17), 99), Ok(99)));
-        assert!(matches!(supported(PgMajor(17), 10), Err(CheckError::OldMinor { minor: 10 })));
-        assert!(matches!(supported(PgMajor(18), 11), Err(CheckError::Major { .. })));
+        let is_supported = |major, minor| supported(Release { major, minor }).is_ok();
+        assert_eq!([false, true, true], [10, 11, 99].map(|minor| is_supported(PgMajor::V17, minor)));
+        assert_eq!([false, true, true], [5, 6, 99].map(|minor| is_supported(PgMajor::V18, minor)));
     }
 }

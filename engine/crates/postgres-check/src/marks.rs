@@ -4,7 +4,9 @@
 
 use std::{fs, path::Path};
 
-use crate::{CheckError, Installation, MAJOR, Passed, io_error};
+use compute_postgres::program::Release;
+
+use crate::{CheckError, Installation, Passed, io_error};
 
 /// The environment variable that names the directory of marks for a compute agent.
 pub const MARKS_VARIABLE: &str = "LAKEBASE_CHECKED_POSTGRES";
@@ -19,8 +21,8 @@ pub fn remember(passed: &Passed, directory: &Path) -> Result<(), CheckError> {
         .map_err(io_error(directory.display()))
 }
 
-pub(crate) fn name(installation: &Installation, minor: u32) -> Result<String, CheckError> {
+pub(crate) fn name(installation: &Installation, release: Release) -> Result<String, CheckError> {
     let path = installation.program();
     let checksum = wal::crc32c(0, &fs::read(&path).map_err(io_error(path.display()))?);
-    Ok(format!("postgresql-{MAJOR}.{minor}-{checksum:08x}-lakebase-{}", env!("CARGO_PKG_VERSION")))
+    Ok(format!("postgresql-{release}-{checksum:08x}-lakebase-{}", env!("CARGO_PKG_VERSION")))
 }

@@ -102,7 +102,7 @@ impl<'a> Scratch<'a> {
         command.process_group(0);
         match &self.installation.user {
             Some(user) => drop(command.uid(user.uid).gid(user.gid)),
-            None => self.name_own_user(&mut command)?,
+            None => drop(command.envs(compute_postgres::name_own_user(&self.root)?)),
         }
         // SAFETY: the closure makes one system call. It runs after the change of the user, which would undo it.
         unsafe {
@@ -112,22 +112,6 @@ impl<'a> Scratch<'a> {
             });
         }
         Ok(command)
-    }
-
-    /// Both programs need the name of their user. A user ID that a Kubernetes cluster chose has none, so libnss_wrapper, which is
-    /// in the engine's image, provides one.
-    fn name_own_user(&self, command: &mut Command) -> io::Result<()> {
-        // SAFETY: no pointers are passed, and the one that is returned is not followed.
-        let (uid, gid, has_name) =
-            unsafe { (libc::geteuid(), libc::getegid(), !libc::getpwuid(libc::geteuid()).is_null()) };
-        if !has_name {
-            let passwd = self.root.join("passwd");
-            fs::write(&passwd, format!("lakebase:x:{uid}:{gid}::/nonexistent:/usr/sbin/nologin\n"))?;
-            let others = std::env::var("LD_PRELOAD").unwrap_or_default();
-            command.env("LD_PRELOAD", format!("libnss_wrapper.so {others}"));
-            command.env("NSS_WRAPPER_PASSWD", passwd).env("NSS_WRAPPER_GROUP", "/etc/group");
-        }
-        Ok(())
     }
 
     /// Runs a program to its end. The error of a failed one has its reason.

@@ -12,9 +12,9 @@ use std::{
     time::Duration,
 };
 
-use compute_postgres::{Stamp, stamp};
+use compute_postgres::{Stamp, program::Release, stamp};
 
-use crate::{CheckError, Installation, MAJOR, MARKS_VARIABLE, TESTED_MINORS, check, marks};
+use crate::{CheckError, Installation, MARKS_VARIABLE, check, marks, tested_minors};
 
 /// The first pause before a failed check is repeated; each is twice as long. The cause may be a full disk, or a package that was
 /// half installed.
@@ -73,21 +73,21 @@ struct Checker {
 }
 
 impl Watch {
-    /// Starts the thread, and returns the minor release, too. `scratch`: as for [`check`]; `skips`: no release is checked.
+    /// Starts the thread, and returns the release, too. `scratch`: as for [`check`]; `skips`: no release is checked.
     ///
     /// # Errors
-    /// Those of [`Installation::minor`].
-    pub fn start(installation: Installation, scratch: PathBuf, skips: bool) -> Result<(Watch, u32), CheckError> {
+    /// Those of [`Installation::release`].
+    pub fn start(installation: Installation, scratch: PathBuf, skips: bool) -> Result<(Watch, Release), CheckError> {
         let program = installation.program();
-        let (stamp, minor) = (stamp(&program).ok().flatten(), installation.minor()?);
-        let verdict = without_check(minor, skips).unwrap_or(Verdict::Running);
+        let (stamp, release) = (stamp(&program).ok().flatten(), installation.release()?);
+        let verdict = without_check(release, skips).unwrap_or(Verdict::Running);
         let (wake, woken) = sync_channel(1);
         let known = Arc::new(Mutex::new((stamp, verdict)));
         let checker = Checker { installation, scratch, skips, known: known.clone() };
         let spawned: io::Result<_> =
             thread::Builder::new().name("postgres-check".into()).spawn(move || checker.run(&woken));
         spawned.map_err(crate::io_error("start the thread of the check"))?;
-        Ok((Watch { program, known, wake }, minor))
+        Ok((Watch { program, known, wake }, release))
     }
 
     /// The verdict on the program that is installed now. Costs one `stat`.
@@ -101,16 +101,16 @@ impl Watch {
     }
 }
 
-fn without_check(minor: u32, skips: bool) -> Option<Verdict> {
-    match (TESTED_MINORS.contains(&minor), skips) {
+fn without_check(release: Release, skips: bool) -> Option<Verdict> {
+    match (tested_minors(release.major).contains(&release.minor), skips) {
         (true, _) => Some(Verdict::Tested),
-        (false, true) => Some(Verdict::Skipped(format!("{}, and runs without a check", untested(minor)))),
+        (false, true) => Some(Verdict::Skipped(format!("{}, and runs without a check", untested(release)))),
         (false, false) => None,
     }
 }
 
-fn untested(minor: u32) -> String {
-    format!("PostgreSQL {MAJOR}.{minor} is newer than the releases that this engine was tested with")
+fn untested(release: Release) -> String {
+    format!("PostgreSQL {release} is newer than the releases that this engine was tested with")
 }
 
 impl Checker {
@@ -138,24 +138,24 @@ impl Checker {
     }
 
     fn judge(&self) -> Verdict {
-        let minor = match self.installation.minor() {
-            Ok(minor) => minor,
+        let release = match self.installation.release() {
+            Ok(release) => release,
             Err(error) => return Verdict::Failed(error.to_string()),
         };
-        without_check(minor, self.skips).unwrap_or_else(|| match self.check_once(minor) {
-            Ok(()) => Verdict::Passed(format!("{}, and has passed the check", untested(minor))),
-            Err(error) => Verdict::Failed(format!("PostgreSQL {MAJOR}.{minor} has failed the check: {error}")),
+        without_check(release, self.skips).unwrap_or_else(|| match self.check_once(release) {
+            Ok(()) => Verdict::Passed(format!("{}, and has passed the check", untested(release))),
+            Err(error) => Verdict::Failed(format!("PostgreSQL {release} has failed the check: {error}")),
         })
     }
 
     /// Checks, unless a mark says that this program has passed.
-    fn check_once(&self, minor: u32) -> Result<(), CheckError> {
+    fn check_once(&self, release: Release) -> Result<(), CheckError> {
         let directory = std::env::var_os(MARKS_VARIABLE).map(PathBuf::from);
-        let name = marks::name(&self.installation, minor)?;
+        let name = marks::name(&self.installation, release)?;
         if directory.as_ref().is_some_and(|directory| directory.join(&name).exists()) {
             return Ok(());
         }
-        tracing::info!("{}: checking it", untested(minor));
+        tracing::info!("{}: checking it", untested(release));
         let passed = check(&self.installation, &self.scratch)?;
         // An image is read-only, and the compute of a branch may only read the marks.
         if let Some(Err(error)) = directory.map(|directory| marks::remember(&passed, &directory)) {

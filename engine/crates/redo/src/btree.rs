@@ -2,6 +2,7 @@
 //!
 //! Source: `access/nbtxlog.h`, `access/nbtree.h`, `btree_redo` (`access/nbtree/nbtxlog.c`). Read next: `posting.rs`.
 
+use pgtypes::PgMajor;
 use wal::Record;
 
 use crate::{
@@ -119,7 +120,12 @@ pub(crate) fn apply(record: &Record, site: Site<'_>, page: &mut Page) -> Result<
         (kind::SPLIT_LEFT, _) => split(record, site, page, true),
         (kind::SPLIT_RIGHT, _) => split(record, site, page, false),
         (kind::DEDUP, 0) => dedup(main, site.data, page),
-        (kind::VACUUM, 0) => remove(main, site.data, page),
+        (kind::VACUUM, 0) => {
+            if record.info.major >= PgMajor::V18 {
+                Opaque::of(page)?.set_cycle_id(page, 0);
+            }
+            remove(main, site.data, page)
+        }
         (kind::DELETE, 0) => {
             let mut main = main;
             main.skip(4)?;

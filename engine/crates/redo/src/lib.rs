@@ -1,4 +1,4 @@
-//! Replays WAL records on single pages, as PostgreSQL 17's recovery does.
+//! Replays WAL records on single pages, as PostgreSQL's recovery does.
 //!
 //! [`blocks_of`] lists the blocks that a record changes, [`apply`] changes one page as the record says, and [`events_of`] lists
 //! changes of whole relations and databases. [`mask`] removes differences that two correct copies of a page may have.
@@ -7,7 +7,7 @@
 //! it may not touch files, clocks or sockets, and does not know where pages come from. Nothing is allocated, except to decompress
 //! page images.
 //!
-//! Supported are all resource managers of PostgreSQL 17 whose records refer to blocks: XLOG (page images), Heap, Heap2, Btree,
+//! Supported are all resource managers of PostgreSQL whose records refer to blocks: XLOG (page images), Heap, Heap2, Btree,
 //! Hash, Gin, Gist, Sequence, SPGist, BRIN and Generic, and the visibility map, which some records change without referring to
 //! it. Records of extensions' own resource managers give [`RedoError::Unsupported`] unless they carry the page. State that is not
 //! in blocks (transactions, multixacts, relation maps, databases) is not replayed here, and neither is the free-space map.

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use pgtypes::{BranchId, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, Lsn, PgMajor, PgTimeline, SystemId, UnknownMajor};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shardstore::{Branch, BranchList};
 
 use crate::cluster::{ShardRange, text};
 
-/// Version of the format that is written, and the only one that can be read.
-const FORMAT: u32 = 1;
+/// The highest version of the format. It is written only while a branch has another major than 17; otherwise 1 is.
+const FORMAT: u32 = 2;
 
 /// See [`BranchList`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
@@ -50,6 +50,9 @@ pub struct BranchJson {
     #[serde(with = "text")]
     #[schemars(with = "String", extend("format" = "uint64"))]
     pub system_id: u64,
+    /// Absent for 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postgres_major: Option<u32>,
     #[serde(with = "text")]
     #[schemars(with = "String", extend("format" = "lsn"))]
     pub start_lsn: Lsn,
@@ -75,7 +78,7 @@ impl BranchListJson {
 
     fn stored(list: &BranchList) -> BranchListJson {
         BranchListJson {
-            format: FORMAT,
+            format: if list.branches.iter().any(|branch| branch.major.stated().is_some()) { FORMAT } else { 1 },
             version: list.version,
             main: BranchUuid(list.main),
             branches: list.branches.iter().map(BranchJson::from).collect(),
@@ -98,6 +101,7 @@ impl From<&Branch> for BranchJson {
             has_subscriptions: branch.has_subscriptions,
             keeps_history: branch.keeps_history,
             system_id: branch.system_id.0,
+            postgres_major: branch.major.stated(),
             start_lsn: branch.start_lsn,
             timeline: branch.timeline.0,
             next_full_xid: branch.next_full_xid,
@@ -107,9 +111,11 @@ impl From<&Branch> for BranchJson {
     }
 }
 
-impl From<BranchJson> for Branch {
-    fn from(json: BranchJson) -> Branch {
-        Branch {
+impl TryFrom<BranchJson> for Branch {
+    type Error = UnknownMajor;
+
+    fn try_from(json: BranchJson) -> Result<Branch, UnknownMajor> {
+        Ok(Branch {
             id: json.branch.0,
             parent: json.parent.map(|parent| parent.0),
             name: json.name,
@@ -121,11 +127,12 @@ impl From<BranchJson> for Branch {
             has_subscriptions: json.has_subscriptions,
             keeps_history: json.keeps_history,
             system_id: SystemId(json.system_id),
+            major: PgMajor::of_stated(json.postgres_major)?,
             start_lsn: json.start_lsn,
             timeline: PgTimeline(json.timeline),
             next_full_xid: json.next_full_xid,
             shards: json.shards.iter().map(ShardRange::span).collect(),
-        }
+        })
     }
 }
 
@@ -145,16 +152,17 @@ pub(crate) fn decode(bytes: &[u8], version: u64) -> Result<BranchList, String> {
     let damaged = |error: serde_json::Error| format!("it is no branch list: {error}");
     // Check the format before the other fields: these may differ in another one.
     let Format { format } = serde_json::from_slice(bytes).map_err(damaged)?;
-    if format != FORMAT {
+    if !(1..=FORMAT).contains(&format) {
         return Err(format!(
-            "branch list format {format} is not known: this engine reads {FORMAT}; use a version of lakebase that reads it"
+            "branch list format {format} is not known: this engine reads 1 to {FORMAT}; use a version of lakebase that reads it"
         ));
     }
     let json: BranchListJson = serde_json::from_slice(bytes).map_err(damaged)?;
     if json.version != version {
         return Err(format!("it is the branch list of version {}", json.version));
     }
-    let branches = json.branches.into_iter().map(Branch::from).collect();
+    let branches = json.branches.into_iter().map(Branch::try_from).collect::<Result<_, _>>();
+    let branches = branches.map_err(|error| error.to_string())?;
     let removed = json.removed.iter().map(|removed| removed.0).collect();
     let list = BranchList { version, main: json.main.0, branches, removed };
     list.check().map(|()| list).map_err(|broken| format!("it is no valid branch list: {broken}"))
@@ -176,9 +184,21 @@ pub(crate) mod tests {
     }
 
     #[test]
+    fn format_2_is_written_only_while_a_branch_has_another_major() {
+        let fixture = include_str!("../../../../tests/compat/branch_list/v2.json");
+        let mut list = decode(fixture.as_bytes(), 7).unwrap();
+        assert_eq!([PgMajor::V17, PgMajor::V18], [0, 1].map(|at| list.branches[at].major));
+        assert_eq!(fixture.as_bytes(), encode(&list));
+        list.branches[1].major = PgMajor::V17;
+        assert_eq!(FIXTURE.as_bytes(), encode(&list));
+        let later = fixture.replace("\"postgres_major\":18", "\"postgres_major\":19");
+        assert!(decode(later.as_bytes(), 7).unwrap_err().contains("PostgreSQL 19 is not supported"));
+    }
+
+    #[test]
     fn foreign_and_damaged_lists_are_refused() {
         for (other, expected) in [
-            (FIXTURE.replace("\"format\":1", "\"format\":2,\"news\":0"), "format 2 is not known"),
+            (FIXTURE.replace("\"format\":1", "\"format\":3,\"news\":0"), "format 3 is not known"),
             (FIXTURE.replace("\"version\":7", "\"version\":8"), "of version 8"),
             (FIXTURE.replace("\"main\":\"2", "\"main\":\"5"), "is not made"),
             (

@@ -1,7 +1,7 @@
 //! `cluster.json`: the fixed facts about a lakebase, written by its import.
 
 use layers::{HashRange, ShardId};
-use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgMajor, PgTimeline, SystemId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use shardstore::{Branch, Span};
@@ -63,6 +63,7 @@ pub struct ClusterDescription {
     #[serde(with = "system_id")]
     pub system_id: SystemId,
     /// PostgreSQL's version in the form of `PG_VERSION_NUM`: 170011 for 17.11.
+    #[serde(deserialize_with = "supported_version")]
     pub postgres_version: u32,
     /// Length of a PostgreSQL WAL segment.
     pub segment_bytes: u32,
@@ -101,6 +102,11 @@ pub mod text {
     {
         String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
     }
+}
+
+fn supported_version<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u32, D::Error> {
+    let version = u32::deserialize(deserializer)?;
+    PgMajor::try_from(version / 10_000).map(|_| version).map_err(serde::de::Error::custom)
 }
 
 mod system_id {
@@ -160,6 +166,14 @@ impl ClusterDescription {
         LogId { cluster: self.cluster, branch: self.branch }
     }
 
+    /// The major that writes the log.
+    ///
+    /// # Panics
+    /// If it is unknown. A description that was read from a store or a backup has been checked.
+    pub fn major(&self) -> PgMajor {
+        PgMajor::try_from(self.postgres_version / 10_000).expect("a description is checked when it is read")
+    }
+
     /// The first branch as an entry of the branch list.
     pub fn as_branch(&self) -> Branch {
         Branch {
@@ -174,6 +188,7 @@ impl ClusterDescription {
             has_subscriptions: true,
             keeps_history: false,
             system_id: self.system_id,
+            major: self.major(),
             start_lsn: self.start_lsn,
             timeline: self.timeline,
             next_full_xid: self.next_full_xid,
@@ -185,7 +200,18 @@ impl ClusterDescription {
     pub fn of_branch(&self, branch: &Branch) -> ClusterDescription {
         let Branch { id, system_id, start_lsn, timeline, next_full_xid, .. } = *branch;
         let shards = branch.shards.iter().copied().map(ShardRange::from).collect();
-        ClusterDescription { branch: id, system_id, start_lsn, timeline, next_full_xid, shards, ..*self }
+        let postgres_version =
+            if branch.major == self.major() { self.postgres_version } else { branch.major.version_num() };
+        ClusterDescription {
+            branch: id,
+            system_id,
+            postgres_version,
+            start_lsn,
+            timeline,
+            next_full_xid,
+            shards,
+            ..*self
+        }
     }
 
     /// Writes the description if there is none yet. Writing the same one again succeeds: an import may see an error although its

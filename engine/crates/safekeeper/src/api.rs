@@ -71,6 +71,9 @@ pub struct LogStatus {
     #[serde(with = "text")]
     #[schemars(with = "String", extend("format" = "uint64"))]
     pub system_id: u64,
+    /// The major version of PostgreSQL that writes the log; absent for 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postgres_major: Option<u32>,
     /// Size of PostgreSQL's WAL segments.
     pub segment_bytes: u64,
     /// Where the log began on this safekeeper.
@@ -309,6 +312,9 @@ pub struct CreateLog {
     /// PostgreSQL's `system_identifier`.
     #[serde(with = "text")]
     pub system_id: u64,
+    /// The major version of PostgreSQL that writes the log; absent for 17.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub postgres_major: Option<u32>,
     /// Size of PostgreSQL's WAL segments.
     pub segment_bytes: u64,
     /// Start of the segment in which the base backup ends.
@@ -448,6 +454,7 @@ impl LogStatus {
             branch: identity.log.branch,
             state: if status.disk_failed { LogState::Failed } else { LogState::Serving },
             system_id: identity.system.0,
+            postgres_major: identity.major.stated(),
             segment_bytes: identity.segment_bytes,
             start_lsn: identity.start.record_end,
             term: acceptor.ballot.term.0,

@@ -11,7 +11,7 @@ use std::{
 
 use filter::{Cutter, Window};
 use layers::{HashRange, ShardGeneration, ShardId, Striping};
-use pgtypes::{FrameSummary, Instant, Lsn};
+use pgtypes::{FrameSummary, Instant, Lsn, PgMajor};
 use wal::WalError;
 
 /// A page server this close to the end of the log may make the window begin at its position: 16 MiB. One that is further behind
@@ -132,6 +132,7 @@ impl Feeds {
         cutter: &mut Cutter,
         striping: Striping,
         segment_bytes: u64,
+        major: PgMajor,
         readable: Lsn,
     ) -> RecordSource {
         let mut slot = self.window.borrow_mut();
@@ -142,7 +143,7 @@ impl Feeds {
         if usable && near && slot.as_ref().is_none_or(behind_all) {
             // Start a new window at this page server, since no other is ahead of it. Those behind it decode for themselves until
             // they reach the new window.
-            *slot = Some(Window::new(cutter.summary(), segment_bytes, striping));
+            *slot = Some(Window::new(cutter.summary(), segment_bytes, major, striping));
             self.version.set(self.version.get() + 1);
         }
         let Some(window) = slot.as_ref().filter(|window| usable && window.covers(through)) else {

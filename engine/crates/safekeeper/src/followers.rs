@@ -29,7 +29,7 @@ use std::{
 
 use consensus::message::TimelineEntry;
 use driver::{Closer, Event};
-use pgtypes::{Instant, LogId, Lsn, SystemId};
+use pgtypes::{Instant, LogId, Lsn, PgMajor, SystemId};
 use wire::{append::FollowersReport, postgres::HotStandbyFeedback};
 
 use self::slots::SlotTable;
@@ -66,6 +66,7 @@ pub trait FollowedLog: 'static {
     fn id(&self) -> LogId;
     /// PostgreSQL's `system_identifier`.
     fn system(&self) -> SystemId;
+    fn major(&self) -> PgMajor;
     /// Size of PostgreSQL's WAL segments.
     fn segment_bytes(&self) -> u64;
     /// First position that the log still holds.

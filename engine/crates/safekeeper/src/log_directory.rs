@@ -14,7 +14,7 @@ use consensus::{AcceptorIdentity, Configuration};
 use layers::{ShardGeneration, ShardId};
 use logstore::{Log, RecoverError};
 use member_files::{sync_directory, write_durably};
-use pgtypes::{FrameSummary, Generation, LogId, Lsn, PgTimeline, SystemId};
+use pgtypes::{FrameSummary, Generation, LogId, Lsn, PgMajor, PgTimeline, SystemId};
 
 use crate::{
     api::{CreateLog, DamagedLog, LogStatus},
@@ -133,6 +133,7 @@ pub async fn create(core: &Rc<Core>, log: LogId, body: CreateLog) -> Result<(boo
     let identity = AcceptorIdentity {
         log,
         system: SystemId(body.system_id),
+        major: PgMajor::of_stated(body.postgres_major).map_err(|error| CreateError::Invalid(error.to_string()))?,
         member: process.member(),
         disk: process.disk(),
         segment_bytes: body.segment_bytes,
@@ -348,6 +349,7 @@ mod tests {
         let identity = AcceptorIdentity {
             log: LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) },
             system: SystemId(7),
+            major: PgMajor::V17,
             member,
             disk,
             segment_bytes: 16 << 20,

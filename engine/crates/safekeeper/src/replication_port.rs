@@ -6,7 +6,7 @@ use std::{rc::Rc, time::Duration};
 
 use consensus::message::TimelineEntry;
 use driver::{AlignedBuffer, Connection, Listener};
-use pgtypes::{LogId, Lsn, SystemId};
+use pgtypes::{LogId, Lsn, PgMajor, SystemId};
 use wire::append::FollowersReport;
 
 use crate::{
@@ -31,6 +31,10 @@ impl FollowedLog for LogRunner {
 
     fn system(&self) -> SystemId {
         LogRunner::system(self)
+    }
+
+    fn major(&self) -> PgMajor {
+        self.with(|log| log.acceptor().identity().major)
     }
 
     fn segment_bytes(&self) -> u64 {

@@ -6,7 +6,7 @@
 use alloc::{boxed::Box, collections::BTreeSet, string::String, vec::Vec};
 
 use layers::BranchPoint;
-use pgtypes::{BranchId, FrameSummary, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, FrameSummary, Lsn, PgMajor, PgTimeline, SystemId};
 use thiserror::Error;
 
 use crate::map::{ShardMap, Span};
@@ -42,6 +42,8 @@ pub struct Branch {
     /// Whether the branch took over its parent's history before `lsn`.
     pub keeps_history: bool,
     pub system_id: SystemId,
+    /// The major that writes its log: that of its parent's data at `lsn`, unless an upgrade has made the branch.
+    pub major: PgMajor,
     /// Where its log begins, and PostgreSQL's timeline and next transaction id there.
     pub start_lsn: Lsn,
     pub timeline: PgTimeline,
@@ -98,6 +100,15 @@ pub enum BranchStepError {
 }
 
 impl Branch {
+    /// Every branch begins on the first timeline, which alone needs no history file. Its system identifier tells it from its parent.
+    pub const FIRST_TIMELINE: PgTimeline = PgTimeline(1);
+
+    /// The system identifier of a branch: FNV-1a of its id, made a positive `bigint` that is not 0.
+    pub fn system_id_of(id: BranchId) -> SystemId {
+        let mix = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01B3);
+        SystemId(id.0.iter().fold(0xCBF2_9CE4_8422_2325, mix) >> 2 | 1 << 62)
+    }
+
     /// The shard map before the branch's first split or merge.
     pub fn first_map(&self) -> ShardMap {
         ShardMap::imported(self.shards.clone())
@@ -112,8 +123,8 @@ impl Branch {
             max_full_xid: self.next_full_xid.saturating_sub(1),
             commit_timestamp: 0,
         };
-        let Branch { id: branch, lsn: at, system_id, keeps_history, .. } = *self;
-        BranchPoint { branch, at, start, system_id, keeps_history }
+        let Branch { id: branch, lsn: at, system_id, major, keeps_history, .. } = *self;
+        BranchPoint { branch, at, start, system_id, major, keeps_history }
     }
 
     fn check(&self) -> Result<(), BranchStepError> {

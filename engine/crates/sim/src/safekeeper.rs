@@ -8,7 +8,7 @@ use consensus::{
     message::{AcceptorMessage, Refusal},
 };
 use logstore::{Log, LogCommand, OpId, OpResult, Reader, RecoverError};
-use pgtypes::{Ballot, DiskId, Lsn, MemberId, Term, WriterId};
+use pgtypes::{Ballot, DiskId, Lsn, MemberId, PgMajor, Term, WriterId};
 
 use crate::{
     checker::Broken,
@@ -180,6 +180,7 @@ impl World {
         let empty = safekeeper.disk.controls.iter().all(Option::is_none);
         let log = if empty {
             let identity = AcceptorIdentity {
+                major: PgMajor::V17,
                 log: log_id(),
                 system: SYSTEM,
                 member: safekeeper.member,

@@ -11,7 +11,6 @@ use shard::FILES_OUTSIDE_WAL;
 
 use crate::relations::RELATION_SEGMENT_BLOCKS;
 
-const MAJOR_VERSION: PgMajor = PgMajor::SUPPORTED;
 /// The only one of [`FILES_OUTSIDE_WAL`] that can be too large.
 pub(crate) const STATISTICS: &str = "pg_stat/pgstat.stat";
 /// A checkpoint record has 120 bytes. It may contain a page header and a segment header.
@@ -36,7 +35,7 @@ pub enum PgDataError {
     #[error("{}: no PostgreSQL data directory (it has no PG_VERSION)", .0.display())]
     NotPgData(PathBuf),
     /// The PGDATA belongs to another major version.
-    #[error("{}: made by PostgreSQL {found}, expected {MAJOR_VERSION}: upgrade it first (pg_upgrade), then import", directory.display())]
+    #[error("{}: made by PostgreSQL {found}, expected {} to {}: upgrade an earlier one first (pg_upgrade), then import", directory.display(), PgMajor::ALL[0], PgMajor::ALL[PgMajor::ALL.len() - 1])]
     MajorVersion { directory: PathBuf, found: String },
     /// `pg_control` is damaged, or belongs to a PostgreSQL build that Lakebase does not support.
     #[error("{}: {cause}", path.display())]
@@ -56,7 +55,7 @@ pub enum PgDataError {
     #[error("{}: a server runs on it, or did not end cleanly (postmaster.pid exists): stop it with `pg_ctl stop`", .0.display())]
     Running(PathBuf),
     /// The directory is an online base backup, or its server must recover first.
-    #[error("{}: {file} says that it is yet to be recovered: start it with PostgreSQL {MAJOR_VERSION} until it accepts writes (for a standby: pg_ctl promote), stop it with `pg_ctl stop`, then import", directory.display())]
+    #[error("{}: {file} says that it is yet to be recovered: start it with its PostgreSQL until it accepts writes (for a standby: pg_ctl promote), stop it with `pg_ctl stop`, then import", directory.display())]
     ToRecover {
         directory: PathBuf,
         /// `backup_label`, `standby.signal` or `recovery.signal`.
@@ -64,7 +63,7 @@ pub enum PgDataError {
     },
     #[error("{}: it belonged to a standby, whose files may lack changes: promote it (pg_ctl promote), stop it, then import", .0.display())]
     Standby(PathBuf),
-    #[error("{}: not cleanly shut down (pg_control says {state:?}): start it once with PostgreSQL {MAJOR_VERSION} and stop it with `pg_ctl stop`", directory.display())]
+    #[error("{}: not cleanly shut down (pg_control says {state:?}): start it once with its PostgreSQL and stop it with `pg_ctl stop`", directory.display())]
     NotShutDown { directory: PathBuf, state: DatabaseState },
     #[error("{}: tablespace {oid} exists, and tablespaces are not supported: move what is in it (ALTER TABLE … SET TABLESPACE pg_default), drop it, then stop the server and import", directory.display())]
     Tablespace {
@@ -98,7 +97,7 @@ impl PgData {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(PgDataError::NotPgData(own())),
             Err(error) => return Err(PgDataError::io(&version_path)(error)),
         };
-        if version != MAJOR_VERSION.to_string() {
+        if PgMajor::ALL.iter().all(|major| version != major.to_string()) {
             return Err(PgDataError::MajorVersion { directory: own(), found: version });
         }
         if directory.join("postmaster.pid").exists() {

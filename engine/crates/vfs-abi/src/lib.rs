@@ -15,6 +15,7 @@ pub mod blocks;
 pub mod brake;
 pub mod buffer_sample;
 pub mod handover;
+pub mod majors;
 pub mod slots;
 
 use core::sync::atomic::{
@@ -33,6 +34,8 @@ pub const ENV_AREA: &str = "LAKEBASE_VFS_AREA";
 pub const ENV_PGDATA: &str = "LAKEBASE_VFS_PGDATA";
 /// Environment variable: `cluster/term/attempt/nonce`, must equal the file [`TRUST_FILE`] in PGDATA.
 pub const ENV_TRUST: &str = "LAKEBASE_VFS_TRUST";
+/// The major version of the server, as in [`majors::SERVERS`].
+pub const ENV_MAJOR: &str = "LAKEBASE_VFS_MAJOR";
 /// Environment variable: number of the inherited eventfd that wakes the agent.
 pub const ENV_DOORBELL: &str = "LAKEBASE_VFS_DOORBELL";
 /// Environment variable: number of the inherited read end of a pipe. Only the agent holds the write end (close-on-exec) and never

@@ -13,8 +13,6 @@ use vfs_abi::answers::{Answers, OWN_APPLICATIONS};
 const INTERVAL_NS: u64 = 100_000_000;
 /// `NormalProcessing` (miscadmin.h): the login is complete, and the settings of the client are in force.
 const LOGGED_IN: i32 = 2;
-/// `B_BACKEND` and `B_WAL_SENDER` (miscadmin.h).
-const SERVES_A_CLIENT: [i32; 2] = [1, 5];
 
 /// When this process notes an answer again, in nanoseconds of `CLOCK_BOOTTIME`.
 static DUE_NS: AtomicU64 = AtomicU64::new(0);
@@ -45,9 +43,9 @@ impl Session {
     }
 
     /// Notes that this process sends to its client. A failed login, the agent and the operator do not count. Returns whether
-    /// the answer was noted.
-    pub fn note_answer(&self, backend_type: i32, answers: &Answers) -> bool {
-        if !SERVES_A_CLIENT.contains(&backend_type) || self.mode.load(Relaxed) != LOGGED_IN {
+    /// the answer was noted. Only for a process that serves a client.
+    pub fn note_answer(&self, answers: &Answers) -> bool {
+        if self.mode.load(Relaxed) != LOGGED_IN {
             return false;
         }
         let now_ns = futex::boottime_ns();

@@ -8,6 +8,7 @@ use core::{
     mem::{MaybeUninit, transmute},
     sync::atomic::{AtomicI32, AtomicU32, AtomicU64, Ordering::Relaxed},
 };
+use vfs_abi::majors::ServerFacts;
 
 /// Bytes of a WAL page (`XLOG_BLCKSZ`).
 const WAL_PAGE_BYTES: u64 = 8192;
@@ -15,19 +16,19 @@ const WAL_PAGE_BYTES: u64 = 8192;
 const WAL_HEADER_BYTES: u64 = 24;
 const WAL_FIRST_HEADER_BYTES: u64 = 40;
 
-/// `BackendType` (miscadmin.h) of the processes that can handle an I/O error: ordinary backends, autovacuum, background workers,
-/// WAL senders, single-user mode (1 to 7). For the startup process an error ends recovery; for the checkpointer it fails the
-/// checkpoint.
-const ORDINARY: core::ops::RangeInclusive<i32> = 1..=7;
-
-/// `B_BG_WORKER`: a worker of an extension, of a parallel query, or of logical replication.
-const BACKGROUND_WORKER: i32 = 4;
-
-/// `B_STARTUP`: the process that replays WAL.
-pub const STARTUP: i32 = 11;
+/// The kind of an intercepted call. From 18 on PostgreSQL guards its own I/O on relations, and that must not count as work in
+/// which the process could neither fail nor sleep.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Call {
+    RelationRead,
+    /// Also the extension of a relation.
+    RelationWrite,
+    Other,
+}
 
 /// The server's variables and functions that the library uses.
 pub struct Backend {
+    facts: &'static ServerFacts,
     backend_type: &'static AtomicI32,
     segment_bytes: &'static AtomicI32,
     conflict_delays: [&'static AtomicI32; 2],
@@ -51,7 +52,10 @@ impl Backend {
     ///
     /// # Errors
     /// The error that `symbol` returns for a missing one.
-    pub fn find<E>(symbol: impl Fn(&'static CStr) -> Result<*mut c_void, E>) -> Result<Backend, E> {
+    pub fn find<E>(
+        facts: &'static ServerFacts,
+        symbol: impl Fn(&'static CStr) -> Result<*mut c_void, E>,
+    ) -> Result<Backend, E> {
         let backend_type = symbol(c"MyBackendType")?;
         let segment_bytes = symbol(c"wal_segment_size")?;
         // `max_standby_archive_delay` applies once the WAL receiver has ended: the startup process then reads the received WAL
@@ -70,11 +74,12 @@ impl Backend {
         let replay_position = symbol(c"GetCurrentReplayRecPtr")?;
         let replayed_position = symbol(c"GetXLogReplayRecPtr")?;
         let transactions = RunningTransactions::find(&symbol)?;
-        // SAFETY: symbols of the main program, which is never unloaded. They have these types in every release of 17
+        // SAFETY: symbols of the main program, which is never unloaded. They have these types in every supported major
         // (miscadmin.h, xlog.h: an enum, ints, `volatile uint32`, `volatile sig_atomic_t`, a position; instrument.h: three
         // numbers of 64 bits, the last of which counts bytes; xlog.h, xlogrecovery.h: the functions).
         unsafe {
             Ok(Backend {
+                facts,
                 backend_type: AtomicI32::from_ptr(backend_type.cast()),
                 segment_bytes: AtomicI32::from_ptr(segment_bytes.cast()),
                 conflict_delays: conflict_delays.map(|delay| AtomicI32::from_ptr(delay.cast())),
@@ -97,15 +102,22 @@ impl Backend {
         }
     }
 
-    /// Whether this process can handle an I/O error now. In any other state an error would end recovery or the whole server.
-    pub fn may_fail(&self) -> bool {
-        ORDINARY.contains(&self.backend_type.load(Relaxed)) && self.critical_sections.load(Relaxed) == 0
+    /// Whether this process can handle an I/O error now. For the startup process an error ends recovery, for the checkpointer it
+    /// fails the checkpoint, and in a critical section it ends the whole server.
+    pub fn may_fail(&self, call: Call) -> bool {
+        (1..=self.facts.standalone).contains(&self.backend_type.load(Relaxed)) && self.guards(call).0 == 0
+    }
+
+    /// The critical sections and the holds on interrupts around a call, without those that only belong to the call itself.
+    fn guards(&self, call: Call) -> (u32, u32) {
+        let counts = (self.critical_sections.load(Relaxed), self.interrupt_holds.load(Relaxed));
+        if self.facts.has_asynchronous_io { without_own_guards(call, counts) } else { counts }
     }
 
     /// Whether this process may sleep for long: it is an ordinary one, and holds no lightweight lock, such as that of a buffer.
     /// Each such lock holds interrupts back (`LWLockAcquire`, lwlock.c).
-    pub fn may_sleep(&self) -> bool {
-        self.may_fail() && self.interrupt_holds.load(Relaxed) == 0
+    pub fn may_sleep(&self, call: Call) -> bool {
+        self.may_fail(call) && self.guards(call).1 == 0
     }
 
     /// Whether PostgreSQL has something to act on at its next `CHECK_FOR_INTERRUPTS`.
@@ -122,7 +134,7 @@ impl Backend {
     /// Whether this process replays WAL.
     #[inline]
     pub fn is_startup(&self) -> bool {
-        self.backend_type.load(Relaxed) == STARTUP
+        self.backend_type.load(Relaxed) == self.facts.startup
     }
 
     /// Defers signals while the result lives, in background workers only. Their handler for SIGTERM ends them wherever they are
@@ -130,7 +142,7 @@ impl Backend {
     /// ever. Makes no system call in any other process.
     #[inline]
     pub fn defer_signals(&self) -> Option<DeferredSignals> {
-        (self.backend_type.load(Relaxed) == BACKGROUND_WORKER).then(DeferredSignals::new)
+        (self.backend_type.load(Relaxed) == self.facts.background_worker).then(DeferredSignals::new)
     }
 
     /// Makes replay wait for no conflicting query any more (`GetStandbyLimitTime`). The variables belong to this process, which
@@ -150,18 +162,18 @@ impl Backend {
     /// Whether a user or a timeout has cancelled the statement and PostgreSQL itself would act on it now: it holds cancels back,
     /// for example while it waits for a buffer's lock. `ProcessInterrupts` cannot be called within a read: a barrier
     /// (`ProcSignalBarrierPending`) would close the file that is being read.
-    pub fn is_told_to_cancel(&self) -> bool {
-        self.cancel_pending.load(Relaxed) as c_int != 0 && self.takes_cancels()
+    pub fn is_told_to_cancel(&self, call: Call) -> bool {
+        self.cancel_pending.load(Relaxed) as c_int != 0 && self.takes_cancels(call)
     }
 
     /// On a standby: whether an interrupt is pending. That this process conflicts with replay shows in no other way
     /// (`HandleRecoveryConflictInterrupt`, postgres.c, sets variables that are not exported).
-    pub fn is_interrupted_in_recovery(&self) -> bool {
-        self.is_interrupted() && self.takes_cancels() && self.replayed().is_some()
+    pub fn is_interrupted_in_recovery(&self, call: Call) -> bool {
+        self.is_interrupted() && self.takes_cancels(call) && self.replayed().is_some()
     }
 
-    fn takes_cancels(&self) -> bool {
-        self.interrupt_holds.load(Relaxed) == 0 && self.cancel_holds.load(Relaxed) == 0
+    fn takes_cancels(&self, call: Call) -> bool {
+        self.guards(call).1 == 0 && self.cancel_holds.load(Relaxed) == 0
     }
 
     /// A WAL position at or above every change in a page that PostgreSQL is writing now: each change was logged, under the
@@ -218,6 +230,19 @@ impl Drop for DeferredSignals {
     }
 }
 
+/// Subtracts the critical sections and holds with which PostgreSQL 18 surrounds a call.
+///
+/// A read into a buffer has one section (`pgaio_io_perform_synchronously`) and two holds (`smgrstartreadv`, `pgaio_io_stage`). Its
+/// failure is raised as an ordinary error once they have ended. Other reads have one hold (`smgrreadv`), or none.
+fn without_own_guards(call: Call, (sections, holds): (u32, u32)) -> (u32, u32) {
+    match call {
+        Call::RelationRead if sections >= 1 && holds >= 2 => (sections - 1, holds - 2),
+        Call::RelationRead if sections == 0 => (0, holds.saturating_sub(1)),
+        Call::RelationWrite => (sections, holds.saturating_sub(1)),
+        Call::RelationRead | Call::Other => (sections, holds),
+    }
+}
+
 /// After a page switch the insert position lies behind the header of a page that has no record yet, while the WAL ends at the
 /// start of the page: returns that start. A record that crosses into the page ends at least 8 bytes behind the header.
 fn before_page_header(position: u64, segment_bytes: u64) -> u64 {
@@ -229,6 +254,22 @@ fn before_page_header(position: u64, segment_bytes: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_the_guards_of_the_call_itself_are_subtracted() {
+        for (call, counts, expected) in [
+            (Call::RelationRead, (1, 2), (0, 0)),
+            // Under a buffer's lock; within the caller's own critical section.
+            (Call::RelationRead, (1, 3), (0, 1)),
+            (Call::RelationRead, (2, 3), (1, 1)),
+            (Call::RelationRead, (0, 1), (0, 0)),
+            (Call::RelationWrite, (0, 1), (0, 0)),
+            (Call::RelationWrite, (1, 2), (1, 1)),
+            (Call::Other, (1, 2), (1, 2)),
+        ] {
+            assert_eq!(expected, without_own_guards(call, counts), "{call:?} {counts:?}");
+        }
+    }
 
     #[test]
     fn position_behind_page_header_becomes_page_start() {

@@ -3,7 +3,7 @@
 //! `vfs_abi::brake` decides how long. A process that makes no such call is slowed when its WAL is written (`wal.rs`).
 
 use crate::{
-    backend::Backend,
+    backend::{Backend, Call},
     futex::{self, KeepErrno},
     server::Server,
 };
@@ -33,12 +33,12 @@ static IS_BULK: AtomicBool = AtomicBool::new(false);
 /// Waits until the WAL so far is within the agent's rate, if this process has inserted a step of it. Call it before any claim in
 /// the block map. The process may hold its transaction's locks, a relation's extension lock, or buffers that it is about to read.
 #[inline]
-pub fn pause(server: &Server) {
+pub fn pause(server: &Server, call: Call) {
     let Some(relations) = &server.relations else { return };
     let (inserted, last_commit_lsn) = relations.backend.own_wal();
     let step_bytes = inserted.wrapping_sub(STEP_BEGIN.load(Relaxed));
     if step_bytes >= STEP_BYTES {
-        if !relations.backend.may_sleep() {
+        if !relations.backend.may_sleep(call) {
             return;
         }
         if server.area.is_writer() {

@@ -11,7 +11,7 @@ use core::{
     iter,
     mem::transmute,
     ptr::null_mut,
-    sync::atomic::{AtomicPtr, AtomicU8, Ordering::Relaxed},
+    sync::atomic::{AtomicPtr, AtomicU8, AtomicU32, Ordering::Relaxed},
 };
 use vfs_abi::FAILURE_BYTES_MAX;
 
@@ -32,6 +32,7 @@ static REASON: [AtomicU8; FAILURE_BYTES_MAX + 1] = [const { AtomicU8::new(0) }; 
 /// The parts of PostgreSQL's error reporting that the library uses.
 pub struct Errors {
     callbacks: &'static AtomicPtr<Callback>,
+    critical_sections: &'static AtomicU32,
     errdetail: unsafe extern "C" fn(*const c_char, ...) -> c_int,
 }
 
@@ -42,11 +43,13 @@ impl Errors {
     /// The error that `symbol` returns for a missing one.
     pub fn find<E>(symbol: impl Fn(&'static CStr) -> Result<*mut c_void, E>) -> Result<Errors, E> {
         let callbacks = symbol(c"error_context_stack")?;
+        let critical_sections = symbol(c"CritSectionCount")?;
         let errdetail = symbol(c"errdetail_internal")?;
-        // SAFETY: symbols of the main program, which is never unloaded, with these types in every release of 17 (elog.h).
+        // SAFETY: symbols of the main program, which is never unloaded, with these types in every major (elog.h, miscadmin.h).
         unsafe {
             Ok(Errors {
                 callbacks: AtomicPtr::from_ptr(callbacks.cast()),
+                critical_sections: AtomicU32::from_ptr(critical_sections.cast()),
                 errdetail: transmute::<*mut c_void, unsafe extern "C" fn(*const c_char, ...) -> c_int>(errdetail),
             })
         }
@@ -86,7 +89,10 @@ unsafe extern "C" fn add_detail(_: *mut c_void) {
         // SAFETY: a report is being built; both strings end in a zero byte, and PostgreSQL copies the second one. Without memory
         // for the copy it leaves by `longjmp`: nothing here has to be dropped.
         unsafe { (server.errors.errdetail)(c"%s".as_ptr(), REASON.as_ptr().cast::<c_char>()) };
-        REASON[0].store(0, Relaxed);
+        // From 18 on PostgreSQL first logs a failed read within its critical section, and raises the error afterwards.
+        if server.errors.critical_sections.load(Relaxed) == 0 {
+            REASON[0].store(0, Relaxed);
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 #![allow(unsafe_code, reason = "exports C functions that take raw pointers")]
 
 use crate::{
+    backend::Call,
     bulk_writer,
     fd_table::{self, Entry},
     futex::{self, KeepErrno, set_errno},
@@ -288,7 +289,7 @@ fn with_room(call: impl Fn() -> ssize_t) -> ssize_t {
         return written;
     }
     match server::get().and_then(|server| server.relations.as_ref()) {
-        Some(relations) if !relations.backend.may_fail() => relations.with_room(call, has_no_room),
+        Some(relations) if !relations.backend.may_fail(Call::Other) => relations.with_room(call, has_no_room),
         _ => written,
     }
 }
@@ -405,7 +406,7 @@ unsafe extern "C" fn posix_fallocate(fd: c_int, offset: off_t, length: off_t) ->
     match relation(fd) {
         None => call(),
         Some((server, relations, _)) => {
-            bulk_writer::pause(server);
+            bulk_writer::pause(server, Call::RelationWrite);
             // `posix_fallocate` returns the error instead of setting `errno`.
             relations.with_room(call, |error| *error == libc::ENOSPC && relations.has_blocks())
         }
@@ -629,7 +630,7 @@ unsafe extern "C" fn recv(fd: c_int, buffer: *mut c_void, count: size_t, flags: 
         return unsafe { handover::receive(fd, buffer, count, flags) };
     }
     if let Some(server) = server::get() {
-        bulk_writer::pause(server);
+        bulk_writer::pause(server, Call::Other);
     }
     // SAFETY: the caller's arguments.
     unsafe { real::recv(fd, buffer, count, flags) }
@@ -651,7 +652,7 @@ unsafe extern "C" fn send(fd: c_int, buffer: *const c_void, count: size_t, flags
     if let Some(server) = server::get()
         && fd_table::get(fd) != Entry::Outbound
     {
-        bulk_writer::pause(server);
+        bulk_writer::pause(server, Call::Other);
         server.note_answer();
         pooled::notice_pooler();
         if server.area.is_writer() {

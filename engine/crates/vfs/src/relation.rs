@@ -5,7 +5,7 @@
 #![allow(unsafe_code, reason = "reads and writes through the caller's raw buffers")]
 
 use crate::{
-    backend::Backend,
+    backend::{Backend, Call},
     bulk_writer,
     futex::{self, KeepErrno, Wait, set_errno},
     page::{self, BytesAt},
@@ -82,6 +82,7 @@ impl Relations {
     /// `ENFILE`: the map has no room.
     pub fn opened(&self, server: &Server, key: &FileKey, fd: c_int, flags: c_int) -> Result<Option<FileRef>, c_int> {
         let _keep = KeepErrno::new();
+        server.refuse_asynchronous_reads();
         let _deferred = self.backend.defer_signals();
         let created = flags & (libc::O_CREAT | libc::O_EXCL) == libc::O_CREAT | libc::O_EXCL;
         self.map.open_file(key, created, || has_name(fd), &Futexes(server)).map_err(|full| {
@@ -103,7 +104,7 @@ impl Relations {
         mut call: impl FnMut() -> ssize_t,
     ) -> ssize_t {
         let Some(range) = Range::of(file, offset, count) else { return call() };
-        bulk_writer::pause(server);
+        bulk_writer::pause(server, Call::RelationRead);
         loop {
             // The map does not track a file that was unlinked. A process that still has it open reads what is on the disk.
             if !self.map.is_current(file) {
@@ -111,7 +112,7 @@ impl Relations {
             }
             let stamp = match self.map.stamp(file, range.first, range.end) {
                 Some(stamp) => stamp,
-                None => match self.bring(server, range) {
+                None => match self.bring(server, range, Call::RelationRead) {
                     Ok(Some(stamp)) => stamp,
                     Ok(None) => continue,
                     Err(errno) => {
@@ -138,7 +139,7 @@ impl Relations {
     /// `EIO`: a block cannot be fetched, or the process was asked to terminate while it waited. `ECANCELED`: the statement was
     /// cancelled, or conflicts with a promotion. Fails only where PostgreSQL can handle the error.
     #[cold]
-    fn bring(&self, server: &Server, range: Range) -> Result<Option<u64>, c_int> {
+    fn bring(&self, server: &Server, range: Range, call: Call) -> Result<Option<u64>, c_int> {
         let _keep = KeepErrno::new();
         let Range { file, first, end } = range;
         let signals = Futexes(server);
@@ -151,23 +152,23 @@ impl Relations {
             }
             let requested = match self.ask(range, Purpose::Read, &signals) {
                 Ok(requested) => requested,
-                Err(full) => return self.no_room(full),
+                Err(full) => return self.no_room(full, call),
             };
             if let Some(stamp) = self.map.stamp(file, first, end) {
                 return Ok(Some(stamp));
             }
-            if self.backend.is_told_to_die() && self.backend.may_fail() {
+            if self.backend.is_told_to_die() && self.backend.may_fail(call) {
                 return Err(libc::EIO);
             }
             // The request to cancel stays set: if the caller catches this error, PostgreSQL cancels the statement at its next
             // check.
-            if self.backend.is_told_to_cancel() && self.backend.may_fail() {
+            if self.backend.is_told_to_cancel(call) && self.backend.may_fail(call) {
                 return Err(libc::ECANCELED);
             }
             // A promotion waits for replay, which may wait for this query. The query in turn may wait for a page of a page server
             // that was lost with the old primary, so it must not wait on.
             let is_promoted = server.area.replay_hurries.load(SeqCst) != 0;
-            if is_promoted && self.backend.is_interrupted_in_recovery() && self.backend.may_fail() {
+            if is_promoted && self.backend.is_interrupted_in_recovery(call) && self.backend.may_fail(call) {
                 return Err(libc::ECANCELED);
             }
             let (word, seen) = match self.map.blocked(file, first, end) {
@@ -188,7 +189,7 @@ impl Relations {
             }
             let now = word.load(SeqCst);
             if Word(now).kind() == Kind::Failed && Word(now).version() == Word(seen).version() {
-                if self.backend.may_fail() {
+                if self.backend.may_fail(call) {
                     if let Some(reason) = server.area.failure() {
                         server.errors.explain(&reason);
                     }
@@ -219,9 +220,9 @@ impl Relations {
     }
 
     /// Handles a block map that is too small for an absent block.
-    fn no_room<T>(&self, full: MapFull) -> Result<T, c_int> {
+    fn no_room<T>(&self, full: MapFull, call: Call) -> Result<T, c_int> {
         report::line(format_args!("cannot read a relation file: {full}"));
-        if self.backend.may_fail() {
+        if self.backend.may_fail(call) {
             return Err(libc::EIO);
         }
         report::end(format_args!("the process cannot go on without this block: it ends"));
@@ -237,7 +238,7 @@ impl Relations {
     pub fn with_room<T>(&self, attempt: impl Fn() -> T, is_full: impl Fn(&T) -> bool) -> T {
         for _ in 0..ROOM_ATTEMPTS {
             let result = attempt();
-            if !is_full(&result) || self.backend.is_told_to_die() && self.backend.may_fail() {
+            if !is_full(&result) || self.backend.is_told_to_die() && self.backend.may_fail(Call::RelationWrite) {
                 return result;
             }
             futex::sleep_us(ROOM_PAUSE_US);
@@ -260,7 +261,7 @@ impl Relations {
         call: impl Fn() -> ssize_t,
     ) -> ssize_t {
         let Some(range) = Range::of(file, offset, count) else { return call() };
-        bulk_writer::pause(server);
+        bulk_writer::pause(server, Call::RelationWrite);
         let signals = Futexes(server);
         let whole = (offset as u64).is_multiple_of(BLOCK_BYTES) && count.is_multiple_of(BLOCK_BYTES);
         let hold = bytes_at.filter(|_| whole).and_then(|bytes_at| self.held_for(bytes_at, range, offset as u64));
@@ -272,7 +273,7 @@ impl Relations {
                 Ok(WriteClaim::NeedsBlocks) => {
                     // Fetching pages can take long. Deliver signals meanwhile, so that a background worker can be terminated.
                     drop(deferred);
-                    if let Err(errno) = self.bring(server, range) {
+                    if let Err(errno) = self.bring(server, range, Call::RelationWrite) {
                         set_errno(errno);
                         return -1;
                     }

@@ -63,7 +63,7 @@ impl RunningTransactions {
         let status = symbol(c"TransactionIdGetStatus")?;
         let shared_memory = symbol(c"ShmemInitStruct")?;
         let vacuums_bytes = symbol(c"BTreeShmemSize")?;
-        // SAFETY: functions of the main program, which is never unloaded. They have these types in every release of 17
+        // SAFETY: functions of the main program, which is never unloaded. They have these types in every supported major
         // (procarray.h, transam.h, where a full id is a structure of one uint64, clog.h, shmem.h, nbtree.h).
         unsafe {
             Ok(RunningTransactions {

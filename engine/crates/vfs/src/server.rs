@@ -3,7 +3,6 @@
 
 use crate::{
     activity::Session,
-    backend,
     detail::Errors,
     fd_table::WalFile,
     futex::KeepErrno,
@@ -21,10 +20,11 @@ use core::{
     sync::atomic::{AtomicBool, AtomicI32, Ordering::Relaxed},
 };
 use std::sync::OnceLock;
-use vfs_abi::Area;
+use vfs_abi::{Area, majors::ServerFacts};
 
 /// A PostgreSQL server that belongs to an agent.
 pub struct Server {
+    pub facts: &'static ServerFacts,
     /// The shared area, mapped for the life of the process.
     pub area: &'static Area,
     /// Eventfd that wakes the agent.
@@ -49,6 +49,8 @@ pub struct Server {
     pub postmaster: u32,
     /// PostgreSQL's own `enableFsync` (the setting `fsync`).
     pub enable_fsync: &'static AtomicBool,
+    /// PostgreSQL's own `io_method`, if its major has one.
+    pub io_method: Option<&'static AtomicI32>,
     /// PostgreSQL's own `wal_segment_size`, bytes.
     pub wal_segment_size: &'static AtomicI32,
     /// PostgreSQL's own `MyBackendType`.
@@ -59,8 +61,10 @@ pub struct Server {
     pub session: Session,
 }
 
-/// `B_WAL_RECEIVER` (miscadmin.h).
-const WAL_RECEIVER: i32 = 12;
+/// `B_BACKEND` (miscadmin.h).
+const BACKEND: i32 = 1;
+/// `IOMETHOD_SYNC` (aio.h).
+const SYNCHRONOUS: i32 = 0;
 
 static SERVER: OnceLock<Server> = OnceLock::new();
 
@@ -101,19 +105,28 @@ impl Server {
         }
     }
 
+    /// Ends this process unless PostgreSQL's backends read by themselves. Call it before any file of a relation or of WAL is used:
+    /// `io_uring` would read absent pages as zeros, which are valid pages.
+    pub fn refuse_asynchronous_reads(&self) {
+        if self.io_method.is_some_and(|method| method.load(Relaxed) != SYNCHRONOUS) {
+            report::refuse(format_args!("io_method is not sync: reads would miss the pages that are not on this disk"));
+        }
+    }
+
     /// Whether this process receives WAL from the safekeepers.
     pub fn is_wal_receiver(&self) -> bool {
-        self.backend_type.load(Relaxed) == WAL_RECEIVER
+        self.backend_type.load(Relaxed) == self.facts.wal_receiver
     }
 
     /// Whether this process replays WAL.
     pub fn is_startup(&self) -> bool {
-        self.backend_type.load(Relaxed) == backend::STARTUP
+        self.backend_type.load(Relaxed) == self.facts.startup
     }
 
     /// Tells the agent that the client of this process gets an answer, and which blocks are in use.
     pub fn note_answer(&self) {
-        if self.session.note_answer(self.backend_type.load(Relaxed), &self.area.answers)
+        if [BACKEND, self.facts.wal_sender].contains(&self.backend_type.load(Relaxed))
+            && self.session.note_answer(&self.area.answers)
             && let Some(buffers) = &self.buffers
         {
             // SAFETY: a process whose client has logged in keeps the shared memory until it ends.
@@ -153,6 +166,7 @@ impl Server {
     /// local only.
     pub fn wal_file(&self, timeline: u32, high: u32, low: u32, flags: c_int) -> WalFile {
         let _keep = KeepErrno::new();
+        self.refuse_asynchronous_reads();
         if file_identity(c".") != Some(self.pgdata_identity) {
             let pgdata = self.pgdata.escape_ascii();
             report::refuse(format_args!("the server runs in another data directory than its agent's, {pgdata}"));

@@ -8,6 +8,7 @@
 mod loading;
 
 use crate::{
+    backend::Call,
     futex::{self, errno},
     paths::{PathKind, segment_start},
     real,
@@ -43,8 +44,6 @@ const RESTART_LSN: usize = 80;
 /// one cannot be saved.
 const SNAPSHOT_BYTES_MAX: usize = 16 << 20;
 
-/// `B_CHECKPOINTER` (miscadmin.h).
-const CHECKPOINTER: i32 = 10;
 /// `WALSNDSTATE_STOPPING` (walsender_private.h).
 const SENDER_STOPPING: i32 = 4;
 /// Offset of the state in `pg_control`, and `DB_SHUTDOWNED` and `DB_SHUTDOWNING`.
@@ -162,7 +161,7 @@ impl Slots {
     /// Whether the shutdown checkpoint may have begun, beside which any WAL is a PANIC. What is then not logged costs a consumer
     /// only repeats, since no VACUUM follows.
     fn is_shutting_down(&self, server: &Server) -> Result<bool, c_int> {
-        if server.backend_type.load(Relaxed) == CHECKPOINTER {
+        if server.backend_type.load(Relaxed) == server.facts.checkpointer {
             let state = read(format_args!("global/pg_control"), CONTROL_STATE)?;
             return Ok(SHUT_DOWN.contains(&u32::from_le_bytes(state)));
         }
@@ -191,7 +190,7 @@ impl Slots {
             let is_told_to_stop = server
                 .relations
                 .as_ref()
-                .is_some_and(|it| it.backend.is_told_to_die() || it.backend.is_told_to_cancel());
+                .is_some_and(|it| it.backend.is_told_to_die() || it.backend.is_told_to_cancel(Call::Other));
             if is_told_to_stop || futex::boottime_ns() > until_ns {
                 server.errors.explain(b"this slot's WAL is still being fetched from the safekeepers: try again");
                 return Err(libc::EAGAIN);

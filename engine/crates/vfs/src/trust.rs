@@ -28,10 +28,11 @@ use std::{
     path::Path,
 };
 use vfs_abi::{
-    AREA_BYTES, Area, CHALLENGE, ENV_AGENT_FD, ENV_AREA, ENV_DOORBELL, ENV_GUARDED, ENV_HANDOVER, ENV_PGDATA,
-    ENV_TRUST, LIBRARY_FILE, MAGIC, PROOF, ROLE_REPLICA, ROLE_WRITER, TRUST_FILE,
+    AREA_BYTES, Area, CHALLENGE, ENV_AGENT_FD, ENV_AREA, ENV_DOORBELL, ENV_GUARDED, ENV_HANDOVER, ENV_MAJOR,
+    ENV_PGDATA, ENV_TRUST, LIBRARY_FILE, MAGIC, PROOF, ROLE_REPLICA, ROLE_WRITER, TRUST_FILE,
     blocks::{BlockMap, ENV_BLOCKS, ENV_BLOCKS_DOORBELL, HEADER_WORDS, Layout, LayoutFault},
     buffer_sample::BufferSample,
+    majors::{SERVERS, ServerFacts},
 };
 
 /// Why this server may not start. Each reason is one line for the operator.
@@ -40,6 +41,7 @@ pub enum Refusal {
     MissingVariable(&'static str),
     BadVariable(&'static str, OsString),
     NotPostgres(&'static str),
+    OtherMajor(u32),
     Descriptor(&'static str, c_int, io::Error),
     Area(io::Error),
     AreaSize(u64),
@@ -62,6 +64,7 @@ impl fmt::Display for Refusal {
             Self::MissingVariable(name) => write!(f, "{name} is not set: no compute agent started this server"),
             Self::BadVariable(name, value) => write!(f, "{name} has the bad value {value:?}"),
             Self::NotPostgres(symbol) => write!(f, "this PostgreSQL does not export {symbol}"),
+            Self::OtherMajor(major) => write!(f, "this PostgreSQL does not number its processes as {major} does"),
             Self::Descriptor(name, fd, error) => write!(f, "{name} names descriptor {fd}, which is not open: {error}"),
             Self::Area(error) => write!(f, "cannot map the area of the compute agent: {error}"),
             Self::AreaSize(bytes) => write!(f, "the area has {bytes} bytes instead of {AREA_BYTES}"),
@@ -120,6 +123,10 @@ pub fn establish() -> Result<Server, Refusal> {
     let trust = variable(ENV_TRUST)?;
     let doorbell = descriptor(ENV_DOORBELL)?;
     let agent = descriptor(ENV_AGENT_FD)?;
+    let facts = facts_of(variable(ENV_MAJOR)?, required(c"GetBackendTypeDesc")?)?;
+    let io_method = facts.has_asynchronous_io.then(|| required(c"io_method")).transpose()?;
+    // SAFETY: an `int` of the main program (aio.h).
+    let io_method = io_method.map(|method| unsafe { AtomicI32::from_ptr(method.cast()) });
 
     let area = map_area(&area)?;
     let (relations, buffers) = match env::var_os(ENV_BLOCKS) {
@@ -128,7 +135,7 @@ pub fn establish() -> Result<Server, Refusal> {
             let (map, sample) = map_blocks(&variable(ENV_BLOCKS)?)?;
             let doorbell = descriptor(ENV_BLOCKS_DOORBELL)?;
             fd_table::set(doorbell, Entry::Own);
-            let backend = Backend::find(required)?;
+            let backend = Backend::find(facts, required)?;
             let buffers = sample.map(|sample| SharedBuffers::find(required, sample)).transpose()?;
             (Some(Relations { map, doorbell, backend, pinned_below: area.segment_bytes.load(Relaxed) }), buffers)
         }
@@ -148,6 +155,7 @@ pub fn establish() -> Result<Server, Refusal> {
     unsafe { real::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL as u64, 0, 0, 0) };
 
     let server = Server {
+        facts,
         area,
         doorbell,
         agent,
@@ -160,6 +168,7 @@ pub fn establish() -> Result<Server, Refusal> {
         handover: env::var_os(ENV_HANDOVER).map(|path| &*Box::leak(path.into_vec().into_boxed_slice())),
         postmaster: std::process::id(),
         enable_fsync,
+        io_method,
         wal_segment_size,
         backend_type,
         errors,
@@ -176,6 +185,22 @@ pub fn establish() -> Result<Server, Refusal> {
     fd_table::set(agent, Entry::Own);
     clean_environment(server.relations.as_ref().map(|_| server.pgdata_name));
     Ok(server)
+}
+
+/// The facts of the major that the agent has named, once the server's `GetBackendTypeDesc` has confirmed its kinds of processes.
+/// The program may have been replaced since the agent asked for its version.
+fn facts_of(named: OsString, describe: *mut c_void) -> Result<&'static ServerFacts, Refusal> {
+    let major = named.to_str().and_then(|text| text.parse().ok());
+    let facts =
+        SERVERS.iter().find(|facts| Some(facts.major) == major).ok_or(Refusal::BadVariable(ENV_MAJOR, named))?;
+    let kinds =
+        [(facts.checkpointer, c"checkpointer"), (facts.startup, c"startup"), (facts.wal_receiver, c"walreceiver")];
+    // SAFETY: the function has this type in every major (miscadmin.h), needs no initialised server, and returns a constant text.
+    let is_confirmed = unsafe {
+        let describe = core::mem::transmute::<*mut c_void, unsafe extern "C" fn(c_int) -> *const c_char>(describe);
+        kinds.iter().all(|(kind, name)| CStr::from_ptr(describe(*kind)) == *name)
+    };
+    if is_confirmed { Ok(facts) } else { Err(Refusal::OtherMajor(facts.major)) }
 }
 
 /// Replaces the challenge that the agent has put among PostgreSQL's arguments by the proof. Without this library PostgreSQL would
@@ -349,6 +374,7 @@ fn clean_environment(guarded: Option<&[u8]>) {
             ENV_BLOCKS,
             ENV_BLOCKS_DOORBELL,
             ENV_HANDOVER,
+            ENV_MAJOR,
         ];
         for name in ours {
             env::remove_var(name);

@@ -69,7 +69,7 @@ impl Decoder {
     /// Uses none while a record waits to be polled: `while n < bytes.len() { n += feed(..)?; poll_record() }`.
     ///
     /// # Errors
-    /// Those of [`Scanner::feed`]; also records with a valid checksum whose layout is not that of PostgreSQL 17.
+    /// Those of [`Scanner::feed`]; also records with a valid checksum whose layout is not that of PostgreSQL.
     pub fn feed(&mut self, bytes: &[u8]) -> Result<usize, WalError> {
         if self.collector.is_ready {
             return Ok(0);

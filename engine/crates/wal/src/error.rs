@@ -26,7 +26,7 @@ pub enum WalErrorKind {
     /// `xl_tot_len` is less than the length of a record header, or above the maximum.
     #[error("record length {0} is out of range")]
     RecordLength(u32),
-    /// `xl_rmid` belongs neither to PostgreSQL 17 nor to the range of custom resource managers.
+    /// `xl_rmid` belongs neither to PostgreSQL nor to the range of custom resource managers.
     #[error("resource manager {0} does not exist")]
     ResourceManager(u8),
     /// `xl_prev` is not the start of the previous record.
@@ -47,7 +47,7 @@ pub enum WalErrorKind {
     /// after a torn write.
     #[error("padding behind a record is not zero")]
     Padding,
-    /// The checksum is correct, but the layout is not that of PostgreSQL 17.
+    /// The checksum is correct, but the layout is not that of PostgreSQL.
     #[error("record layout: {0}")]
     Record(RecordFault),
 }
@@ -88,7 +88,7 @@ pub enum PageFault {
     },
 }
 
-/// How a record with a valid checksum differs from PostgreSQL 17's layout.
+/// How a record with a valid checksum differs from PostgreSQL's layout.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum RecordFault {
     /// A part is longer than the rest of the record, or the parts do not fill the record.
@@ -100,6 +100,9 @@ pub enum RecordFault {
     /// Flags and lengths of a block reference contradict each other.
     #[error("block reference {0} contradicts itself")]
     Block(u8),
+    /// A stored record names a major that a later release of Lakebase has added.
+    #[error("PostgreSQL {0} wrote it, which this release does not support")]
+    Major(u8),
     /// `XLOG_OVERWRITE_CONTRECORD` names another record than the one that was broken off.
     #[error("overwrites record {found}, but the record broken off is {expected}")]
     Overwritten {

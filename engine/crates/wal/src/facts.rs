@@ -28,10 +28,6 @@ const TABLESPACE_CREATE: u8 = 0x00;
 mod xinfo {
     pub const DBINFO: u32 = 1 << 0;
     pub const SUBXACTS: u32 = 1 << 1;
-    pub const RELFILELOCATORS: u32 = 1 << 2;
-    pub const INVALS: u32 = 1 << 3;
-    pub const TWOPHASE: u32 = 1 << 4;
-    pub const DROPPED_STATS: u32 = 1 << 8;
 }
 
 /// The first transaction id that PostgreSQL assigns (`FirstNormalTransactionId`). Smaller ones have fixed meanings.
@@ -64,10 +60,6 @@ enum Step {
     XactTime,
     XactFlags,
     SubxactCount,
-    RelationCount,
-    StatsCount,
-    InvalCount,
-    PreparedXid,
     PrepareSubxactCount,
     PrepareGidLength,
     AssignmentTop,
@@ -131,8 +123,8 @@ pub(crate) struct Facts {
     /// Bytes between two transaction ids of an array.
     items_gap: u8,
     prepare_subxacts: u32,
-    xact_flags: u32,
-    xact_is_commit: bool,
+    /// Without the flag word, a commit or abort record contains only its time.
+    has_xact_flags: bool,
 }
 
 impl Facts {
@@ -146,7 +138,6 @@ impl Facts {
     }
 
     fn expecting(main: Step, header: &RecordHeader, max_full_xid: u64) -> Facts {
-        let operation = header.info & xact_info::OPERATION_MASK;
         let mut facts = Facts {
             max_full_xid: widen_xid(max_full_xid, header.xid),
             commit_timestamp: None,
@@ -163,9 +154,7 @@ impl Facts {
             items: 0,
             items_gap: 0,
             prepare_subxacts: 0,
-            // Without the flag word, a commit or abort record contains only its time.
-            xact_flags: u32::from(header.info & xact_info::HAS_INFO != 0),
-            xact_is_commit: operation == xact_info::COMMIT || operation == xact_info::COMMIT_PREPARED,
+            has_xact_flags: header.info & xact_info::HAS_INFO != 0,
         };
         facts.expect(Step::PartId, 0, 1);
         facts
@@ -261,30 +250,18 @@ impl Facts {
             },
             Step::XactTime => {
                 self.commit_timestamp = Some(word as i64);
-                if self.xact_flags == 0 {
-                    self.step = Step::Done;
-                } else {
+                if self.has_xact_flags {
                     self.expect(Step::XactFlags, 0, 4);
-                }
-            }
-            Step::XactFlags => {
-                self.xact_flags = low;
-                let dbinfo_bytes = if low & xinfo::DBINFO != 0 { 8 } else { 0 };
-                if low & xinfo::SUBXACTS != 0 {
-                    self.expect(Step::SubxactCount, dbinfo_bytes, 4);
                 } else {
-                    self.expect_behind_subxacts(dbinfo_bytes);
+                    self.step = Step::Done;
                 }
             }
-            Step::SubxactCount if low == 0 => self.expect_behind_subxacts(0),
+            // Nothing behind the subtransactions matters: the id of a prepared transaction was counted with its PREPARE. So
+            // this code need not know the arrays in between, which differ among majors.
+            Step::XactFlags if low & xinfo::SUBXACTS == 0 => self.step = Step::Done,
+            Step::XactFlags => self.expect(Step::SubxactCount, if low & xinfo::DBINFO != 0 { 8 } else { 0 }, 4),
+            Step::SubxactCount if low == 0 => self.step = Step::Done,
             Step::SubxactCount => self.expect_xids(low, 0, 0),
-            Step::RelationCount => self.expect_behind_relations(u64::from(low) * 12),
-            Step::StatsCount => self.expect_behind_stats(u64::from(low) * 12),
-            Step::InvalCount => self.expect_behind_invals(u64::from(low) * 16),
-            Step::PreparedXid => {
-                self.observe_xid(low);
-                self.step = Step::Done;
-            }
             Step::PrepareSubxactCount => {
                 self.prepare_subxacts = low;
                 self.expect(Step::PrepareGidLength, 22, 2);
@@ -327,8 +304,6 @@ impl Facts {
                 if self.items > 0 {
                     let gap = u64::from(self.items_gap);
                     self.expect(Step::Xid, gap, 4);
-                } else if self.main == Step::XactTime {
-                    self.expect_behind_subxacts(0);
                 } else {
                     self.step = Step::Done;
                 }
@@ -342,38 +317,6 @@ impl Facts {
                 self.step = Step::Done;
             }
         }
-    }
-
-    /// After the subtransactions of a commit or abort, only the xid of a prepared transaction matters. The arrays in between are
-    /// skipped, in the order of `ParseCommitRecord` (`access/rmgrdesc/xactdesc.c`).
-    fn expect_behind_subxacts(&mut self, skip: u64) {
-        if self.xact_flags & xinfo::TWOPHASE == 0 {
-            self.step = Step::Done;
-        } else if self.xact_flags & xinfo::RELFILELOCATORS != 0 {
-            self.expect(Step::RelationCount, skip, 4);
-        } else {
-            self.expect_behind_relations(skip);
-        }
-    }
-
-    fn expect_behind_relations(&mut self, skip: u64) {
-        if self.xact_flags & xinfo::DROPPED_STATS != 0 {
-            self.expect(Step::StatsCount, skip, 4);
-        } else {
-            self.expect_behind_stats(skip);
-        }
-    }
-
-    fn expect_behind_stats(&mut self, skip: u64) {
-        if self.xact_is_commit && self.xact_flags & xinfo::INVALS != 0 {
-            self.expect(Step::InvalCount, skip, 4);
-        } else {
-            self.expect_behind_invals(skip);
-        }
-    }
-
-    fn expect_behind_invals(&mut self, skip: u64) {
-        self.expect(Step::PreparedXid, skip, 4);
     }
 }
 

@@ -1,15 +1,13 @@
-//! Headers, flags and numbers in PostgreSQL 17's WAL.
+//! Headers, flags and numbers in PostgreSQL's WAL.
 //!
 //! Sources: `access/xlog_internal.h`, `access/xlogrecord.h`, `access/rmgrlist.h`, `catalog/pg_control.h`, `access/xact.h`.
 
 use alloc::vec::Vec;
 
-use pgtypes::{Lsn, PgTimeline, SystemId};
+use pgtypes::{Lsn, PgMajor, PgTimeline, SystemId};
 
 /// Length of a WAL page (`XLOG_BLCKSZ`).
 pub const PAGE_BYTES: u64 = 8192;
-/// Magic number of PostgreSQL 17's pages (`XLOG_PAGE_MAGIC`).
-pub const PAGE_MAGIC: u16 = 0xD116;
 /// Length of a page header (`SizeOfXLogShortPHD`).
 pub const SHORT_PAGE_HEADER_BYTES: usize = 24;
 /// Length of the header on a segment's first page (`SizeOfXLogLongPHD`).
@@ -18,6 +16,14 @@ pub const LONG_PAGE_HEADER_BYTES: usize = 40;
 pub const RECORD_HEADER_BYTES: usize = 24;
 /// Largest `xl_tot_len` that PostgreSQL writes (`XLogRecordMaxSize`).
 pub const RECORD_BYTES_MAX: u32 = 1020 * 1024 * 1024;
+
+/// Magic number of a major's pages (`XLOG_PAGE_MAGIC`).
+pub const fn page_magic(major: PgMajor) -> u16 {
+    match major {
+        PgMajor::V17 => 0xD116,
+        PgMajor::V18 => 0xD118,
+    }
+}
 
 /// Flags of a page (`xlp_info`).
 pub mod page_flags {
@@ -61,7 +67,7 @@ pub mod rmgr {
     pub const REPLICATION_ORIGIN: u8 = 19;
     pub const GENERIC: u8 = 20;
     pub const LOGICAL_MESSAGE: u8 = 21;
-    /// The last number that PostgreSQL 17 uses itself (`RM_LOGICALMSG_ID`)
+    /// The last number that PostgreSQL uses itself (`RM_LOGICALMSG_ID`)
     pub const BUILTIN_LAST: u8 = 21;
     /// The first number for extensions (`RM_MIN_CUSTOM_ID`)
     pub const CUSTOM_FIRST: u8 = 128;
@@ -160,7 +166,7 @@ pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
 /// Header of a WAL page (`XLogPageHeaderData`, `XLogLongPageHeaderData`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PageHeader {
-    /// Should be [`PAGE_MAGIC`].
+    /// See [`page_magic`].
     pub magic: u16,
     /// See [`page_flags`].
     pub flags: u16,
@@ -203,6 +209,11 @@ impl PageHeader {
             remaining_bytes: u32_at(bytes, 16),
             long,
         })
+    }
+
+    /// The major that wrote the page; `None` if the magic number is unknown.
+    pub fn major(&self) -> Option<PgMajor> {
+        PgMajor::ALL.into_iter().find(|major| page_magic(*major) == self.magic)
     }
 
     pub fn write(&self, out: &mut Vec<u8>) {

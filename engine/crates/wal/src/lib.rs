@@ -1,4 +1,4 @@
-//! Reads and writes the bytes of PostgreSQL 17's write-ahead log.
+//! Reads and writes the bytes of PostgreSQL's write-ahead log.
 //!
 //! [`Scanner`] finds the ends of records and the frame summary in a stream of WAL. It has a state of fixed size and is as fast as
 //! the checksum, since every commit passes through it. [`Decoder`] returns whole records with their block references and page
@@ -29,9 +29,9 @@ use crc_fast::{CrcAlgorithm, Digest};
 pub use decoder::Decoder;
 pub use error::{PageFault, RecordFault, WalError, WalErrorKind};
 pub use format::{
-    LONG_PAGE_HEADER_BYTES, LongPageHeader, PAGE_BYTES, PAGE_MAGIC, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
-    RecordHeader, SHORT_PAGE_HEADER_BYTES, page_flags, page_header_bytes, rmgr, rmgr_name, segment_bytes_valid,
-    xact_info, xlog_info,
+    LONG_PAGE_HEADER_BYTES, LongPageHeader, PAGE_BYTES, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
+    RecordHeader, SHORT_PAGE_HEADER_BYTES, page_flags, page_header_bytes, page_magic, rmgr, rmgr_name,
+    segment_bytes_valid, xact_info, xlog_info,
 };
 pub use image::{BlockImage, Compression, ImageError, restore_image};
 pub use record::{BlockRef, Fork, Record, RelFileLocator};

@@ -5,14 +5,14 @@
 
 use core::{fmt, ops::ControlFlow};
 
-use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline, SystemId};
 
 use crate::{
     PageFault, RecordFault, UnknownShape, WalError, WalErrorKind, crc32c,
     facts::{Facts, widen_xid},
     format::{
-        LONG_PAGE_HEADER_BYTES, PAGE_BYTES, PAGE_MAGIC, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES,
-        RecordHeader, page_flags, page_header_bytes, rmgr, segment_bytes_valid, u32_at,
+        LONG_PAGE_HEADER_BYTES, PAGE_BYTES, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordHeader,
+        page_flags, page_header_bytes, rmgr, segment_bytes_valid, u32_at,
     },
 };
 
@@ -33,6 +33,8 @@ pub struct RecordInfo {
     /// `xl_xid`, 0 if none.
     pub xid: u32,
     pub timeline: PgTimeline,
+    /// The major that wrote the record. After [`Scanner::resume`] it is known only with [`Scanner::with_major`].
+    pub major: PgMajor,
     pub(crate) tablespace_location: bool,
 }
 
@@ -43,7 +45,7 @@ pub enum Unsupported {
     CustomResourceManager(u8),
     /// `CREATE TABLESPACE` with a location outside the data directory.
     TablespaceLocation,
-    /// PostgreSQL 17 is not known to write such a record. Only the payload shows that.
+    /// PostgreSQL is not known to write such a record. Only the payload shows that.
     Shape(UnknownShape),
 }
 
@@ -153,6 +155,8 @@ pub struct Scanner {
     segment_bytes: u64,
     record_bytes_max: u32,
     system_id: Option<SystemId>,
+    /// `None` until it is given, or a page's header has named it. One log has one major.
+    major: Option<PgMajor>,
     position: Lsn,
     summary: FrameSummary,
     phase: Phase,
@@ -197,6 +201,7 @@ impl Scanner {
             segment_bytes,
             record_bytes_max: RECORD_BYTES_MAX,
             system_id: None,
+            major: None,
             position: summary.record_end,
             summary,
             phase: Phase::Start,
@@ -221,6 +226,13 @@ impl Scanner {
     #[must_use]
     pub fn with_system_id(mut self, system_id: SystemId) -> Scanner {
         self.system_id = Some(system_id);
+        self
+    }
+
+    /// Refuses pages of other majors. Without it, the first page header decides.
+    #[must_use]
+    pub fn with_major(mut self, major: PgMajor) -> Scanner {
+        self.major = Some(major);
         self
     }
 
@@ -395,7 +407,7 @@ impl Scanner {
         }
         let header = PageHeader::parse(bytes).expect("the length is that of a short or a long header");
         let fault = |fault| Err(WalErrorKind::PageHeader(fault));
-        if header.magic != PAGE_MAGIC {
+        if header.major().is_none() || self.major.is_some_and(|major| header.major() != Some(major)) {
             return fault(PageFault::Magic(header.magic));
         }
         let is_long = header.flags & page_flags::LONG_HEADER != 0;
@@ -443,6 +455,7 @@ impl Scanner {
             return fault(PageFault::Continuation { expected, found });
         }
         self.page_timeline = header.timeline;
+        self.major = header.major();
         Ok(())
     }
 
@@ -546,6 +559,7 @@ impl Scanner {
             info: header.info,
             xid: header.xid,
             timeline: self.summary.timeline,
+            major: self.major.unwrap_or_default(),
             tablespace_location,
         })
     }

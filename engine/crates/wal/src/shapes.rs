@@ -1,11 +1,11 @@
-//! The shapes of the records that PostgreSQL 17 writes: their kinds, the numbers and forks of their blocks, and the flags of heap
+//! The shapes of the records that PostgreSQL writes: their kinds, the numbers and forks of their blocks, and the flags of heap
 //! records.
 //!
 //! A minor release may write a shape that redo does not know, as 17.11 did with the blocks of the visibility map. Once such a record
 //! is in the log, its pages cannot be made, or are made wrongly. So the writer refuses it (`shape_scanner.rs`). Readers of the log
 //! never ask: what is stored stays readable.
 //!
-//! A wrong refusal stops a database, so the table has every call of `XLogInsert` in PostgreSQL 17.12 and its `contrib`, with every
+//! A wrong refusal stops a database, so the table has every call of `XLogInsert` in 17.12, 18.6 and their `contrib`, with every
 //! block that the call may register. No block is required, and flags that redo ignores are listed, too.
 
 use core::fmt;
@@ -25,7 +25,7 @@ pub(crate) const FLAGS_BYTES_MAX: usize = 8;
 /// `XLR_SPECIAL_REL_UPDATE` and `XLR_CHECK_CONSISTENCY`, which any record may have in `xl_info`.
 const COMMON_INFO: u8 = 0x03;
 
-/// A record that PostgreSQL 17 is not known to write.
+/// A record that PostgreSQL is not known to write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct UnknownShape {
     pub rmgr: u8,
@@ -91,7 +91,7 @@ const fn heap(table: u64, map: u64, flags: &'static [(u8, u8)]) -> Shape {
 /// `infobits_set` (`XLHL_*`), which follows a transaction id and an offset number.
 const INFOBITS: (u8, u8) = (6, 0x1F);
 
-/// The shape of a kind of record; `None` if PostgreSQL 17 has no such kind. Offsets and bits are those of `access/heapam_xlog.h`.
+/// The shape of a kind of record; `None` if PostgreSQL has no such kind. Offsets and bits are those of `access/heapam_xlog.h`.
 fn shape_of(rmgr: u8, info: u8) -> Option<Shape> {
     if info & 0x0F & !COMMON_INFO != 0 {
         return None;

@@ -4,7 +4,7 @@
 
 use alloc::vec::Vec;
 
-use pgtypes::{Lsn, PgTimeline};
+use pgtypes::{Lsn, PgMajor, PgTimeline};
 
 use crate::{
     RecordFault, RecordInfo,
@@ -14,7 +14,7 @@ use crate::{
     record::{BlockRef, ImageRef, Record, block_flags, image_flags},
 };
 
-/// Length of the header before a stored record's payload: `xid u32, info u8, rmgr u8`, 2 zero bytes.
+/// Length of the header before a stored record's payload: `xid u32, info u8, rmgr u8, major u8`, a zero byte. The major is 0 for 17.
 pub const STORED_HEADER_BYTES: usize = 8;
 
 impl Record {
@@ -40,7 +40,8 @@ impl Record {
         let dropped_bytes: usize = self.blocks.iter().enumerate().map(dropped).sum();
         out.reserve(STORED_HEADER_BYTES + payload.len() - dropped_bytes);
         out.extend_from_slice(&self.info.xid.to_le_bytes());
-        out.extend_from_slice(&[self.info.info, self.info.rmgr, 0, 0]);
+        let major = self.info.major.stated().unwrap_or(0) as u8;
+        out.extend_from_slice(&[self.info.info, self.info.rmgr, major, 0]);
         if dropped_bytes == 0 {
             out.extend_from_slice(payload);
             return;
@@ -100,6 +101,8 @@ impl Record {
     /// The bytes are no stored record. The fields of this record are undefined then.
     pub fn set_stored(&mut self, start: Lsn, end: Lsn, bytes: &[u8]) -> Result<(), RecordFault> {
         let (header, payload) = bytes.split_first_chunk::<STORED_HEADER_BYTES>().ok_or(RecordFault::Length)?;
+        let major = PgMajor::of_stated(Some(header[6].into()).filter(|number| *number != 0));
+        let major = major.map_err(|_| RecordFault::Major(header[6]))?;
         self.set_payload(payload);
         self.parse()?;
         let total_len = u32::try_from(payload.len() + RECORD_HEADER_BYTES).map_err(|_| RecordFault::Length)?;
@@ -112,6 +115,7 @@ impl Record {
             info: header[4],
             xid: u32_at(header, 0),
             timeline: PgTimeline(0),
+            major,
             tablespace_location: false,
         };
         Ok(())

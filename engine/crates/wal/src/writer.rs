@@ -4,14 +4,14 @@
 
 use alloc::vec::Vec;
 
-use pgtypes::{Lsn, PgTimeline, SystemId};
+use pgtypes::{Lsn, PgMajor, PgTimeline, SystemId};
 
 use crate::{
     crc32c,
     facts::part_id,
     format::{
-        LongPageHeader, PAGE_BYTES, PAGE_MAGIC, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordHeader,
-        page_flags, rmgr, segment_bytes_valid, xlog_info,
+        LongPageHeader, PAGE_BYTES, PageHeader, RECORD_BYTES_MAX, RECORD_HEADER_BYTES, RecordHeader, page_flags,
+        page_magic, rmgr, segment_bytes_valid, xlog_info,
     },
 };
 
@@ -31,6 +31,7 @@ pub struct WalWriter {
     segment_bytes: u64,
     system_id: SystemId,
     timeline: PgTimeline,
+    major: PgMajor,
     start: Lsn,
     last_record: Lsn,
     bytes: Vec<u8>,
@@ -44,7 +45,14 @@ impl WalWriter {
     pub fn new(lsn: Lsn, last_record: Lsn, segment_bytes: u64, system_id: SystemId, timeline: PgTimeline) -> WalWriter {
         assert!(segment_bytes_valid(segment_bytes), "{segment_bytes} is no segment size");
         assert!(lsn.offset_in(8) == 0, "{lsn} is no end of a record");
-        WalWriter { segment_bytes, system_id, timeline, start: lsn, last_record, bytes: Vec::new() }
+        let major = PgMajor::default();
+        WalWriter { segment_bytes, system_id, timeline, major, start: lsn, last_record, bytes: Vec::new() }
+    }
+
+    /// Writes the page headers of `major`, instead of those of 17.
+    #[must_use]
+    pub fn with_major(self, major: PgMajor) -> WalWriter {
+        WalWriter { major, ..self }
     }
 
     /// Position of the next byte: always the end of a record, before the header of a following page.
@@ -143,8 +151,8 @@ impl WalWriter {
             page_bytes: PAGE_BYTES as u32,
         });
         let long_flag = if starts_segment { page_flags::LONG_HEADER } else { 0 };
-        let timeline = self.timeline;
-        PageHeader { magic: PAGE_MAGIC, flags: flags | long_flag, timeline, address: page, remaining_bytes, long }
+        let (magic, timeline) = (page_magic(self.major), self.timeline);
+        PageHeader { magic, flags: flags | long_flag, timeline, address: page, remaining_bytes, long }
             .write(&mut self.bytes);
     }
 

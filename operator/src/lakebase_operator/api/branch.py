@@ -19,6 +19,7 @@ from lakebase_operator.api.cluster import (
     SpareCount,
 )
 from lakebase_operator.api.container import Resources
+from lakebase_operator.api.majors import Major
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import Model, rules
 from lakebase_operator.api.point_in_time import MOMENT_PATTERN, check_moment
@@ -66,6 +67,10 @@ class BranchPageServers(Model):
 class BranchPostgres(Model):
     """How the PostgreSQL of a branch differs from that of the lakebase."""
 
+    major_version: Major | None = Field(default=None, exclude_if=lambda value: value is None)
+    """A later major than the lakebase's makes the branch an upgraded copy, for trying. It is read once, when the branch is made,
+    and does not go with `parent` or `at`.
+    """
     superuser_access: bool = False
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
     parameters: Parameters = Field(default_factory=dict)

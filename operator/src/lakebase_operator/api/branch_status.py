@@ -134,8 +134,15 @@ class RestoreRecord(OperatorModel):
     """When the operator decided to fence the old log; 0 in the record of an older operator."""
     lacks_earlier: bool = False
     """Records of earlier restores may be missing, so times before this one are refused."""
+    upgraded_to: int = 0
+    """The major version of PostgreSQL, if this restore was an upgrade; otherwise 0."""
     milliseconds: int = 0
     finished_ms: int
+
+    @property
+    def word(self) -> str:
+        """What people call it: `restore`, `undo` or `upgrade`."""
+        return "upgrade" if self.upgraded_to else self.kind.value.lower()
 
     @property
     def left_ms(self) -> int:

@@ -21,6 +21,7 @@ from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN, POSTGRES_MAJOR
 from lakebase_operator.api.hba import check_hba
+from lakebase_operator.api.majors import Major
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import ACCEPTED, Model, rules
 from lakebase_operator.api.object_storage import (
@@ -52,7 +53,7 @@ SpareCount = Annotated[int, Field(ge=0, le=SPARES_MAX, exclude_if=lambda count: 
 """A stored manifest leaves out 0, so that a release without spares can still read it."""
 
 PARAMETERS_MAX = 200
-"""The API server needs a bound for a map whose entries it checks one by one. PostgreSQL 17 has 370 settings."""
+"""The API server needs a bound for a map whose entries it checks one by one. PostgreSQL has some 400 settings."""
 TEXTS_MAX = 100
 """Most lines in `hba`, and most statements in `postInitSQL`."""
 
@@ -137,11 +138,14 @@ Parameters = Annotated[
 class Postgres(Model):
     """The PostgreSQL that computes run."""
 
-    major_version: int = Field(default=POSTGRES_MAJOR, json_schema_extra={"const": POSTGRES_MAJOR})
+    major_version: Major = POSTGRES_MAJOR
+    """The major version with which `bootstrap.initdb` creates the database. A change alone upgrades nothing: `lakebase upgrade`
+    does, and `status.postgresMajor` says what runs.
+    """
     image: str = ""
     """Container image of the computes, on Kubernetes. Empty: the operator's default engine image."""
     allow_untested_minor: bool = False
-    """Start a minor release of PostgreSQL 17 that is newer than this release of Lakebase without checking it first. Such a
+    """Start a minor release of PostgreSQL that is newer than this release of Lakebase without checking it first. Such a
     release runs without this field, too, once it has passed the check.
     """
     hba: tuple[str, ...] = Field(default=(), max_length=TEXTS_MAX)
@@ -153,13 +157,6 @@ class Postgres(Model):
     the computes one by one.
     """
     metrics: PostgresMetrics | None = Field(default=None, exclude_if=lambda value: value is None)
-
-    @field_validator("major_version", mode="before")
-    @classmethod
-    def _supported(cls, value: object) -> object:
-        if value != POSTGRES_MAJOR or isinstance(value, bool):
-            raise ValueError(f"{value!r} is not supported: write {POSTGRES_MAJOR}")
-        return value
 
     @field_validator("hba")
     @classmethod

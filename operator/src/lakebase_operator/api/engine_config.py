@@ -4,7 +4,18 @@
 from collections.abc import Mapping
 
 POSTGRES_MAJOR = 17
-"""The only major version of PostgreSQL that the engine supports."""
+"""The major version of PostgreSQL wherever a manifest, a status or a stored file names none."""
+OLDEST_MINORS: tuple[tuple[int, int], ...] = (
+    (
+        17,
+        11,
+    ),
+    (
+        18,
+        6,
+    ),
+)
+"""Each major version of PostgreSQL that the engine supports, with its oldest usable minor release."""
 COMPUTE_CACHE_BYTES_MIN = 16777216
 """A compute agent does not start with a smaller cache."""
 DURABLE_LAG_BYTES_DEFAULT = 4294967296
@@ -54,6 +65,14 @@ FIXED_SETTINGS: Mapping[str, tuple[str, str]] = {
     "recovery_target_action": (
         "promote",
         "recovery belongs to the agent",
+    ),
+    "io_method": (
+        "sync",
+        "each backend has to read through the library, which fetches absent pages ahead",
+    ),
+    "file_copy_method": (
+        "copy",
+        "a clone of a file would lack its absent pages",
     ),
 }
 """PostgreSQL settings with a fixed value: the value, and the reason."""

@@ -26,6 +26,7 @@ _READ_AT_START = {
     "autovacuum_freeze_max_age",
     "autovacuum_max_workers",
     "autovacuum_multixact_freeze_max_age",
+    "autovacuum_worker_slots",
     "bonjour",
     "bonjour_name",
     "cluster_name",
@@ -37,8 +38,11 @@ _READ_AT_START = {
     "huge_page_size",
     "huge_pages",
     "ignore_invalid_pages",
+    "io_max_combine_limit",
+    "io_max_concurrency",
     "jit_provider",
     "logging_collector",
+    "max_active_replication_origins",
     "max_connections",
     "max_files_per_process",
     "max_locks_per_transaction",
@@ -71,7 +75,7 @@ _READ_AT_START = {
     "wal_level",
     "wal_log_hints",
 }
-"""The settings with context `postmaster` in `pg_settings`, except those in `REFUSED`."""
+"""The settings with context `postmaster` in `pg_settings` of any major, except those in `REFUSED`."""
 
 _RISKY = {
     # For these settings, a running PostgreSQL accepts values with which its next start fails: a missing directory, less than two

@@ -15,6 +15,8 @@ LOOKUP_FUNCTION = "lakebase_pooler.lookup"
 """Takes a user's name; returns a row with that name and the password's verifier, or no row if the user may not log in."""
 CONSOLE = "pgbouncer"
 """The database and the user of PgBouncer's admin console."""
+MAJOR_LINE = ";server: PostgreSQL "
+"""Begins a comment in pgbouncer.ini. PgBouncer tells clients the version that it has first seen, until it reconnects."""
 AT_START = ";at start: "
 """Begins lines of pgbouncer.ini that would harm connected clients if a reload brought them. The pooler's agent removes it; to a
 pooler that an earlier release started, they are comments.

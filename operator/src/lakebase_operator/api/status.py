@@ -24,6 +24,7 @@ from lakebase_operator.api.branch_status import (
     RestoreRecord,
 )
 from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
@@ -383,6 +384,8 @@ class Grants(OperatorModel):
 
     identity: Identity | None = None
     bootstrap: Bootstrap = Bootstrap()
+    postgres_major: int = POSTGRES_MAJOR
+    """The major version of PostgreSQL that writes this log."""
     term: int = 0
     """The highest term granted. During a failover it is the failover's term."""
     fenced_term: int = 0
@@ -467,8 +470,19 @@ class RestorePhase(StrEnum):
     """The status has the new state. The endpoints are closed until a majority of the safekeepers has fenced the old log."""
 
 
+class UpgradeState(OperatorModel):
+    """What a restore has besides if it is a major upgrade. The old state then has no writer from the start."""
+
+    to_major: int
+    limit_ms: int
+    """The upgrade is given up if writes have waited for this long, and it has not reached the phase `commit`."""
+    old_primary: str
+    end_of_log: str = ""
+    """The position behind the old state's last commit; empty until its primary has stopped and its log is fenced."""
+
+
 class RestoreState(OperatorModel):
-    """A restore or an undo in progress."""
+    """A restore, an undo or a major upgrade in progress."""
 
     kind: RestoreKind
     phase: RestorePhase
@@ -485,9 +499,15 @@ class RestoreState(OperatorModel):
     """The number of the restored state's first shard."""
     successor: Grants | None = None
     """The grants of the state that is to serve, in the phases `start` and `commit`."""
+    upgrade: UpgradeState | None = None
     started_ms: int
     phase_started_ms: int
     """Unix time in milliseconds."""
+
+    @property
+    def word(self) -> str:
+        """What people call it: `restore`, `undo` or `upgrade`."""
+        return "upgrade" if self.upgrade else self.kind.value.lower()
 
 
 class ClusterStatus(Grants):
@@ -597,6 +617,11 @@ class ClusterStatus(Grants):
     def with_grants(self, state: Grants) -> Self:
         """Returns this status with the log, the shards and the members of another state."""
         return self.but(**state.grants())
+
+    @property
+    def upgrade(self) -> UpgradeState | None:
+        """The upgrade that is about to replace this state, and has taken its writer away."""
+        return self.restore.upgrade if self.restore and self.restore.phase is not RestorePhase.FENCE else None
 
     @property
     def is_asleep(self) -> bool:

@@ -241,6 +241,26 @@ def _data(on: _Platform) -> list[Verb]:
             exclusive=["--to --before --undo"],
             needs="--to --before --undo",
         ),
+        verb(
+            "upgrade",
+            "verbs.upgrade:upgrade",
+            "Move to a later major version of PostgreSQL, in place and without copying tables, or undo that",
+            option("--to", "MAJOR", "the new major version, as in 18", type=value("major")),
+            option("--rehearse", "", "only rehearse, on a branch NAME-pg18 that stays for trying"),
+            option(
+                "--undo", "", "return to the state before the upgrade, without the writes since", expose_value=False
+            ),
+            option(
+                "--give-up-after",
+                "S",
+                "seconds that writes may wait (60, and three times the rehearsal's)",
+                type=value("seconds"),
+            ),
+            option("-y --yes", "", "do not ask"),
+            _TIMEOUT,
+            exclusive=["--to --undo", "--rehearse --undo"],
+            needs="--to --undo",
+        ),
         verb("backup", "verbs.backup:back_up", "Make a backup now, or list backups", *backing_up, forms=backups),
     ]
 
@@ -301,7 +321,11 @@ def _operations(on: _Platform) -> list[Verb]:
             option("--accept-lost-commits", "", "proceed even if the log ends below a reported commit"),
             needs="--force",
         ),
-        on.verb("cancel", "requests:cancel", "Withdraw a switchover, failover, restore or backup that has not begun"),
+        on.verb(
+            "cancel",
+            "requests:cancel",
+            "Withdraw a switchover, failover, restore, upgrade or backup that has not begun",
+        ),
         on.verb("fence", "verbs.fence:fence", "Stop all writes, until `fence --release`", release, branches=False),
         on.verb(
             "drill",

@@ -6,6 +6,7 @@ from functools import partial
 from lakebase_operator import naming
 from lakebase_operator.api.backup import parse_keep_hours
 from lakebase_operator.api.cluster import SHARDS_MAX
+from lakebase_operator.api.majors import check_major
 from lakebase_operator.api.object_storage import check_object_storage
 from lakebase_operator.api.quantities import parse_size
 from lakebase_operator.platform.history.listing import ENTRIES_MAX
@@ -94,3 +95,8 @@ def transaction(text: str) -> int:
     if not re.fullmatch("[0-9]{1,19}", text.strip()):
         raise ValueError(f"{text!r}: write the number of a transaction, as `history` lists it")
     return int(text)
+
+
+def major(text: str) -> int:
+    """Parses a major version of PostgreSQL."""
+    return check_major(int(text) if text.strip().isdecimal() else text)

@@ -15,7 +15,7 @@ from asyncio.subprocess import DEVNULL, Process
 from pathlib import Path
 
 from lakebase_operator.api.door import PAUSE_ANSWER_MS, PAUSE_LEASE_MS, PoolerReport, PoolerState
-from lakebase_operator.api.pooler import CONSOLE
+from lakebase_operator.api.pooler import CONSOLE, MAJOR_LINE
 from lakebase_operator.door.config import Config, PoolerConfig
 from lakebase_operator.door.console import Console, ConsoleError, Row
 from lakebase_operator.door.find_pgbouncer import find_pgbouncer
@@ -207,14 +207,22 @@ class PgBouncer:
             if self._are_pools_limited and not self._pause:
                 self._are_pools_limited = False
                 await self._console.execute("RELOAD")
+            before = self._major()
             if self._write_files():
                 await self._console.execute("RELOAD")
+            if self._major() != before:
+                await self._console.execute("RECONNECT")
             self._reload_failure = ""
         except (OSError, ConsoleError) as error:
             failure = f"PgBouncer has not taken its new settings: {error}"
             if failure != self._reload_failure:
                 _log.error("%s", failure)
             self._loaded, self._reload_failure = None, failure
+
+    def _major(self) -> str:
+        """The major of PostgreSQL that the loaded settings name; empty if they name none."""
+        settings = self._loaded[0]["pgbouncer.ini"] if self._loaded else ""
+        return settings.partition(MAJOR_LINE)[2].partition("\n")[0]
 
     def _write_files(self) -> bool:
         """Copies the files to where PgBouncer's user can read them; returns whether they or the certificates have changed."""

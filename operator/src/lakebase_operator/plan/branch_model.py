@@ -17,6 +17,7 @@ from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Identity
 from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ShardRange
+from lakebase_operator.resources.upgrade import Conversion
 
 # ---- facts ----
 
@@ -34,6 +35,8 @@ class DeclaredBranch:
     expires_ms: int = 0
     """Unix time in milliseconds; 0 for never."""
     shards: int = 1
+    major: int = 0
+    """The major version of PostgreSQL; 0 for the parent's."""
     on_create_sql: tuple[str, ...] = ()
     exists: bool = False
     """The manifest names the UUID of a branch that object storage has already, so none is made."""
@@ -61,6 +64,7 @@ class DeclaredBranch:
             at=spec.at,
             expires_ms=0 if spec.expires_after is None else created_ms + spec.expires_after,
             shards=spec.page_servers.shards,
+            major=spec.postgres.major_version or 0,
             on_create_sql=spec.on_create_sql,
             exists=bool(spec.id) or identity is not None,
             uid=branch.metadata.uid,
@@ -180,6 +184,13 @@ class MakeBranch:
 
 
 @dataclass(frozen=True)
+class UpgradeJob:
+    """Starts `lakebase upgrade-branch` as the job `upgrade`, unless that job exists. Its key is the UUID of the new branch."""
+
+    asked: Conversion
+
+
+@dataclass(frozen=True)
 class RemoveBranch:
     """`DELETE /v1/branches/{branch}` on a page server with hash 0; success is a BranchList."""
 
@@ -213,6 +224,7 @@ class StartKind(StrEnum):
     """Also a lakebase that was restored from a backup: its original may still run."""
     RESTORE = "restore"
     UNDO = "undo"
+    UPGRADE = "upgrade"
 
 
 @dataclass(frozen=True)

@@ -67,7 +67,7 @@ def grants_of(status: ClusterStatus) -> tuple[object, ...]:
     # The end of the phase `fence` permits nothing: the proof that the old log is fenced comes from the safekeepers.
     is_restoring = restore is not None and restore.phase is not RestorePhase.FENCE
     return (
-        (restore.branch, restore.phase) if restore is not None and is_restoring else None,
+        (restore.branch, restore.phase, restore.upgrade) if restore is not None and is_restoring else None,
         tuple((state.branch, state.term) for state in status.kept),
         granted_in(status.branches),
         status.removing,
@@ -127,6 +127,8 @@ def _acts_on_what_is_stored(stored: ClusterStatus, acts: Sequence[Step]) -> str:
                 if (step.term, step.writer) != granted:
                     return f"{step.member} is fenced to a term that was not granted"
             case Grant():
+                if stored.upgrade is not None:
+                    return f"{step.member} is given a term whose commits the upgrade would lose"
                 if failover is None or (step.member, step.term) != (failover.target, failover.term):
                     return f"{step.member} is given a term that was not granted to it"
                 if failover.phase is not FailoverPhase.PROMOTE:

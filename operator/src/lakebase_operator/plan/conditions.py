@@ -125,6 +125,8 @@ def _available(draft: Draft, log: Log) -> Condition:
     """True if the read-write endpoint accepts connections and the primary has a quorum in the current term."""
     stored = draft.stored
     report = draft.compute(stored.primary)
+    if stored.upgrade is not None:
+        return Condition.of("Available", False, "Upgrading", f"writes wait for PostgreSQL {stored.upgrade.to_major}")
     if stored.is_fenced:
         return Condition.of("Available", False, "Fenced", "there has been no writer since the lakebase was fenced")
     if not stored.primary:
@@ -513,7 +515,8 @@ def _fenced(draft: Draft, log: Log) -> Condition:
     """True if a majority is fenced to the term that has no writer, so that no commit can be acknowledged."""
     if not draft.spec.fenced:
         return Condition.of("Fenced", False, "NotDeclared")
-    if draft.stored.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
+    # The state that this plan puts in the place of a fenced one still has its writer.
+    if draft.stored.is_fenced and draft.status.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
         return Condition.of("Fenced", True, "MajorityFenced", "no commit is acknowledged until spec.fenced is false")
     return Condition.of("Fenced", False, "Unconfirmed", "no majority of the safekeepers confirms the fence")
 
@@ -543,6 +546,8 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
         return "Stopped"
     if conditions["Fenced"].status == "True":
         return "Fenced"
+    if stored.restore is not None and stored.restore.upgrade is not None:
+        return "Upgrading"
     if draft.is_bootstrapping:
         return "Bootstrapping"
     if not draft.has_clients:

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from types import MappingProxyType
 
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
 from lakebase_operator.plan.branch_model import (
@@ -29,6 +30,7 @@ from lakebase_operator.plan.branch_model import (
     FirstStart,
     FoundMoment,
     Host,
+    UpgradeJob,
 )
 from lakebase_operator.plan.client_model import ActivityReport, DoorReport, DoorStep
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
@@ -183,6 +185,7 @@ class ClusterDescription:
     next_full_xid: str
     stripe_blocks: int
     shards: tuple[ShardRange, ...]
+    postgres_major: int = POSTGRES_MAJOR
     may_be_written: bool = True
     """Whether there may be commits since the import. False if no page server has ever claimed a shard, because PostgreSQL cannot
     start without pages. Checked only while the status does not know the lakebase.
@@ -289,11 +292,12 @@ class RequestKind(StrEnum):
     """Says in `status.restoreAnswer` what a restore would lose, and changes nothing."""
     RESTORE = "restore"
     UNDO = "undo"
+    UPGRADE = "upgrade"
     BACKUP = "backup"
     PROVE = "prove"
 
 
-RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO)
+RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO, RequestKind.UPGRADE)
 BACKUP_REQUESTS = (RequestKind.BACKUP, RequestKind.PROVE)
 
 
@@ -306,6 +310,7 @@ class Request:
     to: str = ""
     """Name of the target compute; empty lets the planner choose. For a preview or a restore: the moment (`api/point_in_time.py`).
     For an undo: the UUID of a kept state; empty for the most recently left one. For a backup: how long it is kept.
+    For an upgrade: the major version.
     """
     accept_lost_commits: bool = False
     """For a failover: continue even if the log ends below a reported commit."""
@@ -314,7 +319,9 @@ class Request:
     mistake: str = ""
     """Why the request could not be parsed, for people; then the other fields mean nothing. Empty if it is valid."""
     from_branch: str = ""
-    """For a restore or an undo: it is refused unless the state with this UUID serves. Empty: whichever does."""
+    """For a restore, an undo or an upgrade: it is refused unless the state with this UUID serves. Empty: whichever does."""
+    limit_ms: int = 0
+    """For an upgrade: how long writes may wait before it is given up; 0 for ten minutes."""
 
 
 @dataclass(frozen=True)
@@ -491,6 +498,7 @@ class CreateLog:
     timeline: int
     max_full_xid: str
     shards: tuple[int, ...]
+    postgres_major: int = POSTGRES_MAJOR
 
 
 @dataclass(frozen=True)
@@ -568,6 +576,7 @@ Step = (
     | BackupJob
     | LookupJob
     | ProofJob
+    | UpgradeJob
     | FlushLayers
     | RemoveJob
     | CreateLog

@@ -29,6 +29,7 @@ from lakebase_operator.plan.cluster.branch_lifecycle import ENDED, keep_branches
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import judge_disks
 from lakebase_operator.plan.cluster.membership import MEMBERSHIP, reconcile_membership
 from lakebase_operator.plan.cluster.spreading import SPREADING, follow_demand
+from lakebase_operator.plan.cluster.upgraded_branch import remove_unwanted_job
 from lakebase_operator.plan.conditions import describe
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
@@ -133,6 +134,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield renew_authority, Kind.WITH_STATUS, Work.RESTART_MEMBER
     yield keep_doors, Kind.WITH_STATUS, None
     yield keep_branches, Kind.WITH_STATUS, None
+    yield remove_unwanted_job, Kind.MAIN, None
     yield _plan_successor, Kind.MAIN, None
     yield keep_backups, Kind.WITH_STATUS, Work.FOLLOW_BACKUPS
 

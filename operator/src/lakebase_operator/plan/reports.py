@@ -6,6 +6,7 @@ from enum import StrEnum
 from typing import Generic, TypeVar
 
 from lakebase_operator.api.call_problem import CallProblem
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import NO_LSN, Lsn
 from lakebase_operator.api.status import Configuration, Identity, ShardGrant
 
@@ -75,6 +76,7 @@ class LogReport:
     disk_full: bool = False
     failed: bool = False
     """A disk operation failed; the safekeeper does not serve this log until it is restarted."""
+    postgres_major: int = POSTGRES_MAJOR
 
 
 @dataclass(frozen=True)

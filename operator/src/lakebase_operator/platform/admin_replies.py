@@ -88,6 +88,7 @@ class LogStatus(Reply):
     shards: tuple[Shard, ...] | None = Field(default=None, fail_fast=True)
     writer_silent_ms: NonNegativeInt | None = None
     disk_full: bool
+    postgres_major: NonNegativeInt | None = None
 
 
 class DamagedLog(Reply):

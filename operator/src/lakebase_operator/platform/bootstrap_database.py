@@ -146,9 +146,12 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             prepared_transactions.roll_back(connect)
         passwords = _present_passwords(declaration.previous) if start is not None else None
         with connect("postgres") as connection:
+            is_upgraded = start is not None and start.kind is StartKind.UPGRADE
+            if is_upgraded:
+                first_start.create_upgraded_slots(connect, connection)
             if login is not None:
-                # The password in another state's pages may be any earlier one.
-                _declare_user(connection, login, is_known=declaration.knows_login and start is None)
+                # The password in the pages of an earlier moment may be any earlier one.
+                _declare_user(connection, login, is_known=declaration.knows_login and (start is None or is_upgraded))
                 _declare_database(connection, login)
             if declaration.superuser_password is not None:
                 _set_password(connection, "postgres", declaration.superuser_password)
@@ -159,6 +162,8 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             if start is not None and start.kind is StartKind.UNDO:
                 # A kept state may be marked as prepared by the restore that made it, and have newer subscriptions.
                 first_start.stop_subscriptions(connection, start)
+            elif start is not None and is_upgraded:
+                first_start.mark_prepared(connection, start)
             elif start is not None and not first_start.is_prepared(connection, start):
                 _prepare(connect, connection, start)
             has_run = start is not None and start.kind is StartKind.BRANCH and have_run(connection)

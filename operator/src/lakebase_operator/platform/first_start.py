@@ -5,12 +5,15 @@ scheduled jobs would run twice. Connections come from `bootstrap_database.py`.
 """
 
 import uuid
+from collections.abc import Callable
 
 from psycopg import sql
 
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch_model import FirstStart, StartKind
 from lakebase_operator.platform.init_sql import Connection
+
+_UPGRADED_SLOTS = "pg_stat/lakebase_upgraded_slots"
 
 
 def is_prepared(connection: Connection, start: FirstStart) -> bool:
@@ -46,6 +49,20 @@ def stop_subscriptions(connection: Connection, start: FirstStart) -> None:
         connection.execute("UPDATE pg_subscription SET subenabled = false, subslotname = NULL")
     else:
         connection.execute("UPDATE pg_subscription SET subenabled = false WHERE subenabled")
+
+
+def create_upgraded_slots(connect: Callable[[str], Connection], connection: Connection) -> None:
+    """Creates the logical slots that the job of an upgrade has found drained (`docs/formats/slots.md`)."""
+    query = """
+        SELECT field[1], datname, field[3]::bool, field[4]::bool, field[5]
+        FROM string_to_table(pg_read_file(%s), E'\\n') WITH ORDINALITY AS file(line, number),
+            string_to_array(line, E'\\t') AS field LEFT JOIN pg_database ON oid::text = field[2]
+        WHERE number > 1 AND line <> '' AND field[1] NOT IN (SELECT slot_name FROM pg_replication_slots)
+    """
+    for name, database, two_phase, failover, plugin in connection.execute(query, [_UPGRADED_SLOTS]).fetchall():
+        with connect(str(database)) as of_slot:
+            create = "SELECT pg_create_logical_replication_slot(%s, %s, false, %s, %s)"
+            of_slot.execute(create, [name, plugin, two_phase, failover])
 
 
 def databases_of_jobs(connection: Connection, start: FirstStart) -> list[str]:

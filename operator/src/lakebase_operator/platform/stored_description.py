@@ -9,6 +9,7 @@ from typing import Annotated
 
 from pydantic import BaseModel, BeforeValidator, TypeAdapter, ValidationError
 
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.quantities import Lsn, parse_lsn
 from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.model import ClusterDescription, StoreAnswer
@@ -157,6 +158,7 @@ class _ClusterJson(BaseModel):
     next_full_xid: str
     stripe_blocks: int
     shards: tuple[ShardRange, ...]
+    postgres_version: int = POSTGRES_MAJOR * 10_000
 
     def description(self) -> ClusterDescription:
         return ClusterDescription(
@@ -168,4 +170,5 @@ class _ClusterJson(BaseModel):
             next_full_xid=self.next_full_xid,
             stripe_blocks=self.stripe_blocks,
             shards=self.shards,
+            postgres_major=self.postgres_version // 10_000,
         )

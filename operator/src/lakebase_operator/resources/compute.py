@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 
 from lakebase_operator.api.cluster import ClusterSpec, Declared
-from lakebase_operator.api.engine_config import KEYS
+from lakebase_operator.api.engine_config import KEYS, POSTGRES_MAJOR
 from lakebase_operator.api.members import Compute, ComputeSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
@@ -33,6 +33,7 @@ def compute(
     shard_map: ShardMap,
     site: Site,
     *,
+    major: int = POSTGRES_MAJOR,
     lacks_operator: bool = False,
     is_sealed: bool = False,
     holds_jobs: bool = False,
@@ -51,7 +52,7 @@ def compute(
     spec = cluster.spec
     place = site.place(grant.name, Role.COMPUTE)
     postgres = {
-        "bin_dir": site.postgres_bin_dir,
+        "bin_dir": site.postgres_bin_dir(major),
         "vfs_library": site.vfs_library,
         "listen_addresses": place.listen_addresses,
         "port": place.ports[Port.POSTGRES],
@@ -74,7 +75,7 @@ def compute(
     if site.ends_with_term:
         agent["end_with_term"] = True
     disk_size = spec.safekeepers.storage.size if site.has_volumes else None
-    loaded = preload_settings(spec, site) if preloaded is None else preloaded
+    loaded = preload_settings(spec, site, major) if preloaded is None else preloaded
     parameters = {name: value for name, value in spec.postgres.parameters.items() if name.lower() not in loaded}
     parameters |= {**loaded, **site.postgres_parameters}
     if is_sealed:

@@ -5,7 +5,16 @@ from collections.abc import Mapping
 from lakebase_operator import naming
 from lakebase_operator.addresses import split_address
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.pooler import AT_START, INSTANCES_MAX, LOOKUP_DATABASE, LOOKUP_FUNCTION, Pooler, PoolMode
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.pooler import (
+    AT_START,
+    INSTANCES_MAX,
+    LOOKUP_DATABASE,
+    LOOKUP_FUNCTION,
+    MAJOR_LINE,
+    Pooler,
+    PoolMode,
+)
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.resources.member_manifest import Manifest, digest, table, tls
@@ -32,14 +41,15 @@ _DEFAULTS = {
 }
 
 
-def pooler(cluster: Declared, identity: Identity, name: str, site: Site) -> Manifest:
+def pooler(cluster: Declared, identity: Identity, name: str, site: Site, major: int = POSTGRES_MAJOR) -> Manifest:
     """Returns the manifest of a pooler. PgBouncer reloads its settings and rules, so they are not part of the revision."""
     place = site.place(name, Role.POOLER)
     listen = {} if site.forwarder else {"read_write": INNER_DOOR}
     own = table({"user": site.postgres_user, "password_file": place.password_file}, "[pooler]")
     files = {
         "door.toml": f"{_agent(f'lakebase {cluster.metadata.name}', identity, place, listen)}\n{own}",
-        "pgbouncer.ini": _settings(cluster, name, place, site),
+        "pgbouncer.ini": _settings(cluster, name, place, site)
+        + ("" if major == POSTGRES_MAJOR else f"{MAJOR_LINE}{major}\n"),
         "pg_hba.conf": pooler_hba(cluster, site),
     }
     return _manifest(name, Role.POOLER, identity, place, files)

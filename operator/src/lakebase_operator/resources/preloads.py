@@ -11,7 +11,7 @@ _PRELOADED = ("pg_stat_statements", AUDIT, CRON)
 """The extensions that work only if their library, which has the same name, is loaded at the start."""
 
 
-def preload_settings(spec: ClusterSpec, site: Site, *, is_audited: bool = False) -> dict[str, str]:
+def preload_settings(spec: ClusterSpec, site: Site, major: int, *, is_audited: bool = False) -> dict[str, str]:
     """Returns `LIBRARIES` with the manifest's own libraries and those of declared extensions, and what pg_cron needs.
 
     Empty if there is no library to add. is_audited: a database has pgaudit, whether the manifest still says so or not.
@@ -26,7 +26,7 @@ def preload_settings(spec: ClusterSpec, site: Site, *, is_audited: bool = False)
     # Branches keep an extension that their lakebase drops, and an unloaded pgaudit makes all DDL fail.
     if is_audited or any(it.name == AUDIT for database in spec.databases for it in database.extensions):
         declared.add(AUDIT)
-    added = [name for name in _PRELOADED if name in declared - listed and site.has_library(name)]
+    added = [name for name in _PRELOADED if name in declared - listed and site.has_library(name, major)]
     if not added:
         return {}
     found = {LIBRARIES: ",".join([own, *added] if own else added)}

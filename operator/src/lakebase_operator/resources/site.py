@@ -84,8 +84,6 @@ class Place:
 class Site(Protocol):
     """The addresses and paths of a platform. Pure: every call within one observation returns the same value."""
 
-    postgres_bin_dir: str
-    """Where `postgres` is, on the machine of a compute."""
     vfs_library: str
     """Path of `liblakebase_vfs.so` on the machine of a compute."""
     postgres_user: str
@@ -117,8 +115,12 @@ class Site(Protocol):
         """System users that may connect as the superuser through the local socket; if empty, every user that can open it."""
         ...
 
-    def has_library(self, name: str) -> bool:
-        """Whether the computes' PostgreSQL has this library; True if only a compute can tell."""
+    def postgres_bin_dir(self, major: int) -> str:
+        """Where `postgres` of this major is, on the machine of a compute."""
+        ...
+
+    def has_library(self, name: str, major: int) -> bool:
+        """Whether the computes' PostgreSQL of this major has this library; True if only a compute can tell."""
         ...
 
     def place(self, name: str, role: Role) -> Place:

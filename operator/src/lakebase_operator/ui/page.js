@@ -145,7 +145,9 @@ function notes(lakebase) {
 
 function restoreText(restore) {
   const target = restore.at_ms ? ` to ${timeOf(restore.at_ms)} (position ${restore.lsn})` : ` to position ${restore.lsn}`;
-  const what = (restore.is_undo ? "Undo" : "Restore") + (restore.lsn ? target : "");
+  const what = restore.upgrades_to
+    ? `Upgrade to PostgreSQL ${restore.upgrades_to}`
+    : (restore.is_undo ? "Undo" : "Restore") + (restore.lsn ? target : "");
   if (restore.doing) return `${what} is under way: ${restore.doing}.`;
   if (restore.problem) return `${what} failed at ${timeOf(restore.finished_ms)}, and changed nothing: ${restore.problem}`;
   const lost = restore.lost_after_lsn && restore.end_of_log ? ` Without the commits after ${restore.lost_after_lsn}, up to ${restore.end_of_log}.` : "";

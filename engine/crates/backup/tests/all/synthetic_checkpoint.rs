@@ -1,9 +1,9 @@
 //! Puts the synthetic checkpoint at every offset of a page and of a segment. The log must stay valid, and the files must agree
 //! with it.
 
-use backup::{SyntheticCheckpoint, WalPageError};
+use backup::{SyntheticCheckpoint, WalFacts, WalPageError};
 use pgformat::{CHECKPOINT_BYTES, CheckPoint, WalLevel};
-use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline, SystemId};
 use wal::{
     Decoder, LONG_PAGE_HEADER_BYTES, PAGE_BYTES, PageHeader, RECORD_BYTES_MAX, Record, RecordSpec, Scanner, WalWriter,
     main_data, page_header_bytes, rmgr, xlog_info,
@@ -17,6 +17,10 @@ const TIMELINE: PgTimeline = PgTimeline(3);
 const NOOP: u8 = 0x20;
 /// Bytes of the record: its header, the header of the main data, and the checkpoint.
 const RECORD_BYTES: u32 = 24 + 2 + CHECKPOINT_BYTES as u32;
+
+fn facts(system_id: SystemId) -> WalFacts {
+    WalFacts { major: PgMajor::V17, system_id, segment_bytes: SEGMENT }
+}
 
 fn counters() -> CheckPoint {
     CheckPoint {
@@ -96,7 +100,7 @@ fn check(x: Lsn) {
         max_full_xid: 5 << 32 | 1233,
         commit_timestamp: 0,
     };
-    let made = SyntheticCheckpoint::new(&summary, counters(), SYSTEM, SEGMENT, &page_before).expect("a checkpoint");
+    let made = SyntheticCheckpoint::new(&summary, counters(), facts(SYSTEM), &page_before).expect("a checkpoint");
 
     assert_eq!((x, x.advance(made.bytes.len() as u64)), (made.begin, made.end), "{x}");
     log.extend_from_slice(&made.bytes);
@@ -172,7 +176,7 @@ fn checkpoint_can_follow_at_every_offset() {
 #[test]
 fn first_record_of_a_log_has_no_predecessor() {
     let summary = FrameSummary { record_end: ORIGIN, timeline: TIMELINE, ..FrameSummary::default() };
-    let made = SyntheticCheckpoint::new(&summary, counters(), SYSTEM, SEGMENT, &[]).expect("a checkpoint");
+    let made = SyntheticCheckpoint::new(&summary, counters(), facts(SYSTEM), &[]).expect("a checkpoint");
     let records = decode(&made.bytes);
     let [record] = &records[..] else { panic!("{records:?}") };
     assert_eq!((ORIGIN.advance(40), Lsn::INVALID), (record.info.start, record.info.prev));
@@ -187,7 +191,7 @@ fn first_page_has_the_next_pages_timeline() {
     let log = writer.take_bytes();
     let before = &log[log.len() - 800..];
     let summary = |timeline| FrameSummary { record_end: x, record_start: last, timeline, ..FrameSummary::default() };
-    let make = |timeline| SyntheticCheckpoint::new(&summary(timeline), counters(), SYSTEM, SEGMENT, before);
+    let make = |timeline| SyntheticCheckpoint::new(&summary(timeline), counters(), facts(SYSTEM), before);
     let promoted = PgTimeline(TIMELINE.0 + 1);
     let made = make(promoted).expect("a checkpoint");
     let [file] = &made.files[..] else { panic!("{:?}", made.files) };
@@ -205,7 +209,7 @@ fn wrong_bytes_before_x_are_refused() {
     let before = &log[log.len() - 800..];
     let summary = |x| FrameSummary { record_end: x, record_start: last, timeline: TIMELINE, ..FrameSummary::default() };
     let refused = |x, system, before: &[u8]| {
-        SyntheticCheckpoint::new(&summary(x), counters(), system, SEGMENT, before).expect_err("not accepted")
+        SyntheticCheckpoint::new(&summary(x), counters(), facts(system), before).expect_err("not accepted")
     };
     let length = |found, expected| WalPageError::Length { x, found, expected };
     assert_eq!(length(799, 800), refused(x, SYSTEM, &before[1..]));
@@ -221,6 +225,6 @@ fn wrong_bytes_before_x_are_refused() {
     let (mut writer, last) = log_up_to(x);
     let before = writer.take_bytes();
     let summary = FrameSummary { record_end: x, record_start: last, timeline: TIMELINE, ..FrameSummary::default() };
-    let stranger = SyntheticCheckpoint::new(&summary, counters(), SystemId(9), SEGMENT, &before);
+    let stranger = SyntheticCheckpoint::new(&summary, counters(), facts(SystemId(9)), &before);
     assert_eq!(Err(WalPageError::Header(x)), stranger, "a segment of another cluster");
 }

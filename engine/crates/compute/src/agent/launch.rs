@@ -5,6 +5,7 @@ use std::{fs, path::PathBuf};
 use compute_postgres::{
     Launch, LogTarget, SharedArea, dynamic_shared_memory_type, restore,
     settings::{self, ConninfoTls, HostOrder, Replay, Start},
+    standby_settings::room_for_origins,
 };
 use pgtypes::{Ballot, Incarnation, MemberId};
 
@@ -49,7 +50,10 @@ impl Agent {
         let handover_dir = text(&config.postgres.handover_dir);
         let data_directory = pgdata.display().to_string();
         let config_file = pgdata.join(settings::FILE);
+        let mut raised = prepared.raised.clone();
+        raised.extend(room_for_origins(self.settings.major, self.configured(&self.configuration_files())));
         let start = Start {
+            major: self.settings.major,
             data_directory: &data_directory,
             config_file: &config_file.to_string_lossy(),
             listen_addresses: &config.postgres.listen_addresses,
@@ -60,7 +64,7 @@ impl Agent {
             ident_file: ident_file.as_deref(),
             dynamic_shared_memory_type: dynamic_shared_memory_type(self.settings.isolation),
             hints_need_wal: prepared.hints_need_wal,
-            raised: &prepared.raised,
+            raised: &raised,
             replay: (prepared.is_replica || last_record.is_some())
                 .then_some(Replay { primary_conninfo: &conninfo, last_record: last_record.as_deref() }),
         };
@@ -77,6 +81,7 @@ impl Agent {
             ("LD_PRELOAD".to_owned(), preload),
             (vfs_abi::ENV_PGDATA.to_owned(), pgdata.display().to_string()),
             (vfs_abi::ENV_TRUST.to_owned(), trust),
+            (vfs_abi::ENV_MAJOR.to_owned(), self.settings.major.to_string()),
         ];
         if let Some(directory) = &config.postgres.handover_dir {
             environment.push((vfs_abi::ENV_HANDOVER.to_owned(), directory.display().to_string()));

@@ -9,7 +9,7 @@ use consensus::{
     },
 };
 use pgtypes::{
-    Attempt, Ballot, DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId, PgTimeline,
+    Attempt, Ballot, DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId, PgMajor, PgTimeline,
     SystemId, Term, WriterId,
 };
 use std::time::Duration;
@@ -44,6 +44,7 @@ fn configuration() -> Configuration {
 
 fn identity() -> AcceptorIdentity {
     AcceptorIdentity {
+        major: PgMajor::V17,
         log: LogId::default(),
         system: SystemId(7),
         member: MemberId(1),

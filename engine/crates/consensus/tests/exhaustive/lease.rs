@@ -17,7 +17,8 @@ use consensus::{
     ProposerCommand, message::ProposerMessage,
 };
 use pgtypes::{
-    DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId, PgTimeline, SystemId, Term, WriterId,
+    DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId, PgMajor, PgTimeline, SystemId, Term,
+    WriterId,
 };
 
 use crate::search::{Mix, Model};
@@ -111,6 +112,7 @@ impl LeaseWorld {
     pub fn new(bounds: Bounds) -> LeaseWorld {
         let node = |n: usize| {
             let identity = AcceptorIdentity {
+                major: PgMajor::V17,
                 log: LogId::default(),
                 system: SystemId(1),
                 member: member_id(n),

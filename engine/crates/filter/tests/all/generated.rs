@@ -2,7 +2,7 @@
 
 use filter::{BATCH_BYTES, Batch, Cutter, Item, Router, WINDOW_BYTES, WalFilter, Window};
 use layers::HashRange;
-use pgtypes::{FrameSummary, Lsn, PgTimeline, SystemId, Term};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline, SystemId, Term};
 use proptest::{collection::vec, prelude::*};
 use wal::{Decoder, RECORD_BYTES_MAX, Record, RecordSpec, Scanner, WalWriter, main_data};
 
@@ -51,7 +51,7 @@ fn records(wal: &[u8]) -> Vec<(Record, FrameSummary)> {
 
 /// Filters `wal` from `from` on for one shard, which takes a batch after each slice.
 fn filtered(wal: &[u8], from: FrameSummary, range: HashRange, slice_bytes: usize) -> Vec<Batch> {
-    let mut filter = WalFilter::new(from, SEGMENT, range, STRIPING);
+    let mut filter = WalFilter::new(from, SEGMENT, PgMajor::V17, range, STRIPING);
     let end = START.record_end.advance(wal.len() as u64);
     let mut batches = vec![];
     for slice in wal[from.record_end.bytes_since(START.record_end) as usize..].chunks(slice_bytes) {
@@ -105,7 +105,7 @@ proptest! {
         wal in wal(), steps in vec((0..4usize, 1..10_000usize), 1..60), forgets: bool,
     ) {
         let ranges = ranges(4);
-        let mut window = Window::new(START, SEGMENT, STRIPING);
+        let mut window = Window::new(START, SEGMENT, PgMajor::V17, STRIPING);
         let mut cutters: Vec<_> = ranges.iter().map(|range| Cutter::new(START, *range, STRIPING)).collect();
         let mut batches = vec![vec![]; 4];
         let mut fed = 0;
@@ -164,7 +164,7 @@ fn full_batches_are_cut_and_idle_shards_still_advance() {
 #[test]
 fn window_drops_records_of_lagging_shards() {
     let (wal, owner, _) = one_sided_wal(1000, 30_000);
-    let mut window = Window::new(START, SEGMENT, STRIPING);
+    let mut window = Window::new(START, SEGMENT, PgMajor::V17, STRIPING);
     let mut laggard = Cutter::new(START, owner, STRIPING);
     for slice in wal.chunks(100_000) {
         window.feed(slice).expect("valid WAL");
@@ -187,7 +187,7 @@ fn records_that_no_shard_needs_take_no_memory() {
     let payload = main_data(&vec![7; 8 << 20]);
     writer.append(RecordSpec { rmgr: LOGICAL_MESSAGE, info: 0, xid: 701, payload: &payload });
     let wal = writer.take_bytes();
-    let mut router = Router::new(START, SEGMENT, STRIPING);
+    let mut router = Router::new(START, SEGMENT, PgMajor::V17, STRIPING);
     for slice in wal.chunks(100_000) {
         let mut taken = 0;
         while taken < slice.len() {
@@ -204,7 +204,7 @@ fn damaged_wal_ends_the_filter_after_earlier_records() {
     let (mut wal, owner, _) = one_sided_wal(10, 1000);
     let middle = wal.len() / 2;
     wal[middle] ^= 1;
-    let mut filter = WalFilter::new(START, SEGMENT, owner, STRIPING);
+    let mut filter = WalFilter::new(START, SEGMENT, PgMajor::V17, owner, STRIPING);
     let mut taken = 0;
     let error = loop {
         match filter.feed(&wal[taken..]) {

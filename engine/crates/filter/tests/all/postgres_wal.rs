@@ -91,7 +91,7 @@ fn every_change_reaches_its_shard() {
     let shards: Vec<BTreeMap<Lsn, Item>> = ranges
         .iter()
         .map(|range| {
-            let mut filter = WalFilter::new(from, 16 << 20, *range, STRIPING);
+            let mut filter = WalFilter::new(from, 16 << 20, records[0].info.major, *range, STRIPING);
             let (mut batches, mut taken) = (vec![], 0);
             while taken < committed.len() {
                 taken += filter.feed(&committed[taken..]).expect("valid WAL");

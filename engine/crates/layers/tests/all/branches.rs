@@ -4,7 +4,7 @@ use layers::{
     BranchPoint, DeriveError, HashRange, LayerId, LayerIdentity, LayerKind, LayerWriter, LsnRange, Manifest,
     ShardGeneration, ShardId, ValueKind, derive_branch,
 };
-use pgtypes::{BranchId, FrameSummary, Lsn, SystemId};
+use pgtypes::{BranchId, FrameSummary, Lsn, PgMajor, SystemId};
 use proptest::prelude::*;
 
 use crate::{
@@ -21,7 +21,14 @@ const BRIDGED: u64 = 5;
 fn branch(parent: &Shards, number: u8, at: Lsn, count: u32, keeps_history: bool) -> Result<Shards, DeriveError> {
     let (branch, start) = (BranchId([number; 16]), Lsn(at.0 + BRIDGED));
     let summary = FrameSummary { record_end: start, ..FrameSummary::default() };
-    let point = BranchPoint { branch, at, start: summary, system_id: SystemId(number.into()), keeps_history };
+    let point = BranchPoint {
+        major: PgMajor::V17,
+        branch,
+        at,
+        start: summary,
+        system_id: SystemId(number.into()),
+        keeps_history,
+    };
     let parents: Vec<Manifest> = parent.shards.iter().map(Shard::manifest).collect();
     let mut model = Model(
         parent.model.0.iter().filter(|((_, lsn), _)| *lsn <= at).map(|(at, value)| (*at, value.clone())).collect(),

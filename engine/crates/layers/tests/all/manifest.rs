@@ -4,7 +4,7 @@ use layers::{
     HashRange, Key, KeyRange, LayerDescription, LayerId, LayerKind, LsnRange, MANIFEST_VERSION, Manifest,
     ManifestError, ShardGeneration, ShardId,
 };
-use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, PgTimeline, SystemId};
 use proptest::prelude::*;
 
 const FIXTURE: &[u8] = include_bytes!("../../../../../tests/compat/manifest/v1.manifest");
@@ -35,6 +35,7 @@ fn example() -> Manifest {
         ..layer(2, 0, 1)
     };
     Manifest {
+        major: PgMajor::V17,
         log: LogId { cluster: ClusterId([0x11; 16]), branch: BranchId([0x22; 16]) },
         shard: ShardId(3),
         generation: ShardGeneration(4),
@@ -251,7 +252,7 @@ proptest! {
         ids in any::<([u8; 16], [u8; 16], u32, u64, u64, u64)>(), begin in 0u64..1 << 32, stripe in 0u32..32, segment in 20u32..31,
         checksums in any::<bool>(), summary in any::<(u64, u32, u64, i64)>(), layers in layers_of_a_shard(),
     ) {
-        let manifest = Manifest {
+        let manifest = Manifest { major: PgMajor::V17,
             log: LogId { cluster: ClusterId(ids.0), branch: if ids.1[0] % 2 == 0 { OWN } else { BranchId(ids.1) } },
             shard: ShardId(ids.2),
             generation: ShardGeneration(ids.3),
@@ -287,4 +288,15 @@ proptest! {
             prop_assert_eq!(bytes, manifest.encode().unwrap());
         }
     }
+}
+
+/// An engine that reads only earlier versions would replay the records of 18 as those of 17.
+#[test]
+fn shards_of_18_have_version_4() {
+    let fixture = include_bytes!("../../../../../tests/compat/manifest/v4.manifest");
+    let manifest = Manifest { major: PgMajor::V18, ..example_with_sources() };
+    assert_eq!(fixture[..], manifest.encode().unwrap());
+    assert_eq!(Ok(manifest), Manifest::decode(fixture));
+    let plain = Manifest { major: PgMajor::V18, ..example() };
+    assert_eq!(Ok(&plain), Manifest::decode(&plain.encode().unwrap()).as_ref());
 }

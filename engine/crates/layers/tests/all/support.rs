@@ -8,7 +8,7 @@ use layers::{
     PlanError, ReadPlan, Retain, ShardGeneration, ShardId, Split, SplitWriter, Striping, TRAILER_BYTES, ValueKind,
     choose, collect, image_keys,
 };
-use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, SystemId};
+use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, SystemId};
 use wal::{Fork, RelFileLocator};
 
 /// Position of an import, where the history of these tests begins.
@@ -133,6 +133,7 @@ impl Shard {
     pub fn manifest(&self) -> Manifest {
         let next = self.next_identity();
         Manifest {
+            major: PgMajor::V17,
             log: LogId { cluster: next.cluster, branch: self.branch },
             shard: self.id,
             generation: next.id.generation,

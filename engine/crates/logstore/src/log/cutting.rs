@@ -37,7 +37,8 @@ impl Log {
         }
         let (Some(summary), Some(tail)) = (truncation.summary, truncation.tail) else { return self.fail() };
         let identity = self.acceptor.identity();
-        self.scanner = Scanner::resume(summary, identity.segment_bytes).with_system_id(identity.system);
+        self.scanner =
+            Scanner::resume(summary, identity.segment_bytes).with_system_id(identity.system).with_major(identity.major);
         self.planner.restart(truncation.to, tail);
         self.segments.truncate_checksums(truncation.to);
         self.scan_candidates.retain(|candidate| candidate.record_end <= truncation.to);
@@ -54,7 +55,8 @@ impl Log {
         self.segments = SegmentList::new(self.geometry.segment_bytes, start_lsn, Lsn::INVALID);
         self.sealing = None;
         let identity = self.acceptor.identity();
-        self.scanner = Scanner::resume(start, identity.segment_bytes).with_system_id(identity.system);
+        self.scanner =
+            Scanner::resume(start, identity.segment_bytes).with_system_id(identity.system).with_major(identity.major);
         self.planner.restart(start_lsn, alloc::vec![0; start_lsn.offset_in(BLOCK_BYTES) as usize]);
         self.scan_start = start;
         self.scan_candidates.clear();
@@ -175,7 +177,9 @@ impl Log {
         }
         truncation.step = if truncation.summary.is_none() {
             let identity = self.acceptor.identity();
-            let scanner = Scanner::resume(self.scan_start, identity.segment_bytes).with_system_id(identity.system);
+            let scanner = Scanner::resume(self.scan_start, identity.segment_bytes)
+                .with_system_id(identity.system)
+                .with_major(identity.major);
             Step::Scan { scanner: Box::new(scanner), next: self.scan_start.record_end.floor(BLOCK_BYTES) }
         } else if truncation.tail.is_none() {
             Step::ReadTail

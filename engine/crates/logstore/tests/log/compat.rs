@@ -27,7 +27,8 @@ impl SegmentReader for ZeroedSegment {
 fn log_opens_from_a_control_file_of_each_version() {
     let first: &[u8] = include_bytes!("../../../../../tests/compat/control/v1.control");
     let second: &[u8] = include_bytes!("../../../../../tests/compat/control/v2.control");
-    for (file, shards) in [(first, vec![]), (second, vec![0, 3])] {
+    let third: &[u8] = include_bytes!("../../../../../tests/compat/control/v3.control");
+    for (file, shards) in [(first, vec![]), (second, vec![0, 3]), (third, vec![0, 3])] {
         let mut padded = file.to_vec();
         padded.resize(BLOCK_BYTES as usize, 0);
         let recovered = Log::recover(LOG, DISK, Some(&padded), Some(&padded), &mut ZeroedSegment, Instant(0)).unwrap();

@@ -9,7 +9,7 @@ use consensus::{
 use logstore::{Geometry, Log, LogCommand, OpId, OpResult, ReadFailed, Reader, Recovered, SegmentReader};
 use pgtypes::{
     Attempt, Ballot, BranchId, ClusterId, DiskId, FrameSummary, Generation, Incarnation, Instant, LogId, Lsn, MemberId,
-    PgTimeline, SystemId, Term, WriterId,
+    PgMajor, PgTimeline, SystemId, Term, WriterId,
 };
 use wal::{RecordSpec, WalWriter, main_data, rmgr};
 
@@ -165,6 +165,7 @@ pub struct Node {
 
 pub fn identity() -> AcceptorIdentity {
     AcceptorIdentity {
+        major: PgMajor::V17,
         log: LogId { cluster: ClusterId([1; 16]), branch: BranchId([2; 16]) },
         system: SystemId(42),
         member: MemberId(1),

@@ -16,7 +16,7 @@ use layers::{
 use metadata::Counters;
 use pageserver::config::Config;
 use pgformat::{CheckPoint, ServerSettings, sample};
-use pgtypes::{FrameSummary, Lsn, PgTimeline};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline};
 use remote_storage::{ClusterDescription, RemoteStorage, ShardRange, ShardStore, block_on};
 use serde_json::Value;
 use wal::{Fork, RecordSpec, RelFileLocator, rmgr};
@@ -293,6 +293,7 @@ fn genesis(objects: &Path) {
     block_on(owner.put_layer(id, &path)).unwrap();
     let through = FrameSummary { record_end: START, timeline: PgTimeline(1), max_full_xid: 3, ..Default::default() };
     let manifest = Manifest {
+        major: PgMajor::V17,
         log: log(),
         shard: SHARD,
         generation: ShardGeneration(0),

@@ -3,7 +3,7 @@
 use pgformat::{
     CONTROL_DATA_BYTES, CheckPoint, ControlError, ControlFile, DatabaseState, HistoryFile, ServerSettings, WalLevel,
 };
-use pgtypes::{Lsn, PgTimeline, SystemId};
+use pgtypes::{Lsn, PgMajor, PgTimeline, SystemId};
 use proptest::prelude::*;
 use wal::crc32c;
 
@@ -37,6 +37,8 @@ fn control(
     checkpoint: CheckPoint,
 ) -> ControlFile {
     ControlFile {
+        major: PgMajor::V17,
+        char_is_signed: false,
         system_id: SystemId(longs[0]),
         catalog_version: words[0],
         state,

@@ -8,7 +8,7 @@ use std::{
 };
 
 use layers::{HashRange, KeyRange, LayerDescription, LayerId, LayerKind, LsnRange, Manifest, ShardGeneration, ShardId};
-use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, SystemId};
+use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, SystemId};
 use remote_storage::{Faults, RemoteStorage, RetryPolicies, RetryPolicy};
 
 /// A temporary directory, deleted on drop.
@@ -115,6 +115,7 @@ pub fn description(id: LayerId) -> LayerDescription {
 
 pub fn manifest(generation: u64, sequence: u64, layers: impl IntoIterator<Item = LayerId>) -> Manifest {
     Manifest {
+        major: PgMajor::V17,
         log: LOG,
         shard: SHARD,
         generation: ShardGeneration(generation),

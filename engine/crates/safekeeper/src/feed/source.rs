@@ -2,6 +2,7 @@
 //!
 //! Knows nothing about connections.
 
+use pgtypes::PgMajor;
 use std::rc::Rc;
 
 use driver::AlignedBuffer;
@@ -47,13 +48,14 @@ pub(super) struct Source {
     log: Rc<LogRunner>,
     subscription: Subscription,
     segment_bytes: u64,
+    major: PgMajor,
     own: Option<Own>,
 }
 
 impl Source {
     pub(super) fn new(log: Rc<LogRunner>, subscription: Subscription) -> Source {
-        let segment_bytes = log.with(|log| log.acceptor().identity().segment_bytes);
-        Source { log, subscription, segment_bytes, own: None }
+        let identity = log.with(|log| log.acceptor().identity().clone());
+        Source { log, subscription, segment_bytes: identity.segment_bytes, major: identity.major, own: None }
     }
 
     /// Puts records into `cutter` until it is full, or has everything that is committed.
@@ -63,7 +65,7 @@ impl Source {
         let readable = self.log.with(|log| log.acceptor().readable_until());
         let before = cutter.through();
         let striping = self.subscription.striping;
-        let way = self.log.feeds().fill(cutter, striping, self.segment_bytes, readable);
+        let way = self.log.feeds().fill(cutter, striping, self.segment_bytes, self.major, readable);
         if cutter.through() > before {
             self.own = None;
             return Ok(Progress::Made);
@@ -88,8 +90,10 @@ impl Source {
 
     async fn decode(&mut self, cutter: &mut Cutter) -> Result<Progress, SourceError> {
         let (summary, segment_bytes, striping) = (cutter.summary(), self.segment_bytes, self.subscription.striping);
-        let own =
-            self.own.get_or_insert_with(|| Own { router: Router::new(summary, segment_bytes, striping), read: None });
+        let own = self.own.get_or_insert_with(|| Own {
+            router: Router::new(summary, segment_bytes, self.major, striping),
+            read: None,
+        });
         if own.read.is_none() {
             let position = own.router.position();
             let log = &self.log;

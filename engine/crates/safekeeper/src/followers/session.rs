@@ -14,8 +14,8 @@ use wire::postgres::{
 use super::{Admitted, FollowedLog, Followers, SessionError, inbound::Inbound, stream, timelines, timelines::Found};
 
 /// The version that followers are told. Its minor release is 0, because no log says which one its writer has.
-fn server_version() -> String {
-    format!("{}.0 (Lakebase {})", PgMajor::SUPPORTED, env!("CARGO_PKG_VERSION"))
+fn server_version(major: PgMajor) -> String {
+    format!("{major}.0 (Lakebase {})", env!("CARGO_PKG_VERSION"))
 }
 
 /// How long a new slot may take to become durable.
@@ -87,7 +87,7 @@ impl<L: FollowedLog> Session<L> {
         let mut greeting = Reply::new();
         greeting.authentication_ok();
         for (name, value) in [
-            ("server_version", server_version().as_str()),
+            ("server_version", server_version(self.log.major()).as_str()),
             ("server_encoding", "UTF8"),
             ("client_encoding", "UTF8"),
             ("application_name", &self.application),
@@ -304,7 +304,7 @@ impl<L: FollowedLog> Session<L> {
 
     /// The settings that clients ask for: `pg_receivewal` and `pg_basebackup` (`streamutil.c`), drivers and people.
     fn setting(&self, name: &str) -> Option<(&'static str, String)> {
-        let (version, version_num) = (server_version(), PgMajor::SUPPORTED.version_num().to_string());
+        let (version, version_num) = (server_version(self.log.major()), self.log.major().version_num().to_string());
         let fixed = [
             ("server_version", version.as_str()),
             ("server_version_num", version_num.as_str()),

@@ -4,7 +4,7 @@ use std::{path::Path, time::Duration};
 
 use consensus::{AcceptorIdentity, Member};
 use driver::DriverKind;
-use pgtypes::{BranchId, ClusterId, DiskId, FrameSummary, MemberId, PgTimeline};
+use pgtypes::{BranchId, ClusterId, DiskId, FrameSummary, MemberId, PgMajor, PgTimeline};
 use prometheus_client::registry::Registry;
 
 use super::*;
@@ -55,7 +55,8 @@ fn core(root: &Path) -> Rc<Core> {
 /// A log that does not exist yet, of a server whose WAL segments have `segment_bytes`.
 fn machine(member: MemberId, disk: DiskId, segment_bytes: u64) -> Log {
     let start = FrameSummary { record_end: Lsn(segment_bytes), timeline: PgTimeline(1), ..FrameSummary::default() };
-    let identity = AcceptorIdentity { log: ID, system: SystemId(1), member, disk, segment_bytes, start };
+    let identity =
+        AcceptorIdentity { major: PgMajor::V17, log: ID, system: SystemId(1), member, disk, segment_bytes, start };
     let members = vec![Member { member, disk, address: "127.0.0.1:1".to_owned() }];
     let configuration = Configuration { generation: Generation(1), members, new_members: None };
     Log::create(identity, configuration, driver::now()).unwrap()

@@ -9,7 +9,7 @@ use std::{
 };
 
 use layers::{HashRange, Manifest, ShardGeneration, ShardId};
-use pgtypes::{FrameSummary, Lsn, PgTimeline};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline};
 use remote_storage::{ClusterDescription, RemoteStorage, SegmentDigest, ShardRange, ShardStore, WalArchive, block_on};
 use serde_json::{Value, json};
 
@@ -73,6 +73,7 @@ impl Store {
         let shard = ShardId(shard);
         let owner = block_on(ShardStore::new(self.storage(), log(), shard).claim(ShardGeneration(1))).unwrap();
         let manifest = Manifest {
+            major: PgMajor::V17,
             log: log(),
             shard,
             generation: ShardGeneration(1),

@@ -8,7 +8,7 @@ use std::{
 
 use filter::{Batch, Item, WINDOW_BYTES, WalFilter};
 use layers::{HashRange, ShardGeneration, ShardId, Striping};
-use pgtypes::{FrameSummary, Lsn, PgTimeline, Term, WriterId};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline, Term, WriterId};
 use serde_json::{Value, json};
 use wal::{RecordSpec, Scanner};
 use wire::append::{BatchAssembler, ErrorCode, FeedProgress, Message, Purpose, encode_to_vec};
@@ -58,7 +58,7 @@ fn settle(cluster: &Cluster, writer: &mut Writer) -> Lsn {
 
 /// The items that a shard must receive of the writer's WAL between two record ends.
 fn expected(writer: &Writer, shard: u32, from: FrameSummary, until: Lsn) -> (Vec<Item>, FrameSummary) {
-    let mut filter = WalFilter::new(from, SEGMENT_BYTES, range(shard), STRIPING);
+    let mut filter = WalFilter::new(from, SEGMENT_BYTES, PgMajor::V17, range(shard), STRIPING);
     let offset = |lsn: Lsn| lsn.bytes_since(writer.wal_start) as usize;
     let wal = &writer.wal[offset(from.record_end)..offset(until)];
     let (mut items, mut taken) = (vec![], 0);

@@ -80,7 +80,7 @@ impl Capture {
 
     /// All records that at least one shard needs.
     pub fn records(&self) -> Vec<Routed> {
-        let mut router = Router::new(self.from, self.segment_bytes, STRIPING);
+        let mut router = Router::new(self.from, self.segment_bytes, self.base.control.major, STRIPING);
         let (start, bytes) = &self.wal;
         let mut rest = &bytes[self.from.record_end.bytes_since(*start) as usize..];
         let mut records = Vec::new();

@@ -1,6 +1,6 @@
 //! The steps of the branch list.
 
-use pgtypes::{BranchId, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, Lsn, PgMajor, PgTimeline, SystemId};
 use shardstore::{BRANCHES_MAX, Branch, BranchList, BranchStep, BranchStepError};
 
 use crate::{
@@ -11,6 +11,7 @@ use crate::{
 /// The branch that the import made.
 pub fn first() -> Branch {
     Branch {
+        major: PgMajor::V17,
         id: FIRST,
         parent: None,
         name: String::new(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use layers::{Edit, HashRange, LayerDescription, LayerId, LayerKind, LsnRange, Manifest, ShardGeneration, ShardId};
-use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, SystemId};
+use pgtypes::{BranchId, ClusterId, FrameSummary, LogId, Lsn, PgMajor, SystemId};
 use shardstore::{
     Answer, Attach, AttachError, Attaching, BranchList, Change, Read, Request, ShardMachine, ShardMap, Span, Step,
 };
@@ -37,6 +37,7 @@ pub fn whole() -> Span {
 impl Store {
     pub fn new() -> Store {
         let manifest = Manifest {
+            major: PgMajor::V17,
             log: LogId { cluster: ClusterId([1; 16]), branch: FIRST },
             shard: ShardId(0),
             generation: ShardGeneration(0),

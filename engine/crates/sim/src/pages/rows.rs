@@ -9,7 +9,7 @@ use layers::{
     Choice, Edit, HashRange, Key, KeyRange, LayerDescription, LayerId, LayerKind, LsnRange, Manifest, ShardGeneration,
     ShardId,
 };
-use pgtypes::{FrameSummary, Lsn, PgTimeline};
+use pgtypes::{FrameSummary, Lsn, PgMajor, PgTimeline};
 use shardstore::{Branch, BranchList, Span};
 
 use super::{
@@ -56,6 +56,7 @@ pub fn import(world: &World) {
         }
         store.layers.extend(layers.iter().map(|layer| (layer.id, *layer)));
         let manifest = Manifest {
+            major: PgMajor::V17,
             log: log_id(),
             shard,
             generation,
@@ -82,6 +83,7 @@ pub fn import(world: &World) {
 
 fn first_branch(shards: Vec<Span>) -> Branch {
     Branch {
+        major: PgMajor::V17,
         id: log_id().branch,
         parent: None,
         name: String::new(),

@@ -5,6 +5,7 @@
 //! WAL, and no page has an LSN after the checkpoint. `pg_control` is written last: without it, PostgreSQL refuses an incomplete
 //! export.
 
+mod catalogs;
 mod directory;
 mod fetch;
 mod moment;
@@ -20,12 +21,16 @@ use std::{
 
 use backup::{Plan, PlanError, RelationPages, Source};
 use futures_util::future::{Either, select};
+use layers::Key;
 use metadata::CountersError;
 use pageclient::{ClientConfig, ForkLengths, PageClient, PageError as ServiceError, ShardMapError};
 use pgtypes::{FrameSummary, Lsn, PgTimeline};
 use wire::page::PageProgress;
 
-pub use self::moment::{Moment, ParseMomentError};
+pub use self::{
+    catalogs::{ExportedCatalogs, run_for_catalogs},
+    moment::{Moment, ParseMomentError},
+};
 use self::{
     directory::{TargetDirectory, sync_tree},
     fetch::{RelationFile, fetch},
@@ -153,6 +158,15 @@ impl ExportError {
 /// # Errors
 /// See [`ExportError`].
 pub async fn run(export: &Export, progress: &dyn Progress) -> Result<Exported, ExportError> {
+    run_with(export, progress, async |client, at| write(export, client, at, progress).await).await
+}
+
+/// Chooses the position, and holds it while `write` fills the directory.
+async fn run_with<T>(
+    export: &Export,
+    progress: &dyn Progress,
+    write: impl AsyncFnOnce(&PageClient, Lsn) -> Result<T, ExportError>,
+) -> Result<T, ExportError> {
     let client = PageClient::new(export.client.clone())?;
     let service = progress_of(&client, progress).await?;
     let at = match select(pin!(position(export, &client, service, progress)), pin!(interrupted(progress))).await {
@@ -160,8 +174,10 @@ pub async fn run(export: &Export, progress: &dyn Progress) -> Result<Exported, E
         Either::Right((interrupted, _)) => return Err(interrupted),
     };
     let target = TargetDirectory::create(&export.to)?;
+    // Take a lease on the exported position before reading anything: the task that renews the lease may run only later.
+    client.take_lease(at, LEASE_SECONDS, driver::now().after(DEADLINE)).await?;
     let exported = {
-        let work = pin!(write(export, &client, at, progress));
+        let work = pin!(write(&client, at));
         let lease = pin!(hold_lease(&client, at));
         match select(work, lease).await {
             Either::Left((exported, _)) => exported?,
@@ -271,16 +287,34 @@ async fn write(
     at: Lsn,
     progress: &dyn Progress,
 ) -> Result<Exported, ExportError> {
-    // Take a lease on the exported position before reading anything: the task that renews the lease may run only later.
-    client.take_lease(at, LEASE_SECONDS, driver::now().after(DEADLINE)).await?;
-    let (plan, lengths) = plan_at(export, client, at).await?;
+    let metadata = client.metadata(at, driver::now().after(DEADLINE)).await?.values;
+    let (mut plan, lengths) = plan_at(export, client, at, metadata).await?;
+    keep_settings(&mut plan.contents.files, &plan.contents.control.settings);
     directory::write_all_but_pages(&export.to, &plan)?;
-    let of_service = |file: &&backup::RelationFile| file.pages == RelationPages::Service;
+    let pages = fetch_files(export, client, (&plan, &lengths), |_| true, progress).await?;
+    directory::copy_init_forks(&export.to, &plan)?;
+    // `pg_control` declares the directory complete, so everything else must be durable before it is written.
+    let root = export.to.clone();
+    driver::unblock(move || sync_tree(&root)).await?;
+    directory::write_file(&export.to, &plan.contents.control_file())?;
+    let root = export.to.join("global");
+    driver::unblock(move || sync_tree(&root)).await?;
+    Ok(Exported { at, files: plan.contents.relations.len() as u64, pages })
+}
+
+/// Fetches the pages of the wanted relation files. Returns how many are not all zeros.
+async fn fetch_files(
+    export: &Export,
+    client: &PageClient,
+    (plan, lengths): (&Plan, &ForkLengths),
+    is_wanted: impl Fn(&backup::RelationFile) -> bool,
+    progress: &dyn Progress,
+) -> Result<u64, ExportError> {
     let files: Vec<RelationFile> = plan
         .contents
         .relations
         .iter()
-        .filter(of_service)
+        .filter(|file| file.pages == RelationPages::Service && is_wanted(file))
         .map(|file| RelationFile {
             path: PathBuf::from(&file.path),
             relation: file.relation,
@@ -292,22 +326,17 @@ async fn write(
     let bytes = files.iter().map(|file| u64::from(file.blocks) * BLOCK_BYTES as u64).sum();
     progress.begin("export", bytes);
     let rules = PageRules { has_checksums: export.has_checksums, end_bound: plan.begin() };
-    let pages = fetch(client, &export.to, &files, &lengths, rules, export.requests_max, progress).await?;
-    directory::copy_init_forks(&export.to, &plan)?;
-    // `pg_control` declares the directory complete, so everything else must be durable before it is written.
-    let root = export.to.clone();
-    driver::unblock(move || sync_tree(&root)).await?;
-    directory::write_file(&export.to, &plan.contents.control_file())?;
-    let root = export.to.join("global");
-    driver::unblock(move || sync_tree(&root)).await?;
-    Ok(Exported { at, files: plan.contents.relations.len() as u64, pages })
+    fetch(client, &export.to, &files, lengths, rules, export.requests_max, progress).await
 }
 
 /// Plans the content of the directory.
-async fn plan_at(export: &Export, client: &PageClient, at: Lsn) -> Result<(Plan, ForkLengths), ExportError> {
-    let deadline = driver::now().after(DEADLINE);
-    let sizes = client.sizes(at, deadline).await?;
-    let metadata = client.metadata(at, deadline).await?;
+async fn plan_at(
+    export: &Export,
+    client: &PageClient,
+    at: Lsn,
+    metadata: Vec<(Key, Vec<u8>)>,
+) -> Result<(Plan, ForkLengths), ExportError> {
+    let sizes = client.sizes(at, driver::now().after(DEADLINE)).await?;
     let forks: Vec<_> = sizes.forks.iter().map(|fork| (fork.relation, fork.fork, fork.blocks)).collect();
     // Ignore a clock before 1970: PostgreSQL only displays the time of a checkpoint.
     let time = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |passed| passed.as_secs() as i64);
@@ -316,17 +345,16 @@ async fn plan_at(export: &Export, client: &PageClient, at: Lsn) -> Result<(Plan,
             record_end: next_segment(at, export.segment_bytes),
             record_start: Lsn::INVALID,
             timeline: export.timeline,
-            max_full_xid: last_full_xid(&metadata.values)?,
+            max_full_xid: last_full_xid(&metadata)?,
             commit_timestamp: 0,
         },
-        metadata: metadata.values,
+        metadata,
         forks: &forks,
         page_before: &[],
         histories: &[],
         time,
     };
-    let mut plan = backup::plan(source)?;
-    keep_settings(&mut plan.contents.files, &plan.contents.control.settings);
+    let plan = backup::plan(source)?;
     match plan.contents.in_tablespaces.first() {
         Some(what) => Err(ExportError::Tablespace(what.clone())),
         None => Ok((plan, sizes)),

@@ -5,6 +5,7 @@
 //! `cluster.json` is written last: without it, the objects do not count as a lakebase. Memory: one stripe, the index of one
 //! layer, and a list of the stripes.
 
+mod changes;
 mod layer_files;
 mod metadata_values;
 mod relation_reader;
@@ -20,13 +21,13 @@ use std::{
 use layers::{
     HashRange, Key, LayerDescription, LayerId, LayerIdentity, Manifest, ShardGeneration, ShardId, Split, Striping,
 };
-use pgtypes::{ClusterId, FrameSummary, LogId, Lsn, PgMajor};
+use pgtypes::{ClusterId, FrameSummary, LogId, Lsn};
 use remote_storage::{
     CLUSTER_VERSION, ClaimNonce, ClusterDescription, ClusterError, RemoteStorage, ShardError, ShardOwner, ShardRange,
     ShardStore, StorageError, block_on,
 };
 
-pub use self::layer_files::LayerFileError;
+pub use self::{changes::Changes, layer_files::LayerFileError};
 use self::{
     layer_files::{LAYER_BYTES_TARGET, LayerFiles, LayerOnDisk},
     metadata_values::{slru_pages, small_values},
@@ -210,7 +211,7 @@ impl Importer<'_> {
             branch: log.branch,
             system_id: control.system_id,
             // A data directory does not contain the minor version.
-            postgres_version: PgMajor::SUPPORTED.version_num(),
+            postgres_version: control.major.version_num(),
             segment_bytes: control.segment_bytes,
             start_lsn: pgdata.log_start(),
             timeline: control.checkpoint.timeline,
@@ -238,6 +239,7 @@ impl Importer<'_> {
             range,
             stripe_blocks: striping.stripe_blocks,
             system_id: control.system_id,
+            major: control.major,
             segment_bytes: control.segment_bytes,
             checksums: pgdata.has_checksums(),
             horizon: start,

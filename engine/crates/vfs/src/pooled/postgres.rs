@@ -76,22 +76,19 @@ struct Table {
 #[repr(C)]
 struct Prepared {
     name: [c_char; 64],
-    source: *const PlanSource,
+    /// A `CachedPlanSource`.
+    source: *const u8,
     is_from_sql: bool,
     prepared_at: i64,
 }
 
-/// The start of `CachedPlanSource` (plancache.h).
+/// `CachedPlanSource` (plancache.h) from `query_string` on.
 #[repr(C)]
 struct PlanSource {
-    before: [usize; 2],
     text: *const c_char,
     tag: c_int,
     parameters: *const u32,
     parameter_count: u32,
-    between: [usize; 3],
-    /// A `TupleDesc`, which begins with the number of columns; null if there is no result.
-    columns: *const c_int,
 }
 
 type UtilityHook = unsafe extern "C" fn(usize, usize, bool, c_int, usize, usize, usize, usize);
@@ -106,7 +103,7 @@ macro_rules! symbols {
 
         #[expect(clippy::transmute_ptr_to_ref, reason = "one conversion serves both variables and functions")]
         fn find() -> Option<Postgres> {
-            // SAFETY: symbols of the main program, which is never unloaded, with their types in every release of 17.
+            // SAFETY: symbols of the main program, which is never unloaded, with their types in every major.
             Some(unsafe { Postgres { $($field: transmute::<*mut c_void, $kind>(crate::trust::symbol($name)?),)* } })
         }
     };
@@ -290,18 +287,22 @@ impl Postgres {
 
     /// At `ParseComplete` of a named statement: what identifies it, and the types of its parameters and its result.
     pub fn parsed_statement(&self) -> Option<(Vec<u8>, Vec<u8>)> {
-        let (table, query) = (self.prepared_statements()?, self.query.load(Relaxed));
+        let (table, query, facts) =
+            (self.prepared_statements()?, self.query.load(Relaxed), crate::server::get()?.facts);
         // SAFETY: the table's entries and their sources are live, and the scan runs to its end. Unless the text was converted,
         // it lies in the `Parse` message, whose rest PostgreSQL has checked: a count, and the types that the client declared.
         unsafe {
             let (text, now, mut scan, mut found) = (CStr::from_ptr(query), (self.statement_began_at)(), [0; 4], None);
+            let source_of = |entry: &Prepared| &*entry.source.add(facts.plan_text).cast::<PlanSource>();
             (self.begin_scan)(&raw mut scan, table);
             while let Some(entry) = (self.scan)(&raw mut scan).as_ref() {
-                if entry.prepared_at == now && CStr::from_ptr((*entry.source).text) == text {
+                if entry.prepared_at == now && CStr::from_ptr(source_of(entry).text) == text {
                     found = Some(entry);
                 }
             }
-            let (name, source) = (CStr::from_ptr(found?.name.as_ptr()), &*found?.source);
+            let (name, source) = (CStr::from_ptr(found?.name.as_ptr()), source_of(found?));
+            // A `TupleDesc`, which begins with the number of columns; null if there is no result.
+            let columns = found?.source.add(facts.plan_columns).cast::<*const c_int>().read();
             // In session mode PgBouncer neither renames statements nor prepares them again, and PostgreSQL's own check holds.
             if !name.to_bytes().starts_with(b"PGBOUNCER_") {
                 return None;
@@ -315,9 +316,9 @@ impl Postgres {
             };
             let parameters = (0..source.parameter_count as usize).map(|index| *source.parameters.add(index));
             let mut types: Vec<u8> = parameters.flat_map(u32::to_le_bytes).collect();
-            for column in 1..=source.columns.as_ref().map_or(0, |&count| count) {
-                types.extend((self.column_type)(source.columns, column).to_le_bytes());
-                let name = (self.column_name)(source.columns, column);
+            for column in 1..=columns.as_ref().map_or(0, |&count| count) {
+                types.extend((self.column_type)(columns, column).to_le_bytes());
+                let name = (self.column_name)(columns, column);
                 types.extend(CStr::from_ptr(name).to_bytes_with_nul());
                 (self.free)(name);
             }

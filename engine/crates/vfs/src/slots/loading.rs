@@ -3,7 +3,6 @@
 //! The checkpointer loads them while it is idle. A restartpoint that began before would remove their snapshots and their WAL.
 //! If this fails in any way, the agent makes a cold start instead.
 
-use super::CHECKPOINTER;
 use crate::{futex::KeepErrno, real, server::Server};
 use core::{
     ffi::{CStr, c_char, c_int, c_void},
@@ -63,7 +62,7 @@ impl Loader {
     #[inline]
     pub fn load_if_asked(&self, server: &Server) {
         if server.area.slot_load() == SlotLoad::Asked
-            && server.backend_type.load(Relaxed) == CHECKPOINTER
+            && server.backend_type.load(Relaxed) == server.facts.checkpointer
             // SAFETY: always points to a word of this process.
             && unsafe { self.wait_event.load(Relaxed).read_volatile() } >> 24 == IDLE
         {

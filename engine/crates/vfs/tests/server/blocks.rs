@@ -456,7 +456,9 @@ fn full_disk_leaves_no_half_written_page() {
 
     client.query("CHECKPOINT");
     let buffers = format!("FROM pg_buffercache WHERE relfilenode = {} AND relblocknumber = {BLOCK}", key.relation);
-    assert_eq!("t", client.value(&format!("SELECT pg_buffercache_evict(bufferid) {buffers}")));
+    let evicted = client.value(&format!("SELECT pg_buffercache_evict(bufferid) {buffers}"));
+    // PostgreSQL 18 also says whether it had to write the buffer.
+    assert!(["t", "(t,f)"].contains(&evicted.as_str()), "{evicted}");
     assert_eq!("6999", client.value("SELECT count(*) FROM t"));
     let error = checkpoint.unwrap_err().to_string();
     assert!(error.contains("checkpoint request failed"), "{error}");

@@ -87,6 +87,7 @@ impl Client {
             Ok(count) => Some(buffer[..count].to_vec()),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => None,
             Err(error) if error.kind() == ErrorKind::ConnectionReset => Some(vec![]),
+            Err(error) if error.kind() == ErrorKind::Interrupted => self.bytes_within(time),
             Err(error) => panic!("{error}"),
         }
     }

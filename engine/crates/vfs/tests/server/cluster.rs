@@ -16,7 +16,7 @@ use std::{
         atomic::{AtomicU32, Ordering::SeqCst},
     },
 };
-use vfs_abi::{ENV_AGENT_FD, ENV_AREA, ENV_DOORBELL, ENV_PGDATA, ENV_TRUST, LIBRARY_FILE, TRUST_FILE};
+use vfs_abi::{ENV_AGENT_FD, ENV_AREA, ENV_DOORBELL, ENV_MAJOR, ENV_PGDATA, ENV_TRUST, LIBRARY_FILE, TRUST_FILE};
 
 /// Small WAL segments, so that a test crosses many.
 pub const SEGMENT_BYTES: u64 = 1 << 20;
@@ -31,10 +31,18 @@ pub fn programs() -> &'static Path {
             return directory.into();
         }
         let output = Command::new("pg_config").arg("--bindir").output();
-        let output =
-            output.expect("set LAKEBASE_TEST_PG to PostgreSQL 17's program directory, or put pg_config on PATH");
+        let output = output.expect("set LAKEBASE_TEST_PG to PostgreSQL's program directory, or put pg_config on PATH");
         PathBuf::from(String::from_utf8(output.stdout).unwrap().trim())
     })
+}
+
+/// An answer of the `pg_config` in `programs`.
+pub fn pg_config(programs: &Path, option: &str) -> String {
+    String::from_utf8(run(Command::new(programs.join("pg_config")).arg(option)).stdout).unwrap().trim().to_owned()
+}
+
+pub fn major_of(programs: &Path) -> u32 {
+    pg_config(programs, "--version").split([' ', '.']).nth(1).unwrap().parse().unwrap()
 }
 
 /// User and group to run PostgreSQL as if the test runs as root, which PostgreSQL refuses.
@@ -199,14 +207,18 @@ impl Cluster {
             directory,
             prepare: None,
         };
+        if major_of(programs()) >= 18 {
+            cluster.settings.push("io_method=sync".to_owned());
+        }
         cluster.write_trust(Some(TRUST));
-        let environment: [(&str, OsString); 6] = [
+        let environment: [(&str, OsString); 7] = [
             ("LD_PRELOAD", library_copy.into()),
             (ENV_AREA, cluster.inherited[0].to_string().into()),
             (ENV_DOORBELL, cluster.inherited[1].to_string().into()),
             (ENV_AGENT_FD, cluster.inherited[2].to_string().into()),
             (ENV_PGDATA, pgdata.into()),
             (ENV_TRUST, TRUST.into()),
+            (ENV_MAJOR, major_of(programs()).to_string().into()),
         ];
         cluster.environment = environment.map(|(name, value)| (name.into(), value)).to_vec();
         cluster

@@ -177,7 +177,7 @@ fn published_bytes_are_readable() {
             std::os::unix::fs::FileExt::read_exact_at(&file, &mut header, offset).unwrap();
             let magic = u16::from_le_bytes([header[0], header[1]]);
             let address = u64::from_le_bytes(header[8..16].try_into().unwrap());
-            assert_eq!((0xD116, page), (magic, address), "XLOG_PAGE_MAGIC of 17 and xlp_pageaddr");
+            assert_eq!((0xD1, page), (magic >> 8, address), "XLOG_PAGE_MAGIC and xlp_pageaddr");
             page += 8192;
             pages += 1;
         }

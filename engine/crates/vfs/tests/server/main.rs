@@ -1,10 +1,11 @@
-//! Tests the library in a real PostgreSQL 17. The tests play the compute agent.
+//! Tests the library in a real PostgreSQL. The tests play the compute agent.
 //!
 //! They need PostgreSQL's programs: their directory in `LAKEBASE_TEST_PG`, or `pg_config` on PATH. If the tests run as root, the
 //! server runs as the user `LAKEBASE_TEST_USER` (default `postgres`).
 #![allow(clippy::unwrap_used, reason = "clippy's own exception knows only functions marked as tests")]
 
 mod agent;
+mod assumptions;
 mod blocks;
 mod client;
 mod cluster;

@@ -30,6 +30,7 @@ uint64_t XactLastCommitEnd;
 void *error_context_stack = NULL;
 int errdetail_internal(const char *format, ...) { (void)format; return 0; }
 void PostmasterMain(void) {}
+const char *GetBackendTypeDesc(int kind) { return kind == 10 ? "checkpointer" : kind == 11 ? "startup" : "walreceiver"; }
 bool RecoveryInProgress(void) { return false; }
 uint64_t GetXLogInsertRecPtr(void) { return 0x1000000; }
 uint64_t GetCurrentReplayRecPtr(void *timeline) { (void)timeline; return 0; }

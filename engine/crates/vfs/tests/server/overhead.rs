@@ -42,6 +42,7 @@ fn warm_read_costs_little_more_than_the_system_call() {
         cluster.inherited.push(fd);
         cluster.environment.push((name.into(), fd.to_string().into()));
     }
+    cluster.set_environment(vfs_abi::ENV_MAJOR, Some("17"));
     let pgdata = cluster.pgdata();
     run(command("mkdir").arg("-p").arg(pgdata.join("base/1")));
     cluster.write_file("base/1/2", &"x".repeat(BLOCKS as usize * 8192));

@@ -2,12 +2,13 @@
 
 use crate::{
     PATIENCE,
-    cluster::{Cluster, TRUST, command, library, remove_segment, run},
+    cluster::{Cluster, TRUST, command, library, major_of, programs, remove_segment, run},
     within,
 };
 use std::{os::fd::AsRawFd, sync::atomic::Ordering::SeqCst};
 use vfs_abi::{
-    AREA_BYTES, ENV_AGENT_FD, ENV_AREA, ENV_DOORBELL, ENV_PGDATA, ENV_TRUST, EXIT_REFUSED, LIBRARY_FILE, ROLE_WRITER,
+    AREA_BYTES, ENV_AGENT_FD, ENV_AREA, ENV_DOORBELL, ENV_MAJOR, ENV_PGDATA, ENV_TRUST, EXIT_REFUSED, LIBRARY_FILE,
+    ROLE_WRITER,
 };
 
 /// A case: its name, what makes the start invalid, and a part of the expected line.
@@ -27,6 +28,12 @@ fn invalid_starts_are_refused_with_one_line() {
         ("area is absent", |c| c.set_environment(ENV_AREA, Some("/nowhere/area")), "cannot map the area"),
         ("doorbell is closed", |c| c.set_environment(ENV_DOORBELL, Some("900")), "names descriptor 900"),
         ("pipe is closed", |c| c.set_environment(ENV_AGENT_FD, Some("901")), "names descriptor 901"),
+        ("unknown major", |c| c.set_environment(ENV_MAJOR, Some("19")), "LAKEBASE_VFS_MAJOR has the bad value \"19\""),
+        (
+            "other major",
+            |c| c.set_environment(ENV_MAJOR, Some(if major_of(programs()) == 17 { "18" } else { "17" })),
+            "does not number its processes as",
+        ),
         ("magic", |c| c.agent.area.magic.store(7, SeqCst), "magic number 0x0000000000000007 instead of"),
         ("segment size", |c| c.agent.area.segment_bytes.store(12345, SeqCst), "WAL segment size of 12345 bytes"),
         ("role", |c| c.agent.area.role.store(9, SeqCst), "unknown role 9"),
@@ -121,10 +128,26 @@ fn other_programs_are_left_alone() {
 fn initdb_is_refused() {
     let cluster = Cluster::bare("initdb", ROLE_WRITER);
     let target = cluster.directory.0.join("fresh");
-    let mut process = cluster.spawn("initdb", &["--no-clean", "-D", target.to_str().unwrap()]);
+    let mut arguments = vec!["--no-clean", "-D", target.to_str().unwrap()];
+    if major_of(programs()) >= 18 {
+        arguments.push("--set=io_method=sync");
+    }
+    let mut process = cluster.spawn("initdb", &arguments);
     assert!(within(PATIENCE, || process.try_wait().unwrap().is_some()));
     assert!(!process.wait().unwrap().success());
     let log = cluster.log();
     assert!(log.contains("the server runs in another data directory than its agent's"), "{log}");
     remove_segment(&std::fs::read_to_string(target.join("postmaster.pid")).unwrap());
+}
+
+/// With `io_uring` no read would pass the library, and absent pages would be read as empty ones.
+#[test]
+fn asynchronous_reads_are_refused() {
+    for method in ["io_uring", "worker"] {
+        let mut server = Cluster::new("iomethod", ROLE_WRITER).set(&format!("io_method={method}")).launch();
+        assert!(!server.wait().success());
+        // 17 has no such setting, and a build or a kernel may lack io_uring.
+        let reasons = ["io_method is not sync", "parameter \"io_method\"", "could not setup io_uring"];
+        assert!(reasons.iter().any(|reason| server.cluster.log().contains(reason)), "{}", server.cluster.log());
+    }
 }

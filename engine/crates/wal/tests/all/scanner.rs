@@ -373,10 +373,11 @@ fn commit_and_abort_count_subtransactions_and_time() {
         (xact_info::ABORT, 1 << 1, vec![&subxacts], 730),
         (xact_info::COMMIT, 1 << 0 | 1 << 1, vec![&dbinfo, &subxacts], 730),
         (xact_info::COMMIT, 1 << 0 | 1 << 2 | 1 << 3, vec![&dbinfo, &relations, &invals], 705),
-        (xact_info::COMMIT_PREPARED, 1 << 4, vec![&prepared], 740),
-        (xact_info::COMMIT_PREPARED, 0x11F, vec![&dbinfo, &subxacts, &relations, &stats, &invals, &prepared], 740),
-        (xact_info::ABORT_PREPARED, 0x117, vec![&dbinfo, &subxacts, &relations, &stats, &prepared], 740),
-        (xact_info::ABORT_PREPARED, 0x110, vec![&stats, &prepared], 740),
+        // The id of a prepared transaction has counted with its `PREPARE` record.
+        (xact_info::COMMIT_PREPARED, 1 << 4, vec![&prepared], 705),
+        (xact_info::COMMIT_PREPARED, 0x11F, vec![&dbinfo, &subxacts, &relations, &stats, &invals, &prepared], 730),
+        (xact_info::ABORT_PREPARED, 0x117, vec![&dbinfo, &subxacts, &relations, &stats, &prepared], 730),
+        (xact_info::ABORT_PREPARED, 0x110, vec![&stats, &prepared], 705),
     ];
     for (operation, flags, parts, expected) in rows {
         let mut data = 77_777_i64.to_le_bytes().to_vec();

@@ -24,14 +24,15 @@ impl Postgres {
             Some(bin) => PathBuf::from(bin),
             None => {
                 let output = Command::new("pg_config").arg("--bindir").output().expect(
-                    "this test needs PostgreSQL 17: put pg_config on PATH or set LAKEBASE_TEST_PG to its bin directory",
+                    "this test needs PostgreSQL: put pg_config on PATH or set LAKEBASE_TEST_PG to its bin directory",
                 );
                 PathBuf::from(String::from_utf8(output.stdout).expect("a path").trim())
             }
         };
         let postgres = Postgres { user: is_root().then(user_name), bin };
         let version = output(postgres.command("postgres").arg("--version"));
-        assert!(version.contains(") 17."), "this test needs PostgreSQL 17, {:?} is {version}", postgres.bin);
+        let is_known = [") 17.", ") 18."].iter().any(|major| version.contains(major));
+        assert!(is_known, "this test needs PostgreSQL 17 or 18, {:?} is {version}", postgres.bin);
         postgres
     }
 

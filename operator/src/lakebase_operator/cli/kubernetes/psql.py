@@ -5,11 +5,12 @@ import time
 from typing import cast
 
 from lakebase_operator import naming
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.kubernetes.kubectl import become, inside, read
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget, superuser_psql
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.resources.kubernetes.site import POSTGRES_BIN
+from lakebase_operator.resources.kubernetes.site import POSTGRES_BIN, PodSite
 from lakebase_operator.resources.site import Role
 
 _WAKE_SECONDS = 40
@@ -26,7 +27,10 @@ def psql(lakebase: KubernetesTarget, *, passed_on: tuple[str, ...]) -> None:
     bootstrap = cast("dict[str, dict[str, dict[str, str]]]", lakebase.find_host()["spec"])["bootstrap"]
     declared = bootstrap.get("initdb") or bootstrap.get("import") or {}
     terminal = ["--stdin", *(["--tty"] if sys.stdin.isatty() else [])]
-    command = superuser_psql(declared.get("database", "postgres"))
+    # The first psql on an image's PATH is that of the default major.
+    major = status.postgres_major
+    program = "psql" if major == POSTGRES_MAJOR else f"{PodSite.postgres_bin_dir(major)}/psql"
+    command = superuser_psql(declared.get("database", "postgres"), program=program)
     become(["exec", "--namespace", lakebase.namespace, *terminal, primary, "--", *command, *passed_on])
 
 

@@ -205,9 +205,9 @@ class KubernetesTarget(Target):
         return cast("int", metadata(self.session.wait(patch))["generation"])
 
 
-def superuser_psql(database: str, *variables: str) -> list[str]:
+def superuser_psql(database: str, *variables: str, program: str = "psql") -> list[str]:
     """Returns the command for psql in the primary's pod. As an argument, a database with `=` would be a connection string."""
-    return ["env", f"PGDATABASE={database}", *variables, "psql", "--host", f"{DATA}/run", "--username", "postgres"]
+    return ["env", f"PGDATABASE={database}", *variables, program, "--host", f"{DATA}/run", "--username", "postgres"]
 
 
 def metrics_call(namespace: str, pod: str) -> list[str]:

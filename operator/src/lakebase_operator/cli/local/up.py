@@ -96,7 +96,7 @@ def bring_up(
         if is_new:
             directory.check_unused()
             check_free_space(directory.root)
-        engine = find_engine()
+        engine = find_engine(_major(directory, wish))
         settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
@@ -128,12 +128,24 @@ def bring_up(
     print_how_to_connect(directory)
     if address := ui_address(directory):
         print(f"  in a browser: {address}")
+    if other := present_status(directory).reason("OtherMajor"):
+        print(f"  {other.message}")
     apply_branches(directory, wish.branches, timeout_seconds)
     if failed := _failed_entries(directory):
         print(f"{invocation.program()}: available, but not all is as declared: {failed}", file=sys.stderr)
     if foreground:
         _run_in_foreground(directory)
     return 1 if failed else 0
+
+
+def _major(directory: Directory, wish: Wish) -> int | None:
+    """Returns the major of PostgreSQL that the lakebase needs; None if only its data can tell."""
+    if directory.exists:
+        with suppress(StatusUnreadable):
+            if (status := present_status(directory)).shards:
+                return status.postgres_major
+    spec = wish.manifest.spec
+    return spec.postgres.major_version if spec.bootstrap.initdb is not None else None
 
 
 def _failed_entries(directory: Directory) -> str:

@@ -95,7 +95,7 @@ def create(target: Target, person: Person, *, name: str, timeout: float, **makin
         "expiresAfter": None if lifetime_ms == NEVER else format_duration(lifetime_ms),
         "onCreateSQL": list(making["on_create_sql"]) or None,
     }
-    _make(host, person, branch_manifest(name, spec), timeout)
+    make_branch(host, person, branch_manifest(name, spec), timeout)
 
 
 def branch_manifest(name: str, spec: object) -> Branch:
@@ -169,7 +169,8 @@ def _failed_statement(found: FoundBranch) -> str:
     return "" if failed is None else failed.message
 
 
-def _make(host: Target, person: Person, branch: Branch, seconds: float) -> None:
+def make_branch(host: Target, person: Person, branch: Branch, seconds: float, *, is_quiet: bool = False) -> float:
+    """Declares a branch, and says how to connect. Returns the seconds until it was ready. Raises: CommandFailed."""
     name, began_at = branch.metadata.name, person.seconds()
     deletion = f"{host.command('branch delete')} {name}"
     taken = host.branches.find(name)
@@ -190,11 +191,14 @@ def _make(host: Target, person: Person, branch: Branch, seconds: float) -> None:
             host.branches.delete(name, seconds)
             person.remark(f"nothing is left of branch {name}")
         raise
-    origin = from_status(name, status).origin
-    ready = f"branch {name} is ready after {person.seconds() - began_at:.1f} s"
+    origin, took = from_status(name, status).origin, person.seconds() - began_at
+    if is_quiet:
+        return took
+    ready = f"branch {name} is ready after {took:.1f} s"
     person.tell(ready if origin is None else f"{ready}: {origin_text(origin)}")
     person.tell(host.branches.how_to_connect(name))
     time.sleep(host.branches.settle_seconds)
+    return took
 
 
 def _living(host: Target, name: str) -> FoundBranch:

@@ -17,7 +17,7 @@ from lakebase_operator.cli.verbs.history import find_target
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.point_in_time_parser import EXAMPLES
 from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
-from lakebase_operator.view_model import RESTORE_PHASES, STATE_CHARACTERS
+from lakebase_operator.view_model import STATE_CHARACTERS, restore_doing
 
 _COUNT_SECONDS = 3.0
 """An undo waits this long for the number of transactions that it loses. It must also work when no page server answers."""
@@ -27,24 +27,19 @@ def restore(
     lakebase: Target, person: Person, *, to: str | None, before: int | None, undo: str | None, yes: bool, timeout: float
 ) -> None:
     """Returns when the restore or the undo is done. Raises: CommandFailed."""
-    lakebase.check_running()
     if lakebase.name != lakebase.host_name:
+        lakebase.check_running()
         instead = f"{lakebase.command('branch')} --name NAME --at MOMENT"
         raise CommandFailed(f"{lakebase.name} is a branch, which cannot be restored: branch from it with `{instead}`")
-    status = lakebase.read_status()
-    if status.restore is not None:
-        kind = "an undo" if status.restore.kind is RestoreKind.UNDO else "a restore"
-        raise CommandFailed(f"{kind} of {lakebase.name} is under way: wait for it with `{lakebase.command('status')}`")
-    if status.identity is None:
-        raise CommandFailed(f"{lakebase.name} is not made yet: `{lakebase.command('status')}` shows what it waits for")
+    status, serving = present_state(lakebase)
     if undo is None:
         typed = (to or "") if before is None else before
         kind, from_branch, to = RequestKind.RESTORE, *_show_restore(lakebase, person, typed, timeout)
         # A position that was looked up in one state means something else in another.
-        if from_branch != status.identity.branch:
+        if from_branch != serving:
             raise CommandFailed("another restore has taken effect meanwhile: look at the data before you ask again")
     else:
-        kind, from_branch = RequestKind.UNDO, status.identity.branch
+        kind, from_branch = RequestKind.UNDO, serving
         to = _show_undo(lakebase, person, status, undo)
     if status.slots:
         names = ", ".join(slot.name for slot in status.slots)
@@ -54,6 +49,29 @@ def restore(
     if not yes:
         person.confirm(f"Restore {lakebase.name}?" if kind is RequestKind.RESTORE else "Undo?")
     request = Request(str(uuid.uuid4()), kind, to, asked_ms=person.now_ms(), from_branch=from_branch)
+    after, record = carry_out(lakebase, person, request, timeout)
+    person.tell(_closing(lakebase, after, record))
+    if after.postgres_major != status.postgres_major:
+        person.tell(f"It runs PostgreSQL {after.postgres_major} again.")
+
+
+def present_state(lakebase: Target) -> tuple[ClusterStatus, str]:
+    """Returns the status, and the UUID of the state that serves. Raises: CommandFailed if that cannot be replaced now."""
+    lakebase.check_running()
+    status = lakebase.read_status()
+    if status.restore is not None:
+        kind = "a restore" if status.restore.word == "restore" else f"an {status.restore.word}"
+        raise CommandFailed(f"{kind} of {lakebase.name} is under way: wait for it with `{lakebase.command('status')}`")
+    if status.identity is None:
+        raise CommandFailed(f"{lakebase.name} is not made yet: `{lakebase.command('status')}` shows what it waits for")
+    return status, status.identity.branch
+
+
+def carry_out(
+    lakebase: Target, person: Person, request: Request, timeout: float
+) -> tuple[ClusterStatus, RestoreRecord]:
+    """Asks for a restore, an undo or an upgrade, and returns when it has taken effect. Raises: CommandFailed."""
+    kind = request.kind
     submit(lakebase, person, request)
     try:
         status, record = _await_record(lakebase, person, request, timeout)
@@ -62,7 +80,7 @@ def restore(
         raise
     if record.problem:
         raise CommandFailed(f"the {kind.value} failed, and {lakebase.name} is as it was: {record.problem}")
-    person.tell(_closing(lakebase, status, record))
+    return status, record
 
 
 def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: float) -> tuple[str, str]:
@@ -70,7 +88,7 @@ def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: f
     moment = find_target(lakebase.page_servers, person, "--to", typed)
     if not moment:
         raise CommandFailed(f"--to: a restore to now would change nothing: write {EXAMPLES}")
-    answer = _preview(lakebase, person, moment, seconds)
+    answer = preview(lakebase, person, moment, seconds)
     if answer.problem:
         raise CommandFailed(f"cannot restore {lakebase.name}: {answer.problem}")
     parsed = parse_moment(moment)
@@ -79,6 +97,10 @@ def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: f
     last = f" The last commit that stays is of {time_text(answer.commit_ms)}." if answer.commit_ms else ""
     wal = f"{size_text(max(0, parse_lsn(answer.newest_lsn) - parse_lsn(answer.lsn)))} of WAL"
     person.tell(f"{lakebase.name} goes back to {target}.{last}\n{_loss(answer, wal)}")
+    status = lakebase.read_status()
+    upgrade = next((it for it in status.restores if it.upgraded_to == status.postgres_major and not it.problem), None)
+    if upgrade is not None and parse_lsn(answer.lsn) <= parse_lsn(upgrade.lsn):
+        person.tell(f"That is before the upgrade to PostgreSQL {upgrade.upgraded_to}, so the earlier major runs again.")
     # With a later commit in the log, the time always means these commits, and the record then has the time that was asked for.
     is_settled = isinstance(parsed, Time) and answer.commits_after > 0
     return answer.branch, moment if is_settled else answer.lsn
@@ -89,7 +111,7 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
     kept = _kept_state(lakebase, status, typed)
     end = f" (position {kept.end_of_log})" if kept.end_of_log else ""
     person.tell(f"{lakebase.name} returns to the kept state {_kept_text(kept)}{end}.")
-    person.tell(_undo_loss(lakebase, person, _last_done(status)))
+    person.tell(_undo_loss(lakebase, person, _record_of_leaving(status, kept)))
     return kept.branch
 
 
@@ -100,7 +122,7 @@ def _undo_loss(lakebase: Target, person: Person, last: RestoreRecord | None) -> 
     # With milliseconds: the beginning of that second still belongs to the state before.
     moment = f"{format_time(last.finished_ms).removesuffix('Z')}.{last.finished_ms % 1000:03d}Z"
     with suppress(CommandFailed):
-        answer = _preview(lakebase, person, moment, _COUNT_SECONDS)
+        answer = preview(lakebase, person, moment, _COUNT_SECONDS)
         if not answer.problem:
             return _loss(answer, since)
     return f"Lost: all that was committed {since}, and until it is done."
@@ -121,6 +143,10 @@ def _kept_state(lakebase: Target, status: ClusterStatus, typed: str) -> KeptStat
     return found[0]
 
 
+def _record_of_leaving(status: ClusterStatus, kept: KeptState) -> RestoreRecord | None:
+    return next((it for it in status.restores if not it.problem and it.from_branch == kept.branch), None)
+
+
 def _last_done(status: ClusterStatus) -> RestoreRecord | None:
     return next((record for record in status.restores if not record.problem), None)
 
@@ -133,7 +159,7 @@ def _loss(answer: RestoreAnswer, detail: str) -> str:
     return f"Lost: {count} ({detail}){newest}, and all that is committed until it is done."
 
 
-def _preview(lakebase: Target, person: Person, moment: str, seconds: float) -> RestoreAnswer:
+def preview(lakebase: Target, person: Person, moment: str, seconds: float) -> RestoreAnswer:
     """Raises: CommandFailed if no answer comes."""
     request = Request(str(uuid.uuid4()), RequestKind.PREVIEW, moment, asked_ms=person.now_ms())
     submit(lakebase, person, request)
@@ -177,7 +203,7 @@ def _await_record(
             raise CommandFailed(f"the {kind} is refused, and nothing was changed: {status.restore_answer.problem}")
         if status.restore is None or status.restore.request != request.id:
             raise CommandFailed(f"the status no longer tells of this {kind}: look at `{lakebase.command('status')}`")
-        doing = "; ".join(filter(None, (RESTORE_PHASES[status.restore.phase], _waits(status))))
+        doing = "; ".join(filter(None, (restore_doing(status.restore), _waits(status))))
         if person.seconds() > deadline:
             raise CommandFailed(f"not done within {seconds:g} s, but the {kind} goes on: {doing}")
         person.progress(doing)

@@ -65,6 +65,8 @@ def _restore(restore: Restore) -> Text:
     kind, position = "undo" if restore.is_undo else "restore", f"position {restore.lsn}"
     target = f" to {time_text(restore.at_ms)} ({position})" if restore.at_ms else f" to {position}"
     what = kind + (target if restore.lsn else "")
+    if restore.upgrades_to:
+        what = f"upgrade to PostgreSQL {restore.upgrades_to}"
     if restore.doing:
         return Text(f"{what} is under way: {restore.doing}", style=_BUSY)
     when = time_text(restore.finished_ms)

@@ -96,7 +96,8 @@ def _headline(moment: Moment) -> Text:
         text.append(f"  committed to {moment.commit_lsn}")
     counts = f"safekeepers {moment.safekeepers}  page servers {moment.page_servers}  replicas {moment.replicas}"
     counts += f"  spares {moment.spares}" if moment.spares else ""
-    return text.append(f"  {counts}  poolers {moment.poolers}" if moment.poolers else f"  {counts}")
+    counts += f"  poolers {moment.poolers}" if moment.poolers else ""
+    return text.append(f"  {counts}  PostgreSQL {moment.postgres_major}" if moment.postgres_major else f"  {counts}")
 
 
 def _members(members: tuple[Member, ...], ports: Mapping[str, int]) -> Table:

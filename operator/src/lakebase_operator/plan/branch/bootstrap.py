@@ -192,6 +192,7 @@ def _create_log(draft: Draft, log: Log) -> None:
                 timeline=description.timeline,
                 max_full_xid=str(max(0, int(description.next_full_xid) - 1)),
                 shards=tuple(shard.shard for shard in description.shards),
+                postgres_major=description.postgres_major,
             )
         )
 

@@ -27,7 +27,9 @@ from lakebase_operator.resources.site import DOOR_ROLES, Role
 def keep_doors(draft: Draft, _log: Log) -> None:
     """Plans poolers and doors. Call it after the recipes that point the endpoints or ask for a pause."""
     identity = draft.identity
-    manifests = [pooler(draft.cluster, identity, name, draft.site) for name in pooler_names(draft)]
+    manifests = [
+        pooler(draft.cluster, identity, name, draft.site, draft.stored.postgres_major) for name in pooler_names(draft)
+    ]
     if draft.spec.compute.sleep_after is not None and not draft.site.forwarder:
         kind = "lakebase" if draft.observed.host is None else "branch"
         manifests.append(confined(draft, door(draft.cluster, identity, naming.door(draft.name), draft.site, kind=kind)))

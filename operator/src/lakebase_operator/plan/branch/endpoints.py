@@ -17,7 +17,10 @@ def keep_endpoints(draft: Draft, _log: Log) -> None:
 
     Clients are refused while the primary has ended: it may come back at the same address as a replica at the last checkpoint.
     """
-    primary = draft.stored.primary
+    primary, upgrade = draft.stored.primary, draft.stored.upgrade
+    if upgrade is not None and not upgrade.end_of_log and upgrade.old_primary in draft.observed.members:
+        # The consumers of logical slots keep their connections, to get the last changes from the primary that stops.
+        return
     served = "" if primary and has_ended(draft, primary) else primary
     wanted = endpoints_for(draft, served, read_only_members(draft, served))
     if not draft.has_clients or is_closed_for_sleep(draft):

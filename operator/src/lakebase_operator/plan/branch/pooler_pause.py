@@ -18,7 +18,9 @@ from lakebase_operator.resources.site import Role
 WAIT_MS_MAX = 5000
 """A change waits this long for open transactions, and then breaks them. The pod of an evicted primary waits 8 s."""
 PAUSE_MS_MAX = 30_000
-"""The poolers are resumed after this long, even if the change is stuck. Their doors then tell clients why."""
+"""The poolers are resumed after this long, even if the change is stuck. Their doors then tell clients why. An upgrade
+adds its own limit.
+"""
 RENEW_MS = 3000
 """The key of a pause changes this often, which repeats the call. A pooler resumes by itself after 10 s without one."""
 
@@ -57,7 +59,8 @@ def pause_for_restart(draft: Draft, primary: Manifest) -> bool:
 def keep_pause(draft: Draft) -> None:
     """Keeps the poolers paused while a change is wanted or under way, and resumes them after it."""
     pause, serving = draft.stored.pause, _serving(draft)
-    if pause is not None and not draft.wants_pause and (serving or draft.stored.is_fenced):
+    stays_fenced = draft.stored.is_fenced and (draft.spec.fenced or draft.stored.sleep is not None)
+    if pause is not None and not draft.wants_pause and (serving or stays_fenced):
         draft.note(pause=None)
         pause = None
     key = _key(draft, pause)
@@ -92,7 +95,9 @@ def _has_lapsed(draft: Draft, pause: PauseState) -> bool:
 
 def _key(draft: Draft, pause: PauseState | None) -> str:
     """The key that the poolers are to have now; empty if they are to serve."""
-    if pause is None or draft.since_ms(pause.started_ms) >= PAUSE_MS_MAX:
+    restore = draft.stored.restore
+    limit_ms = PAUSE_MS_MAX + (restore.upgrade.limit_ms if restore and restore.upgrade else 0)
+    if pause is None or draft.since_ms(pause.started_ms) >= limit_ms:
         return ""
     return f"{pause.started_ms}-{draft.since_ms(pause.started_ms) // RENEW_MS}"
 

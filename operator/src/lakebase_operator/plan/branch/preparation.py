@@ -23,6 +23,8 @@ def first_start(draft: Draft) -> FirstStart | None:
         roles = tuple(role.name for role in draft.spec.roles if role.password_secret is not None)
         is_from_backup = draft.spec.bootstrap.restore is not None
         return FirstStart(StartKind.BRANCH, identity.branch, without_password=roles, is_from_backup=is_from_backup)
+    if lender.upgrade is not None:
+        return FirstStart(StartKind.UPGRADE, identity.branch)
     last = draft.whole.computes.get(lender.primary)
     primary = lender.primary if last is not None and is_primary(last.now, lender.term) else ""
     kind = StartKind.RESTORE if lender.restore.kind is RestoreKind.RESTORE else StartKind.UNDO
@@ -32,6 +34,10 @@ def first_start(draft: Draft) -> FirstStart | None:
 def is_sealed(draft: Draft) -> bool:
     """Whether computes are to run sealed."""
     host, restore = draft.observed.host, draft.lender.restore
+    if draft.kind is Kind.SUCCESSOR and restore is not None and restore.upgrade is not None:
+        # Until it is main, it may be given up: a publisher must not hear that it has applied a change. And logical slots
+        # would miss what a job writes before they are created again.
+        return restore.has_subscriptions or has_scheduled_jobs(draft.spec) or bool(draft.lender.slots)
     if not draft.needs_preparation or draft.stored.bootstrap.declared:
         return False
     if not draft.borrows:

@@ -157,6 +157,11 @@ def adopt(draft: Draft, log: Log) -> None:
     if stored.membership is not None and log.term > 0 and not stored.bootstrap.log_created:
         draft.grant(bootstrap=stored.bootstrap.but(log_created=True))
         return
+    major = max((acceptor.log.postgres_major for acceptor in log.acceptors.values()), default=stored.postgres_major)
+    if major != stored.postgres_major:
+        # A new log is seen here before its shards are granted, and so before a compute starts.
+        draft.grant(postgres_major=major)
+        return
     _adopt_shards(draft, log)
 
 

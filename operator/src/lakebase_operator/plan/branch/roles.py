@@ -91,7 +91,9 @@ def needs_libraries(draft: Draft) -> bool:
 def wanted_preloads(draft: Draft) -> dict[str, str]:
     """The settings that load the libraries of extensions. A branch gets those of its lakebase."""
     status = draft.status if draft.observed.host is None else draft.observed.host.status
-    return preload_settings(draft.spec, draft.site, is_audited=bool(status.audited_databases))
+    return preload_settings(
+        draft.spec, draft.site, draft.stored.postgres_major, is_audited=bool(status.audited_databases)
+    )
 
 
 def _note_audited(draft: Draft, pending: list[str]) -> None:

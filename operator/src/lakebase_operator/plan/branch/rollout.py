@@ -153,6 +153,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             safekeepers,
             places,
             draft.site,
+            major=stored.postgres_major,
             lacks_operator=lacks_operator(draft),
             is_sealed=is_sealed(draft),
             holds_jobs=holds_jobs(draft),

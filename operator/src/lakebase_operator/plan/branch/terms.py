@@ -2,6 +2,7 @@
 
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import ComputeGrant, FailoverCause, FailoverPhase, FailoverState, Signal
+from lakebase_operator.plan.cluster.branch_list import is_removed
 from lakebase_operator.plan.core.computes import UNKNOWN_PREDECESSOR, highest_commit_lsn_seen
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
@@ -81,7 +82,21 @@ def is_term_taken(draft: Draft, log: Log) -> bool:
 
 def is_known_as_main(draft: Draft) -> bool:
     """Whether this state may get a first writer. A status from a backup may name a state that a restore has fenced since."""
-    return draft.borrows or draft.observed.description is not None or not _has_other_logs(draft)
+    if draft.borrows:
+        return True
+    return not _may_be_upgraded(draft) and (draft.observed.description is not None or not _has_other_logs(draft))
+
+
+def _may_be_upgraded(draft: Draft) -> bool:
+    """Whether an upgrade that a lost status began may still replace this state, and with it all commits of a new writer.
+
+    `kept_states.py` removes its state, or the page server answers that it is main.
+    """
+    stored = draft.stored
+    known = {it.branch for it in (*stored.kept, *stored.branches)}
+    logs = [log for last in draft.observed.safekeepers.values() if last.report for log in last.report.logs]
+    later = {log.identity.branch for log in logs if log.postgres_major > stored.postgres_major}
+    return stored.lacks_restores and not all(is_removed(draft, branch) for branch in later - known)
 
 
 def _has_other_logs(draft: Draft) -> bool:

@@ -30,6 +30,7 @@ from lakebase_operator.plan.cluster.branch_point import (
     time_of,
 )
 from lakebase_operator.plan.cluster.left_moments import done
+from lakebase_operator.plan.cluster.upgraded_branch import make_upgraded
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
@@ -231,8 +232,9 @@ def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...])
             if chosen.state is BranchState.MAKING:
                 begun.add(chosen.branch)
             yield chosen
-        elif branch is not None and entry.state is BranchState.MAKING and not is_making:
-            is_making = True
+        elif branch is not None and entry.state is BranchState.MAKING and (branch.major or not is_making):
+            # Branches with a major wait for their job, and must not hold up the others.
+            is_making = is_making or not branch.major
             yield _make(draft, branch, entry)
         else:
             yield entry
@@ -242,15 +244,31 @@ def _choose_position(
     draft: Draft, log: Log, branch: DeclaredBranch, entry: BranchEntry, begun_count: int
 ) -> BranchEntry:
     # Now and a position mean other commits in another state. A time does not: `find_moment` refuses one that a restore cut out.
+    if entry.parent_branch in _upgraded_states(draft):
+        entry = entry.but(parent_branch=draft.identity.branch)
     is_time = bool(branch.at) and isinstance(parse_moment(branch.at), Time)
     if not is_time and (_is_of_left_state(draft, entry) or _was_declared_in_left_state(draft, branch)):
         return _refused_after_restore(draft, entry)
-    result = _host_obstacle(draft, branch, begun_count) or obstacle(draft, log)
+    result = _major_refusal(draft, branch) or _host_obstacle(draft, branch, begun_count) or obstacle(draft, log)
     result = result or (None if is_time else _unknown_restores(draft, branch)) or _position(draft, log, branch)
     if isinstance(result, Impossible | NotYet):
         return _held_up(entry, result)
     chosen = entry.but(state=BranchState.MAKING, parent_branch=draft.identity.branch, lsn=result[0], at_ms=result[1])
     return chosen.but(problem="", failed_call=None)
+
+
+def _major_refusal(draft: Draft, branch: DeclaredBranch) -> Impossible | None:
+    present = draft.stored.postgres_major
+    if branch.major and (branch.at or branch.parent):
+        return Impossible(
+            "postgres.majorVersion is for a branch of the lakebase as of now: leave it out, or `at` and `parent`"
+        )
+    if 0 < branch.major < present:
+        return Impossible(
+            f"{draft.name} runs PostgreSQL {present}, and cannot go back to {branch.major}: leave postgres.majorVersion out, "
+            "and name a moment before the upgrade in `at`"
+        )
+    return None
 
 
 def _host_obstacle(draft: Draft, branch: DeclaredBranch, begun_count: int) -> Impossible | NotYet | None:
@@ -299,7 +317,8 @@ def _make(draft: Draft, branch: DeclaredBranch, entry: BranchEntry) -> BranchEnt
         keeps_history=False,
         expires_ms=branch.expires_ms,
     )
-    result = make(draft, step)
+    is_upgraded = branch.major > draft.stored.postgres_major
+    result = make_upgraded(draft, step, branch.major) if is_upgraded else make(draft, step)
     return _made(entry, result) if isinstance(result, ListedBranch) else _held_up(entry, result)
 
 
@@ -307,6 +326,14 @@ def _held_up(entry: BranchEntry, result: Impossible | NotYet) -> BranchEntry:
     if isinstance(result, Impossible):
         return _ended(entry, BranchState.REFUSED, result.why)
     return entry.but(problem=result.why, failed_call=result.failed_call)
+
+
+def _upgraded_states(draft: Draft) -> list[str]:
+    """The state that the present one was upgraded from, if any. Every commit and position of it is in the present one, too."""
+    stored, own = draft.stored, draft.identity.branch
+    found = [it.from_branch for it in done(stored.restores)[:1] if it.upgraded_to and it.branch == own]
+    restore = stored.restore
+    return [restore.from_branch] if restore and restore.upgrade and restore.branch == own else found
 
 
 def _is_of_left_state(draft: Draft, entry: BranchEntry) -> bool:
@@ -321,7 +348,7 @@ def _was_declared_in_left_state(draft: Draft, branch: DeclaredBranch) -> bool:
     since = [
         it for it in done(draft.stored.restores) if 0 < branch.created_ms < it.left_ms and it.finished_ms <= now_ms
     ]
-    return bool(since) and since[-1].from_branch != draft.identity.branch
+    return bool(since) and since[-1].from_branch not in (draft.identity.branch, *_upgraded_states(draft))
 
 
 def _unknown_restores(draft: Draft, branch: DeclaredBranch) -> Impossible | NotYet | None:

@@ -45,7 +45,7 @@ def done(records: Iterable[RestoreRecord]) -> tuple[RestoreRecord, ...]:
 
 
 def _advice(status: ClusterStatus, named: str, record: RestoreRecord, last: str = "") -> str:
-    kind = record.kind.value.lower()
+    kind = record.word
     text = f"{named} belongs to a state that was left by the {kind} of {format_time(record.finished_ms)}"
     if any(state.branch == record.from_branch for state in status.kept):
         return f"{text}: go back to that state with restore --undo first"
@@ -76,7 +76,8 @@ def _restore_that_left(status: ClusterStatus, time_ms: int) -> RestoreRecord | N
     for record in status.restores:
         if record.problem or record.branch != branch:
             continue
-        if record.at_ms < time_ms < record.left_ms:
+        # Nothing was committed during an upgrade.
+        if record.at_ms < time_ms < record.left_ms and not record.upgraded_to:
             return record
         if record.kind is RestoreKind.RESTORE:
             branch = record.from_branch

@@ -188,6 +188,7 @@ def _create_joining(draft: Draft, log: Log, grant: SafekeeperGrant, joint: Confi
             # The donor's value is from a later position: too high until the member has caught up, but never too low.
             max_full_xid=donor.max_full_xid,
             shards=tuple(sorted(registered_generations(log))),
+            postgres_major=donor.postgres_major,
         )
     )
 

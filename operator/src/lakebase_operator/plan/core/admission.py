@@ -96,6 +96,12 @@ _TABLE = (
         (Work.FALL_ASLEEP,),
     ),
     _Row(
+        "the upgrade",
+        lambda draft: draft.stored.upgrade,
+        (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES, Work.RESTART_MEMBER, Work.BEGIN_BACKUP),
+        {Work.BEGIN_RESTORE: "an upgrade is under way: wait for its end"},
+    ),
+    _Row(
         "the restore that is under way",
         lambda draft: draft.stored.restore,
         (Work.RESHARD, Work.MAKE_NAMED_BRANCH, Work.MOVE_SAFEKEEPER),

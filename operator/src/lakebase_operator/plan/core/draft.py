@@ -91,7 +91,9 @@ class Draft:
     @property
     def needs_preparation(self) -> bool:
         """Whether the database began with the pages of another one, which may still run (`preparation.py`)."""
-        return self.borrows or self.stored.bootstrap.is_from_backup
+        restore = self.stored.restore
+        has_upgraded = restore is not None and restore.upgrade is not None and restore.phase is RestorePhase.FENCE
+        return self.borrows or self.stored.bootstrap.is_from_backup or has_upgraded
 
     @property
     def is_unprepared(self) -> bool:

@@ -1,4 +1,4 @@
-"""Reads PostgreSQL 17's catalogs from page servers, as they were at a commit. That gives the names of dropped things, too."""
+"""Reads PostgreSQL's catalogs from page servers, as they were at a commit. That gives the names of dropped things, too."""
 
 import asyncio
 import re
@@ -10,7 +10,9 @@ from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, Bytes, 
 PG_CLASS, PG_DATABASE, PG_NAMESPACE = 1259, 1262, 2615
 
 # Offsets of columns (`catalog/pg_class.h`, `pg_database.h`). All three catalogs begin with the OID and the name.
-OID, RELNAMESPACE, RELFILENODE, RELKIND, RELREWRITE, DATCONNLIMIT = 0, 68, 88, 115, 128, 80
+OID, RELNAMESPACE, RELFILENODE, DATCONNLIMIT = 0, 68, 88, 80
+# As of 17. PostgreSQL 18 has `relallfrozen` before them.
+_RELKIND, _RELREWRITE, _RELALLFROZEN_BYTES = 115, 128, 4
 _NAME = slice(4, 68)
 
 _FIRST_NORMAL_XID = 3
@@ -28,6 +30,21 @@ class Row(Reply):
     def number(self, offset: int) -> int:
         """Returns a column of four bytes."""
         return int.from_bytes(self.columns[offset : offset + 4], "little")
+
+    @property
+    def relkind(self) -> bytes:
+        """Of a row of `pg_class`."""
+        return self.columns[_RELKIND + self._shift :][:1]
+
+    @property
+    def relrewrite(self) -> int:
+        """Of a row of `pg_class`."""
+        return self.number(_RELREWRITE + self._shift)
+
+    @property
+    def _shift(self) -> int:
+        """A history may have rows of both majors. Where 18 has the letter of `relkind`, 17 has the high byte of `relchecks`."""
+        return _RELALLFROZEN_BYTES if self.columns[_RELKIND + _RELALLFROZEN_BYTES :][:1].isalpha() else 0
 
     @property
     def name(self) -> str:

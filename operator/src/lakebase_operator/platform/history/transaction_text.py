@@ -9,9 +9,7 @@ from lakebase_operator.platform.history.catalog import (
     PG_CLASS,
     PG_NAMESPACE,
     RELFILENODE,
-    RELKIND,
     RELNAMESPACE,
-    RELREWRITE,
     Catalog,
     Row,
 )
@@ -36,7 +34,7 @@ async def named_deeds(catalog: Catalog, notes: Sequence[Note]) -> list[str]:
     rewritten = {row.number(OID) for verb, row in deeds if verb == "rewrote"}
     if len(versions) > len({row.number(RELFILENODE) for row in versions}) and _counts(notes):
         versions = await catalog.before(versions) + await catalog.after(versions)
-    tables = {row.number(RELFILENODE): row for row in versions if _kind(row) in _TABLES}
+    tables = {row.number(RELFILENODE): row for row in versions if row.relkind in _TABLES}
     counted = [note for note in notes if note.file in tables and tables[note.file].number(OID) not in rewritten]
     deeds += [(text, tables[file]) for text, file in _counts(counted)]
     oids = sorted({row.number(RELNAMESPACE) for _, row in deeds})
@@ -61,11 +59,11 @@ async def _removals(catalog: Catalog, versions: Sequence[Row]) -> list[tuple[str
     verbs = {row.number(OID): "truncated" for row in staying}
     # A rewrite hands the old file to a transient table, which names the rewritten one (`make_new_heap`).
     old_files = {row.number(RELFILENODE) for row in old}
-    rewritten = {row.number(RELREWRITE) for row in written if row.number(RELFILENODE) in old_files}
+    rewritten = {row.relrewrite for row in written if row.number(RELFILENODE) in old_files}
     verbs |= dict.fromkeys(rewritten & verbs.keys(), "rewrote")
-    tables = [(verbs.get(row.number(OID), "dropped"), row) for row in old if _kind(row) in _TABLES]
-    parts = [row for row in old if _kind(row) in _PARTS_OF_TABLES and row.number(OID) not in verbs]
-    deeds = tables or [(f"dropped {_PARTS_OF_TABLES[_kind(row)]}", row) for row in parts]
+    tables = [(verbs.get(row.number(OID), "dropped"), row) for row in old if row.relkind in _TABLES]
+    parts = [row for row in old if row.relkind in _PARTS_OF_TABLES and row.number(OID) not in verbs]
+    deeds = tables or [(f"dropped {_PARTS_OF_TABLES[row.relkind]}", row) for row in parts]
     return sorted(deeds, key=lambda deed: (deed[0], deed[1].name))
 
 
@@ -76,7 +74,3 @@ def _counts(notes: Sequence[Note]) -> list[tuple[str, int]]:
         rows[note.kind, note.file] += note.rows
     counts = (+rows).most_common() if rows.total() >= LARGE_ROWS else []
     return [(f"{count:,} row{'s' * (count > 1)} {kind.name.lower()} in", file) for (kind, file), count in counts]
-
-
-def _kind(row: Row) -> bytes:
-    return row.columns[RELKIND : RELKIND + 1]

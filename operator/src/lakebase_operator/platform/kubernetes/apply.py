@@ -12,7 +12,7 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.branch_model import DatabaseReply, StartKind
+from lakebase_operator.plan.branch_model import DatabaseReply, StartKind, UpgradeJob
 from lakebase_operator.plan.model import (
     Answer,
     DeclareDatabase,
@@ -106,6 +106,8 @@ class Applier:
                 await self._parts.jobs.back_up(cluster, step)
             case ProofJob():
                 await self._parts.jobs.prove(cluster, step)
+            case UpgradeJob():
+                await self._parts.jobs.upgrade(cluster, step)
             case RemoveJob(name):
                 await self._parts.jobs.remove(name)
             case DeclareDatabase():

@@ -1,10 +1,11 @@
-"""Runs a lakebase's import, its backups and their proofs, each as a pod. The job for deletion is in `removal.py`."""
+"""Runs a lakebase's import, backups, proofs and upgrades, each as a pod. The job for deletion is in `removal.py`."""
 
 from datetime import datetime
 from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
+from lakebase_operator.plan.branch_model import UpgradeJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.kubernetes.apply_objects import ObjectWriter
@@ -18,9 +19,16 @@ from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, looku
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT, import_pod, reader
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.pod import Defaults
+from lakebase_operator.resources.kubernetes.upgrade_pod import upgrade_pod
+from lakebase_operator.resources.upgrade import UPGRADE_JOB
 
 _MESSAGE_CHARACTERS = 500
-_POD_NAMES = {IMPORT: naming.import_job, BACKUP_JOB: naming.backup_job, PROOF_JOB: naming.proof_job}
+_POD_NAMES = {
+    IMPORT: naming.import_job,
+    BACKUP_JOB: naming.backup_job,
+    PROOF_JOB: naming.proof_job,
+    UPGRADE_JOB: naming.upgrade_job,
+}
 _ERROR = "lakebase: "
 """The engine's last line begins with this when it has failed."""
 
@@ -67,15 +75,21 @@ class Jobs:
 
     async def prove(self, cluster: Declared, step: ProofJob) -> None:
         """Starts a proof, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
-        made = proof_pod(cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults)
+        made = proof_pod(
+            cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults, step.majors
+        )
         await self._writer.create(made)
+
+    async def upgrade(self, cluster: Declared, step: UpgradeJob) -> None:
+        """Starts the job of an upgrade, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
+        await self._writer.create(upgrade_pod(cluster.spec, self._owner, step.asked, self._defaults))
 
     async def remove(self, job: str) -> None:
         """Removes a job's pod, if there is one. Raises: ApiFailed."""
         pod = self._pod(job)
         if pod is None:
             return
-        # Forced deletion is safe: an import on an unreachable node writes only to its own branch, and backups and proofs may run
+        # Forced deletion is safe: an import or an upgrade writes only to its own branch, and backups and proofs may run
         # twice at once. For a finished pod it saves a second or two before the next pod can take the name.
         process = process_of(pod, self._api.now())
         await self._writer.delete_pod(pod, force=process.abandoned or not process.running)
@@ -145,7 +159,7 @@ def _init_failure(pod: Object) -> str:
 
 
 def _failure(pod: Object) -> str:
-    """Returns why a backup or a proof has failed; empty if unknown. The message is the end of the log, with its progress."""
+    """Returns why a job other than the import has failed; empty if unknown. The message is the end of its log."""
     end, status = _end(pod), status_of(pod)
     if end.get("reason") == "OOMKilled":
         return "its pod ran out of memory: raise spec.pageServers.resources.limits.memory"

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.door import Target
-from lakebase_operator.plan.branch_model import DatabaseReply
+from lakebase_operator.plan.branch_model import DatabaseReply, UpgradeJob
 from lakebase_operator.plan.model import (
     Answer,
     DeclareDatabase,
@@ -77,7 +77,7 @@ class Applier:
                 await self._ensure(cluster, step)
             case RemoveMember(name, volume):
                 await asyncio.to_thread(self._remove, name, volume)
-            case ImportJob() | BackupJob() | LookupJob() | ProofJob():
+            case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob():
                 self._jobs.start(cluster, step)
             case RemoveJob(name):
                 await self._jobs.remove(name)

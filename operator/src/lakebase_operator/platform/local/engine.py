@@ -6,10 +6,13 @@ import pwd
 import re
 import shutil
 import subprocess
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
-from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.engine_config import OLDEST_MINORS, POSTGRES_MAJOR
+from lakebase_operator.api.majors import MAJORS
 from lakebase_operator.platform.local.installation import (
     engine_advice,
     engine_directory,
@@ -19,13 +22,7 @@ from lakebase_operator.platform.local.installation import (
 
 # os.pidfd_open, by which the supervisor waits for processes that are not its children.
 KERNEL_MIN = (5, 3)
-# The engine's OLDEST_MINOR. `up` checks it, too, so that it refuses before it creates anything.
-POSTGRES_MINOR_MIN = 11
 _PROGRAM_SECONDS = 30
-_POSTGRES_ADVICE = (
-    f"install PostgreSQL {POSTGRES_MAJOR} (the system's package, or a file of the wheel `lakebase-postgres`: "
-    "docs/start/install.md), or name the directory of its programs in LAKEBASE_TEST_PG"
-)
 
 
 class NotReady(Exception):
@@ -38,6 +35,7 @@ class Engine:
 
     lakebase: str
     vfs_library: str
+    # Of the major that the lakebase had at the last `up`.
     postgres_bin_dir: str
     # A system user; empty for the current user.
     postgres_user: str
@@ -46,6 +44,17 @@ class Engine:
     def psql(self) -> str | None:
         """The psql of this PostgreSQL, or else the one on PATH."""
         return shutil.which("psql", path=self.postgres_bin_dir) or shutil.which("psql")
+
+    @property
+    def major(self) -> int:
+        """The major in `postgres_bin_dir`."""
+        return _major_in(self.postgres_bin_dir) or POSTGRES_MAJOR
+
+    def bin_dir(self, major: int) -> str | None:
+        """Returns the directory of a major's programs; None if this machine has none."""
+        with suppress(NotReady):
+            return self.postgres_bin_dir if major == self.major else _found_postgres(major)
+        return None
 
     def describe_postgres(self) -> str:
         """Returns the version and the directory of PostgreSQL, in words. Raises: NotReady."""
@@ -60,9 +69,9 @@ class Engine:
         return ["setpriv", f"--reuid={self.postgres_user}", f"--regid={group}", "--init-groups", *command]
 
 
-def find_engine() -> Engine:
-    """Finds the programs where LAKEBASE_BIN, LAKEBASE_VFS and LAKEBASE_TEST_PG say (build/env.sh sets them), or else in the
-    places of `installation.py` and on PATH. LAKEBASE_PG_USER names the user of PostgreSQL.
+def find_engine(major: int | None = None) -> Engine:
+    """Finds the programs where LAKEBASE_BIN, LAKEBASE_VFS and the variables of `find_postgres` say (build/env.sh sets them), or
+    else in the places of `installation.py` and on PATH. LAKEBASE_PG_USER names the user of PostgreSQL.
 
     Raises: NotReady.
     """
@@ -71,25 +80,61 @@ def find_engine() -> Engine:
     library = Path(os.environ.get("LAKEBASE_VFS") or library_of(Path(lakebase)))
     if not library.is_file():
         raise NotReady(f"{library} does not exist: {engine_advice()}")
-    bin_dir = _find_postgres()
+    bin_dir = find_postgres(major)
     _run([lakebase, "--version"])
     return Engine(lakebase, str(library.resolve()), bin_dir, _postgres_user())
 
 
-def _find_postgres() -> str:
-    """Returns the directory of the first PostgreSQL that can be used. Raises: NotReady, with the fault of the first one."""
+def find_postgres(major: int | None) -> str:
+    """Returns the directory of the first usable PostgreSQL of this major, or of any.
+
+    LAKEBASE_TEST_PG names it, unless that one is of another major; then LAKEBASE_PG17 or LAKEBASE_PG18 does.
+
+    Raises: NotReady, with the fault of the first one.
+    """
     named = os.environ.get("LAKEBASE_TEST_PG")
+    if major is not None and (named is None or _major_in(named) in set(MAJORS) - {major}):
+        named = os.environ.get(f"LAKEBASE_PG{major}")
+    wanted = major or POSTGRES_MAJOR
+    advice = (
+        f"install PostgreSQL {wanted} (the system's package, or a file of the wheel `lakebase-postgres`: "
+        f"docs/start/install.md), or name the directory of its programs in LAKEBASE_PG{wanted}"
+    )
+    if named is None and major is None:
+        # The oldest major first: a script that ran `up` without a manifest keeps the major that it got.
+        for each in MAJORS:
+            with suppress(NotReady):
+                return find_postgres(each)
     faults: list[NotReady] = []
-    for directory in postgres_directories(POSTGRES_MAJOR) if named is None else [named]:
+    for directory in postgres_directories(wanted) if named is None else [named]:
         try:
-            postgres = Path(_program("postgres", directory, _POSTGRES_ADVICE))
-            _check_postgres(str(postgres))
-            _program("initdb", str(postgres.parent), _POSTGRES_ADVICE)
+            postgres = Path(_program("postgres", directory, advice))
+            _check_postgres(str(postgres), major, advice)
+            _program("initdb", str(postgres.parent), advice)
         except NotReady as fault:
             faults.append(fault)
         else:
             return str(postgres.parent)
-    raise faults[0] if faults else NotReady(f"the program postgres is not on PATH: {_POSTGRES_ADVICE}")
+    raise faults[0] if faults else NotReady(f"the program postgres is not on PATH: {advice}")
+
+
+_found_postgres = cache(find_postgres)
+"""Remembers only successes: a major may be installed while the operator runs."""
+
+
+@cache
+def _release(postgres: str) -> tuple[int, int, str]:
+    """Returns the major, the minor and the whole version. Raises: NotReady."""
+    version = _run([postgres, "--version"])
+    found = re.search(r"\) (\d+)(?:\.(\d+))?", version)
+    return (int(found[1]), int(found[2] or 0), version) if found else (0, 0, version)
+
+
+def _major_in(directory: str) -> int | None:
+    """Returns the major of the PostgreSQL in a directory; None if none runs there."""
+    with suppress(NotReady):
+        return _release(f"{directory}/postgres")[0]
+    return None
 
 
 def _program(name: str, directory: str | None, advice: str) -> str:
@@ -113,16 +158,17 @@ def _run(command: list[str]) -> str:
     return result.stdout.strip()
 
 
-def _check_postgres(postgres: str) -> None:
-    version = _run([postgres, "--version"])
-    found = re.search(r"\) (\d+)(?:\.(\d+))?", version)
-    if found is None or int(found[1]) != POSTGRES_MAJOR:
-        needed = f"PostgreSQL {POSTGRES_MAJOR}"
-    elif int(found[2] or 0) < POSTGRES_MINOR_MIN:
-        needed = f"{POSTGRES_MAJOR}.{POSTGRES_MINOR_MIN} or a later {POSTGRES_MAJOR}.x"
+def _check_postgres(postgres: str, wanted: int | None, advice: str) -> None:
+    """The engine checks the release, too. `up` does it first, so that it refuses before it creates anything."""
+    major, minor, version = _release(postgres)
+    oldest = dict(OLDEST_MINORS).get(major)
+    if oldest is None or wanted not in (None, major):
+        needed = f"PostgreSQL {wanted or ' or '.join(map(str, MAJORS))}"
+    elif minor < oldest:
+        needed = f"{major}.{oldest} or a later {major}.x"
     else:
         return
-    raise NotReady(f"{postgres} is {version.removeprefix('postgres ')}, but {needed} is needed: {_POSTGRES_ADVICE}")
+    raise NotReady(f"{postgres} is {version.removeprefix('postgres ')}, but {needed} is needed: {advice}")
 
 
 def _check_kernel() -> None:

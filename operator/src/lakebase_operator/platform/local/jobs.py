@@ -1,4 +1,4 @@
-"""The jobs of a lakebase on this machine: the import or the restore that creates it, backups, and proofs."""
+"""The jobs of a lakebase on this machine: the import or the restore that creates it, backups, proofs, and upgrades."""
 
 import logging
 import os
@@ -10,12 +10,16 @@ from pathlib import Path
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB
+from lakebase_operator.plan.branch_model import UpgradeJob
 from lakebase_operator.plan.model import ImportJob, JobState, ObservedJob, StoreAnswer
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.platform.local.backup_store import job_environment
+from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory, Settings
+from lakebase_operator.platform.local.engine import NotReady, find_postgres
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.job import Job
+from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.programs import DENIED, ProgramFailed, run
 from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.backup import (
@@ -30,6 +34,7 @@ from lakebase_operator.resources.backup import (
 )
 from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.initdb import OPTIONS
+from lakebase_operator.resources.upgrade import UPGRADE_JOB, Conversion, upgrade_arguments
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -53,7 +58,7 @@ class Jobs:
     def __init__(self, directory: Directory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
-        self._jobs = {name: Job(directory, name) for name in (IMPORT_JOB, BACKUP_JOB, PROOF_JOB)}
+        self._jobs = {name: Job(directory, name) for name in (IMPORT_JOB, BACKUP_JOB, PROOF_JOB, UPGRADE_JOB)}
         self._import_job = self._jobs[IMPORT_JOB]
 
     def seen(self) -> dict[str, ObservedJob]:
@@ -68,7 +73,7 @@ class Jobs:
         """Whether an import has ended since the last call, so that object storage should be read again."""
         return self._import_job.changed()
 
-    def start(self, cluster: Declared, step: ImportJob | BackupJob | LookupJob | ProofJob) -> None:
+    def start(self, cluster: Declared, step: ImportJob | BackupJob | LookupJob | ProofJob | UpgradeJob) -> None:
         """Starts a job, unless the step says to leave the present one alone."""
         seen = self.seen()
         match step:
@@ -83,6 +88,9 @@ class Jobs:
             case ProofJob():
                 if PROOF_JOB not in seen:
                     self._jobs[PROOF_JOB].start(step.key, partial(self._prove, cluster, step))
+            case UpgradeJob(asked):
+                if UPGRADE_JOB not in seen:
+                    self._jobs[UPGRADE_JOB].start(asked.branch, partial(self._upgrade, cluster, asked))
 
     async def remove(self, name: str) -> None:
         """Ends a job, and forgets it."""
@@ -116,10 +124,31 @@ class Jobs:
         if step.backup.verify is not None:
             write_durably(sql_file, step.backup.verify.sql)
         arguments = prove_arguments(step.backup, cluster.spec, step.cluster, step.part, str(sql_file))
-        arguments += [f"--postgres-bin={engine.postgres_bin_dir}", f"--vfs-library={engine.vfs_library}"]
+        arguments += [f"--postgres-bin={found}" for major in step.majors if (found := engine.bin_dir(major))]
+        arguments.append(f"--vfs-library={engine.vfs_library}")
         if engine.postgres_user:
             arguments.append(f"--postgres-user={engine.postgres_user}")
         return await self._report_of(job, step.backup.to, _NICE, arguments)
+
+    async def _upgrade(self, cluster: Declared, asked: Conversion) -> str:
+        job, settings = self._jobs[UPGRADE_JOB], self._settings
+        for major in asked.majors:
+            self._programs_of(major)
+        await self._make_scratch(job)
+        arguments = upgrade_arguments(asked, settings.name, LocalSite(self._directory, settings))
+        arguments += [f"--tls-dir={self._directory.authority}", f"--tls-name={OPERATOR}"]
+        environment = {**os.environ, **kms_variables(cluster.spec.object_storage.kms_key)}
+        _log.info(
+            "%s: %s", job.name, (await self._run_on(job, [settings.engine.lakebase, *arguments], environment)).strip()
+        )
+        return ""
+
+    def _programs_of(self, major: int) -> str:
+        """Returns the directory of a major's programs. Raises: ProgramFailed if this machine has none."""
+        try:
+            return self._settings.engine.bin_dir(major) or find_postgres(major)
+        except NotReady as error:
+            raise ProgramFailed(f"{error}; a variable counts after `down` and `up`") from error
 
     async def _make_scratch(self, job: Job) -> None:
         await job.clear_scratch()
@@ -133,10 +162,10 @@ class Jobs:
         await self._run_on(job, command, job_environment(storage) | variables)
         return report.read_text(errors="replace")
 
-    async def _run_on(self, job: Job, command: list[str], environment: dict[str, str]) -> None:
-        """Runs a command that uses a store of backups. Raises: ProgramFailed with the engine's last line, the reason."""
+    async def _run_on(self, job: Job, command: list[str], environment: dict[str, str]) -> str:
+        """Runs a command of the engine, and returns its output. Raises: ProgramFailed with the engine's last line, the reason."""
         try:
-            await run(
+            return await run(
                 [*command, f"--scratch={job.scratch}", f"--progress-to={job.progress}"], environment, _JOB_SECONDS
             )
         except ProgramFailed as error:
@@ -168,7 +197,7 @@ class Jobs:
     async def _import_pgdata(self, cluster: Declared, step: ImportJob) -> None:
         declared = cluster.spec.bootstrap.import_
         if declared is None:
-            pgdata = await self._initdb()
+            pgdata = await self._initdb(cluster.spec.postgres.major_version)
         else:
             assert declared.source.path is not None, "`up` takes no other source"
             pgdata = Path(declared.source.path)
@@ -194,7 +223,7 @@ class Jobs:
         found = (Path(url.removeprefix("file://")) / step.identity.cluster).glob("*")
         return [path for path in found if path.is_dir() and path.name != step.identity.branch]
 
-    async def _initdb(self) -> Path:
+    async def _initdb(self, major: int) -> Path:
         """Makes a fresh PGDATA with checksums."""
         engine = self._settings.engine
         shutil.rmtree(self._import_job.scratch, ignore_errors=True)
@@ -202,6 +231,6 @@ class Jobs:
         if engine.postgres_user:
             shutil.chown(self._import_job.scratch, engine.postgres_user)
         pgdata = self._import_job.scratch / "pgdata"
-        initdb = [f"{engine.postgres_bin_dir}/initdb", f"--pgdata={pgdata}", *OPTIONS]
+        initdb = [f"{self._programs_of(major)}/initdb", f"--pgdata={pgdata}", *OPTIONS]
         await run(engine.as_postgres(initdb), seconds=_INITDB_SECONDS)
         return pgdata

@@ -7,7 +7,7 @@ from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster, ObjectStorage
 from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.state_files import read_manifest
 
 DEFAULT = """
@@ -46,13 +46,16 @@ class Wish:
 
 
 def read_wish(directory: Directory, file: Path | None) -> Wish:
-    """Reads the file. Without a file an existing lakebase stays as it was declared, and a new one gets the default.
+    """Reads the file. Without a file an existing lakebase stays as it was declared, and a new one gets the default, with the
+    major of the first PostgreSQL that is found.
 
     Raises: NotReady, FileDamaged.
     """
     if file is None:
-        manifest = read_manifest(directory) if directory.exists else read_cluster(DEFAULT, storage_url=_LEFT_OUT)
-        return Wish(manifest, None)
+        if directory.exists:
+            return Wish(read_manifest(directory), None)
+        installed = f"  postgres: {{majorVersion: {find_engine().major}}}\n"
+        return Wish(read_cluster(DEFAULT + installed, storage_url=_LEFT_OUT), None)
     manifest, branches = _read(file)
     if manifest is None:
         if not directory.exists:

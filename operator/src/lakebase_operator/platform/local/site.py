@@ -42,7 +42,6 @@ class LocalSite:
         """issuing: held while a certificate is made, and common to a lakebase and its branches."""
         self.directory = directory
         self.settings = settings
-        self.postgres_bin_dir = settings.engine.postgres_bin_dir
         self.vfs_library = settings.engine.vfs_library
         self.postgres_user = settings.engine.postgres_user
         self.postgres_parameters: Mapping[str, str] = {}
@@ -69,9 +68,13 @@ class LocalSite:
         """The port of the read-write endpoint. Read once: the file has the ports of all branches."""
         return self.directory.endpoint(READ_WRITE)
 
-    def has_library(self, name: str) -> bool:
+    def postgres_bin_dir(self, major: int) -> str:
+        """Returns the directory of this major's programs; without them Debian's, which the compute then reports as missing."""
+        return self.settings.engine.bin_dir(major) or f"/usr/lib/postgresql/{major}/bin"
+
+    def has_library(self, name: str, major: int) -> bool:
         """Whether PostgreSQL has this library now: a package may be installed while the lakebase runs."""
-        prefix = Path(self.postgres_bin_dir).resolve().parent
+        prefix = Path(self.postgres_bin_dir(major)).resolve().parent
         return any((prefix / directory / f"{name}.so").exists() for directory in _LIBRARY_DIRECTORIES)
 
     def place(self, name: str, role: Role) -> Place:

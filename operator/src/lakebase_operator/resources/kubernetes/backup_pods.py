@@ -9,6 +9,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.resources.backup import (
     BACKUP_JOB,
     PROOF_JOB,
@@ -21,13 +22,11 @@ from lakebase_operator.resources.backup import (
 from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,
     SCRATCH_MOUNTS,
-    SCRATCH_VOLUMES,
-    job_spec,
     literal,
-    place_of_computes,
+    pod_beside_computes,
     shell,
 )
-from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
+from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.pod import Defaults
@@ -37,8 +36,6 @@ ANNOTATION_SQL = f"{naming.API_GROUP}/verify-sql"
 """On a proof's pod: `backup.verify.sql`. The kubelet makes a file of it, so that no shell ever sees the text."""
 _SQL_DIRECTORY = "/etc/lakebase-verify"
 _SQL_FILE = "verify.sql"
-_STOP_SECONDS = 5
-"""Both jobs may be killed at any moment, so a drain need not wait for them."""
 _SCRATCH_SIZES = {BACKUP_JOB: "1Gi", PROOF_JOB: "4Gi"}
 """A node that is short of disk first evicts the pods that use more than they request. A proof's caches alone take 2 GiB."""
 _SCRIPT = f"""
@@ -90,14 +87,21 @@ def _with_both_stores(
     notes = {naming.ANNOTATION_REVISION: key}
     meta = metadata(owner, naming.backup_job(owner.name), role=BACKUP_JOB, annotations=notes)
     return with_backup_storage(
-        with_object_storage(_pod(spec, meta, container, defaults), spec.object_storage), backup.to
+        with_object_storage(pod_beside_computes(spec, meta, container, defaults), spec.object_storage), backup.to
     )
 
 
 def proof_pod(
-    spec: ClusterSpec, owner: Owner, backup: Backup, cluster: str, key: str, part: tuple[int, int], defaults: Defaults
+    spec: ClusterSpec,
+    owner: Owner,
+    backup: Backup,
+    cluster: str,
+    key: str,
+    part: tuple[int, int],
+    defaults: Defaults,
+    majors: Sequence[int] = (POSTGRES_MAJOR,),
 ) -> Object:
-    """Returns the pod of a proof. Arguments are those of `backup_pod`, and the part of the tables to check.
+    """Returns the pod of a proof. Arguments are those of `backup_pod`, and those of a `ProofJob`.
 
     It has the computes' image, for their extensions and locales. It has neither the address nor the keys of the first store.
     """
@@ -105,7 +109,7 @@ def proof_pod(
     image = spec.postgres.image or defaults.engine_image
     is_custom = image != defaults.engine_image
     script, library = (_SCRIPT_WITH_COPIES, _COPIED_LIBRARY) if is_custom else (_SCRIPT, PodSite.vfs_library)
-    arguments += [f"--postgres-bin={PodSite.postgres_bin_dir}", f"--vfs-library={library}"]
+    arguments += [*(f"--postgres-bin={PodSite.postgres_bin_dir(it)}" for it in majors), f"--vfs-library={library}"]
     container = _container(PROOF_JOB, image, arguments, script)
     notes, volumes = {naming.ANNOTATION_REVISION: key}, list[Object]()
     if backup.verify is not None:
@@ -118,7 +122,7 @@ def proof_pod(
     if store.credentials is None and not store.service_account_name:
         # The backup was then written with the role of the first store.
         store = store.model_copy(update={"service_account_name": spec.object_storage.service_account_name})
-    pod = _pod(spec, meta, container, defaults, volumes)
+    pod = pod_beside_computes(spec, meta, container, defaults, volumes)
     return with_backup_storage(_with_engine_of(defaults.engine_image, pod) if is_custom else pod, store)
 
 
@@ -145,16 +149,3 @@ def _with_engine_of(image: str, pod: Object) -> Object:
 def _container(job: str, image: str, arguments: Sequence[str], script: str = _SCRIPT) -> Object:
     container = shell(job, image, script, literal(arguments), SCRATCH_MOUNTS)
     return {**container, "resources": {"requests": {"ephemeral-storage": _SCRATCH_SIZES[job]}}}
-
-
-def _pod(
-    spec: ClusterSpec, meta: Object, container: Object, defaults: Defaults, volumes: Sequence[Object] = ()
-) -> Object:
-    where = place_of_computes(spec)
-    # Only the rules about nodes apply. A rule that keeps computes apart would leave no node for a job that runs beside them.
-    affinity = cast("Object", where.pop("affinity", None) or {})
-    if "nodeAffinity" in affinity:
-        where["affinity"] = {"nodeAffinity": affinity["nodeAffinity"]}
-    job = job_spec(container, spec.page_servers.resources, where, defaults)
-    job |= {"terminationGracePeriodSeconds": _STOP_SECONDS, "volumes": [*SCRATCH_VOLUMES, *volumes]}
-    return new_object("Pod", meta, spec=job)

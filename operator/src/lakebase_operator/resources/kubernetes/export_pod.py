@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared, Volume
 from lakebase_operator.api.status import Identity
-from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, shell
+from lakebase_operator.resources.kubernetes.job import job_spec, place_of_computes, reader_certificate, shell
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import with_object_storage
-from lakebase_operator.resources.kubernetes.pod import Defaults, certificate, claim_spec
+from lakebase_operator.resources.kubernetes.pod import Defaults, claim_spec
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, PORTS
 from lakebase_operator.resources.site import Port
 
@@ -31,7 +31,7 @@ def export_pod(
     claim: str,
     at: str,
 ) -> Object:
-    """Returns the export pod. It uses a page server's certificate, which may read pages but cannot write to the log.
+    """Returns the export pod.
 
     shards: those that serve; claim: the volume claim to write to; at: a time or WAL position in the format of `lakebase export`,
     or empty for the present.
@@ -48,17 +48,10 @@ def export_pod(
         {"name": "certificates", "mountPath": CERTIFICATES, "readOnly": True},
     ]
     container = shell(EXPORT, defaults.engine_image, _SCRIPT, arguments, mounts)
-    # The file names that `--tls-dir` expects.
-    files = {"ca.crt": "ca.pem", "tls.crt": "own.pem", "tls.key": "own.key"}
-    secret: Object = {
-        "secretName": certificate(servers[0]),
-        "defaultMode": 0o440,
-        "items": [{"key": key, "path": path} for key, path in files.items()],
-    }
     spec = job_spec(container, cluster.spec.page_servers.resources, place_of_computes(cluster.spec), defaults)
     spec["volumes"] = [
         {"name": "to", "persistentVolumeClaim": {"claimName": claim}},
-        {"name": "certificates", "secret": secret},
+        reader_certificate(servers[0]),
     ]
     meta = metadata(owner, naming.export_job(owner.name), role=EXPORT)
     return with_object_storage(new_object("Pod", meta, spec=spec), storage)

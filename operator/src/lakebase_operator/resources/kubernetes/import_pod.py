@@ -25,7 +25,7 @@ from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata,
 from lakebase_operator.resources.kubernetes.object_storage import with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged
 from lakebase_operator.resources.kubernetes.pod import Defaults
-from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, POSTGRES_BIN
+from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PodSite
 
 IMPORT = "import"
 _SOURCE = "/source"
@@ -33,12 +33,14 @@ _SOURCE = "/source"
 # The operator's role is created in single-user mode, so that no server ever runs without it. `initdb` and `postgres` need the
 # name of their system user. A user ID that the cluster chose has no name, so libnss_wrapper provides one.
 _FRESH = f"""
+bin=$1
+shift
 if ! getent passwd "$(id -u)" >/dev/null; then
   echo "lakebase:x:$(id -u):$(id -g)::/nonexistent:/usr/sbin/nologin" >/tmp/passwd
   export LD_PRELOAD=libnss_wrapper.so NSS_WRAPPER_PASSWD=/tmp/passwd NSS_WRAPPER_GROUP=/etc/group
 fi
-{POSTGRES_BIN}/initdb --pgdata={SCRATCH}/pgdata {" ".join(OPTIONS)}
-echo 'CREATE ROLE {OPERATOR_ROLE} SUPERUSER LOGIN' | {POSTGRES_BIN}/postgres --single -D {SCRATCH}/pgdata postgres
+"$bin/initdb" --pgdata={SCRATCH}/pgdata {" ".join(OPTIONS)}
+echo 'CREATE ROLE {OPERATOR_ROLE} SUPERUSER LOGIN' | "$bin/postgres" --single -D {SCRATCH}/pgdata postgres
 unset LD_PRELOAD
 exec lakebase import --from-pgdata {SCRATCH}/pgdata --scratch {SCRATCH} "$@"
 """
@@ -94,8 +96,9 @@ def import_pod(
     if restore is not None:
         script, arguments = _RUN_ENGINE, literal(restore_arguments(restore, identity, shards, storage.url))
     else:
-        script, given = (_FRESH, []) if claim is None else (_EXISTING, [f"{_SOURCE}/{claim.path}".rstrip("/")])
-        arguments = [*given, "--object-storage", storage.url, "--shards", str(shards)]
+        programs = PodSite.postgres_bin_dir(cluster.spec.postgres.major_version)
+        script, given = (_FRESH, programs) if claim is None else (_EXISTING, f"{_SOURCE}/{claim.path}".rstrip("/"))
+        arguments = [given, "--object-storage", storage.url, "--shards", str(shards)]
         arguments += ["--cluster", identity.cluster, "--branch", identity.branch]
     mounts, volumes = list(SCRATCH_MOUNTS), list(SCRATCH_VOLUMES)
     if claim is not None:

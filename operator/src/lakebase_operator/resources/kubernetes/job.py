@@ -1,4 +1,4 @@
-"""What the pods of import, export, backup, proof and removal have in common. Each runs one task for a lakebase, and ends.
+"""What the pods of import, export, backup, proof, upgrade and removal have in common. Each runs one task, and ends.
 
 They use the nodes, the image registry and the user that the manifest declares for computes. They request the resources that it
 declares for page servers, since they do similar work. So they are accepted in every namespace that accepts the members.
@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from typing import cast
 
 from lakebase_operator.api.cluster import ClusterSpec, Resources
-from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.kubernetes.meta import Object, new_object
 from lakebase_operator.resources.kubernetes.overlay import merged
-from lakebase_operator.resources.kubernetes.pod import CONTAINER_SECURITY, Defaults, pod_basics, resources
+from lakebase_operator.resources.kubernetes.pod import CONTAINER_SECURITY, Defaults, certificate, pod_basics, resources
 
 SCRATCH = "/scratch"
 SCRATCH_MOUNTS: tuple[Object, ...] = ({"name": "scratch", "mountPath": SCRATCH}, {"name": "tmp", "mountPath": "/tmp"})
@@ -20,6 +20,8 @@ SCRATCH_VOLUMES: tuple[Object, ...] = (
 )
 """The only places that a job may write to. Both go with its pod."""
 
+_STOP_SECONDS = 5
+"""A job that runs beside the computes may be killed at any moment, so a drain need not wait for it."""
 _PLACE = ("affinity", "imagePullSecrets", "nodeSelector", "priorityClassName", "tolerations")
 _USER = ("runAsUser", "runAsGroup", "fsGroup")
 
@@ -42,6 +44,13 @@ def literal(arguments: Sequence[str]) -> list[str]:
     return [argument.replace("$", "$$") for argument in arguments]
 
 
+def reader_certificate(server: str) -> Object:
+    """Returns the volume `certificates`, for `--tls-name own`. A page server's certificate may read pages, but write no log."""
+    files = {"ca.crt": "ca.pem", "tls.crt": "own.pem", "tls.key": "own.key"}
+    items = [{"key": key, "path": path} for key, path in files.items()]
+    return {"name": "certificates", "secret": {"secretName": certificate(server), "defaultMode": 0o440, "items": items}}
+
+
 def shell(job: str, image: str, script: str, arguments: Sequence[str], mounts: Sequence[Object]) -> Object:
     """Returns a container that runs a script with these arguments."""
     command = ["sh", "-ceu", script, job]
@@ -58,3 +67,17 @@ def job_spec(container: Object, declared: Resources, where: Object, defaults: De
     # Leave out the seccomp profile for io_uring: it only makes commits faster, and these pods commit nothing.
     basics = pod_basics(Defaults(defaults.engine_image, user=defaults.user))
     return merged({**basics, "restartPolicy": "Never", "containers": [{**container, **common}]}, where)
+
+
+def pod_beside_computes(
+    spec: ClusterSpec, meta: Object, container: Object, defaults: Defaults, volumes: Sequence[Object] = ()
+) -> Object:
+    """Returns the pod of a job that runs while the lakebase serves, with the scratch volumes and these others."""
+    where = place_of_computes(spec)
+    # Only the rules about nodes apply. A rule that keeps computes apart would leave no node for a job that runs beside them.
+    affinity = cast("Object", where.pop("affinity", None) or {})
+    if "nodeAffinity" in affinity:
+        where["affinity"] = {"nodeAffinity": affinity["nodeAffinity"]}
+    job = job_spec(container, spec.page_servers.resources, where, defaults)
+    job |= {"terminationGracePeriodSeconds": _STOP_SECONDS, "volumes": [*SCRATCH_VOLUMES, *volumes]}
+    return new_object("Pod", meta, spec=job)

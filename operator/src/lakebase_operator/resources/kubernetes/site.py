@@ -20,7 +20,9 @@ PORTS: Mapping[Port, int] = {
 DATA = "/var/lib/lakebase"
 CONFIGURATION = "/etc/lakebase"
 CERTIFICATES = "/etc/lakebase-tls"
-POSTGRES_BIN = f"/usr/lib/postgresql/{POSTGRES_MAJOR}/bin"
+_BIN_OF_MAJOR = "/usr/lib/postgresql/{}/bin"
+POSTGRES_BIN = _BIN_OF_MAJOR.format(POSTGRES_MAJOR)
+"""The clients that every image has, of any release. They also reach servers of later majors."""
 OPERATOR_ROLE = "lakebase_operator"
 """The operator's PostgreSQL role: a superuser that can connect only with the operator's certificate."""
 
@@ -28,7 +30,6 @@ OPERATOR_ROLE = "lakebase_operator"
 class PodSite:
     """The `Site` of a cluster's pods."""
 
-    postgres_bin_dir = POSTGRES_BIN
     vfs_library = "/usr/lib/lakebase/liblakebase_vfs.so"
     postgres_user = ""
     superusers = ()
@@ -55,7 +56,12 @@ class PodSite:
             "ssl_key_file": f"{CERTIFICATES}/tls.key",
         }
 
-    def has_library(self, name: str) -> bool:
+    @staticmethod
+    def postgres_bin_dir(major: int) -> str:
+        """Returns where an image has this major's programs."""
+        return _BIN_OF_MAJOR.format(major)
+
+    def has_library(self, name: str, major: int) -> bool:
         """Returns True: the operator cannot look into an image."""
         return True
 

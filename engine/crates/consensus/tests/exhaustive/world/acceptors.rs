@@ -8,7 +8,7 @@ use consensus::{
     Acceptor, AcceptorCommand, AcceptorIdentity, AcceptorState, TermHistory,
     message::{Append, ProposerMessage},
 };
-use pgtypes::{DiskId, FrameSummary, Generation, LogId, PgTimeline, SystemId};
+use pgtypes::{DiskId, FrameSummary, Generation, LogId, PgMajor, PgTimeline, SystemId};
 
 use super::{
     ACCEPTORS, APPEND_TIME, AcceptorNode, MAJORITY, START, VOTE_TIME, World, chunks, configuration, is_prefix, lsn,
@@ -207,6 +207,7 @@ impl AcceptorNode {
     pub(super) fn created(acceptor: usize, disk: DiskId) -> AcceptorNode {
         let start = FrameSummary { record_end: START, timeline: PgTimeline(1), ..FrameSummary::default() };
         let identity = AcceptorIdentity {
+            major: PgMajor::V17,
             log: LogId::default(),
             system: SystemId(1),
             member: member_id(acceptor),

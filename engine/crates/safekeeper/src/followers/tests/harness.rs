@@ -12,7 +12,7 @@ use std::{
 
 use consensus::message::TimelineEntry;
 use driver::{Connection, Event, Listener};
-use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgTimeline, SystemId};
+use pgtypes::{BranchId, ClusterId, LogId, Lsn, PgMajor, PgTimeline, SystemId};
 use wire::append::FollowersReport;
 
 use crate::followers::{Admission, FollowError, FollowedLog, FollowerMetrics, Followers, OfferedLogs, SlotLimits};
@@ -91,6 +91,10 @@ impl FollowedLog for MemoryLog {
 
     fn system(&self) -> SystemId {
         SystemId(7_300_000_000_000_000_001)
+    }
+
+    fn major(&self) -> PgMajor {
+        PgMajor::V17
     }
 
     fn segment_bytes(&self) -> u64 {

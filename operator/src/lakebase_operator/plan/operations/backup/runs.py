@@ -11,6 +11,8 @@ from pydantic import BaseModel, Field, ValidationError
 
 from lakebase_operator.api.backup import DAY_MS, Backup, parse_keep_hours
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof, Run, Runs
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.majors import MAJORS
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
@@ -93,7 +95,7 @@ def keep_backups(draft: Draft, log: Log) -> None:
         job = BackupJob(declared, draft.identity.cluster, run.key, run.keep_hours, committed)
         state = _follow_backup(draft, state, run, job)
     if (run := state.proofs.running) is not None:
-        step = ProofJob(declared, draft.identity.cluster, run.key, (run.part, run.parts))
+        step = ProofJob(declared, draft.identity.cluster, run.key, (run.part, run.parts), _majors(draft))
         state = _follow_proof(draft, state, run, step)
     state = _begin_due(draft, log, declared, with_times(declared, state))
     if state.last is not None and (key := _lookup_key(state, now_ms)):
@@ -283,6 +285,14 @@ def _flush(draft: Draft, runs: Runs, run: Run) -> tuple[str, ...]:
         if (report := draft.page_server(name).now) and report.ingested_lsn >= parse_lsn(run.lsn):
             draft.do(FlushLayers(name, run.key))
     return left
+
+
+def _majors(draft: Draft) -> tuple[int, ...]:
+    """The newest backup may be from before an upgrade or its undo. An image that never ran a later major may lack it."""
+    is_single = draft.stored.postgres_major == POSTGRES_MAJOR and not any(
+        it.upgraded_to and not it.problem for it in draft.stored.restores
+    )
+    return (POSTGRES_MAJOR,) if is_single else MAJORS
 
 
 def _follow_proof(draft: Draft, state: BackupStatus, run: Run, step: ProofJob) -> BackupStatus:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from lakebase_operator.api.backup import Backup
+from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 
 
 @dataclass(frozen=True)
@@ -37,6 +38,8 @@ class ProofJob:
     key: str
     part: tuple[int, int]
     """Which part of the tables is checked, counted from 1, and of how many."""
+    majors: tuple[int, ...] = (POSTGRES_MAJOR,)
+    """The majors of PostgreSQL that the backup may have."""
 
 
 @dataclass(frozen=True)

@@ -1,10 +1,12 @@
 """The phases of a restore or an undo (`docs/internals/branches.md`), from its grant to the record of its result.
 
 The state that is to serve, the *successor*, is planned beside the present one until its primary runs (`planner.py`). Up to the
-phase `commit` the present state is not touched, so a failure leaves the database as it was.
+phase `commit` the present state is not touched, so a failure leaves the database as it was. A major upgrade begins in
+`upgrade.py`, and then takes the same phases.
 """
 
 from lakebase_operator.api.branch_status import KeptState, Reopening, RestoreKind, RestoreRecord
+from lakebase_operator.api.client_status import PauseState
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.api.status import Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import page_server
@@ -15,18 +17,22 @@ from lakebase_operator.plan.cluster.branch_list import is_removed, metadata_serv
 from lakebase_operator.plan.cluster.branch_point import Impossible, even_shards, make
 from lakebase_operator.plan.cluster.left_moments import RECORDS_MAX, done
 from lakebase_operator.plan.cluster.membership import has_lenders_members
+from lakebase_operator.plan.cluster.upgraded_branch import make_upgraded
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
-from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.operations.restore.reopening import await_clients
 from lakebase_operator.plan.operations.restore.requests import new_successor, take_up_request
 from lakebase_operator.plan.operations.restore.saved_restores import are_saved, as_record, keep_records
 from lakebase_operator.plan.operations.restore.step_types import SetMain
+from lakebase_operator.plan.operations.restore.upgrade import end_old_log, is_fenced_for_commit, refused_start
 from lakebase_operator.plan.reports import ComputeReport, ShardRange
 
 PREPARATION_MS_MAX = 600_000
 """A successor that is not ready by then is given up. It needs seconds; the rest is room for a node that has to be added."""
+_UNSEALING_MS_MAX = 60_000
+"""An upgrade whose primary has not left its seal by then is recorded all the same, so that it can be undone."""
 _ACTIVITY_AGE_MS_MAX = 3_000
 """An older report does not say whether the state that is left has subscriptions."""
 _NEVER_MAIN = ("other_main", "removed", "not_made")
@@ -46,10 +52,13 @@ def drive_restore(draft: Draft, log: Log) -> None:
             _fail(draft, restore, "its state was removed from object storage")
         case RestorePhase.BRANCH | RestorePhase.START if why := _why_given_up(draft, restore):
             _fail(draft, restore, why)
+        case RestorePhase.BRANCH if restore.upgrade is not None and not restore.upgrade.end_of_log:
+            if why := end_old_log(draft, log, restore, restore.upgrade):
+                _fail(draft, restore, why)
         case RestorePhase.BRANCH:
             _branch(draft, restore)
         case RestorePhase.START:
-            _start(draft, restore)
+            _start(draft, log, restore)
         case RestorePhase.COMMIT:
             _commit(draft, log, restore)
         case RestorePhase.FENCE:
@@ -76,11 +85,14 @@ def _why_given_up(draft: Draft, restore: RestoreState) -> str:
     successor = restore.successor
     if why := held_by(draft, Work.PREPARE_RESTORE):
         return why
-    if draft.observed.now_ms - restore.started_ms > PREPARATION_MS_MAX:
-        waits = draft.stored.waits_of(Topic.RESTORE)
-        return f"the new state was not ready after {PREPARATION_MS_MAX // 60_000} minutes: {'; '.join(waits)}"
+    limit_ms = PREPARATION_MS_MAX if restore.upgrade is None else restore.upgrade.limit_ms
+    if draft.observed.now_ms - restore.started_ms > limit_ms:
+        limit = f"{limit_ms // 60_000} minutes" if restore.upgrade is None else f"{limit_ms / 1000:g} s"
+        return f"the new state was not ready after {limit}: {'; '.join(draft.stored.waits_of(Topic.RESTORE))}"
     if successor is None:
         return ""
+    if restore.upgrade is not None and (why := refused_start(draft, restore.branch)):
+        return why
     if has_name_conflict(draft.stored, successor):
         return "both states have a shard of one number: change spec.pageServers.shards, and ask again"
     for grant in successor.computes:
@@ -92,31 +104,34 @@ def _why_given_up(draft: Draft, restore: RestoreState) -> str:
 
 def _branch(draft: Draft, restore: RestoreState) -> None:
     """Has the restored state made, with the present state's ranges of hashes, and grants its first compute."""
-    stored = draft.stored
+    stored, upgrade = draft.stored, restore.upgrade
+    lsn = restore.lsn if upgrade is None else upgrade.end_of_log
     count = stored.first_free_shard - restore.first_shard
     same = tuple(ShardRange(n, it.begin, it.end) for n, it in enumerate(stored.shards, restore.first_shard))
     step = MakeBranch(
         member=metadata_server(draft),
         branch=restore.branch,
         name="",
-        lsn=parse_lsn(restore.lsn),
+        lsn=parse_lsn(lsn),
         at_ms=restore.at_ms,
         shards=same if len(same) == count else even_shards(count, restore.first_shard),
         keeps_history=True,
         expires_ms=0,
     )
-    result = make(draft, step)
+    result = make(draft, step) if upgrade is None else make_upgraded(draft, step, upgrade.to_major)
     if isinstance(result, Impossible):
         _fail(draft, restore, result.why)
     elif isinstance(result, ListedBranch):
         successor = new_successor(draft, restore.branch)
-        _next_phase(draft, restore, RestorePhase.START, successor=successor, has_subscriptions=result.has_subscriptions)
+        _next_phase(
+            draft, restore, RestorePhase.START, lsn=lsn, successor=successor, has_subscriptions=result.has_subscriptions
+        )
     else:
         why = result.why or "the page servers to make the new state in object storage"
         draft.wait(f"waits for {why}", Topic.RESTORE, result.failed_call)
 
 
-def _start(draft: Draft, restore: RestoreState) -> None:
+def _start(draft: Draft, log: Log, restore: RestoreState) -> None:
     """Moves on when the successor's primary runs with the declared users, on the safekeepers that the present state has."""
     successor = restore.successor
     if successor is None or not successor.bootstrap.is_prepared or successor.failover is not None:
@@ -125,8 +140,12 @@ def _start(draft: Draft, restore: RestoreState) -> None:
     # A restarted primary gets its lease, and its commits, only when the lease of its earlier process has run out.
     if report is None or report.lease_remaining_ms == 0 or not are_saved(draft.status):
         return
-    if is_primary(report, successor.term) and has_lenders_members(successor, draft.stored) and pause_poolers(draft):
+    if restore.upgrade is not None and not log.is_fenced(draft.stored.term, NOBODY):
+        draft.wait("waits for a majority of the safekeepers", Topic.RESTORE)
+    elif is_primary(report, successor.term) and has_lenders_members(successor, draft.stored) and pause_poolers(draft):
         _next_phase(draft, restore, RestorePhase.COMMIT)
+        if restore.upgrade is not None:
+            draft.grant(term=draft.stored.term + 1, fenced_term=draft.stored.term + 1)
 
 
 def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
@@ -146,6 +165,9 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
         # The present grants of the safekeepers stay, since they count restarts.
         known = {grant.member for grant in stored.safekeepers}
         safekeepers = (*stored.safekeepers, *(grant for grant in successor.safekeepers if grant.member not in known))
+        if restore.upgrade is not None:
+            # Its primary may have to leave its seal before clients come (`preparation.py`).
+            successor = successor.but(bootstrap=successor.bootstrap.but(is_prepared=False))
         draft.grant_state(successor)
         draft.grant(
             safekeepers=safekeepers,
@@ -163,6 +185,10 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
     if not log.majority_answers():
         # They have to fence the old log next, and only they can tell that this status is from a backup.
         draft.wait("waits for a majority of the safekeepers", Topic.RESTORE)
+        return
+    if restore.upgrade is not None and not is_fenced_for_commit(draft, log):
+        if log.majority(lambda it: it.term == stored.term and it.writer != NOBODY):
+            _fail(draft, restore, "the safekeepers have given the term to a writer")
         return
     server = page_server(draft.name, successor.shards[0].shard)
     # The list's time counts if the status is lost. It moves by whole minutes, since new steps bring rounds at once.
@@ -183,22 +209,26 @@ def _finish(draft: Draft, restore: RestoreState) -> None:
     if left is not None and not left.end_of_log:
         draft.wait("waits for a majority of the safekeepers to fence the old log", Topic.RESTORE)
         return
+    if draft.is_unprepared and restore.upgrade and draft.since_ms(restore.phase_started_ms) <= _UNSEALING_MS_MAX:
+        draft.wait("waits for the new primary to admit clients", Topic.RESTORE)
+        return
     end_of_log = left.end_of_log if left is not None else ""
     record, parting = as_record(restore, draft.observed.now_ms), _parting_position(draft, restore)
     _record(draft, record.but(lost_after_lsn=parting, end_of_log=end_of_log, switched_ms=restore.phase_started_ms))
     pause = draft.stored.pause
-    draft.note(reopening=Reopening(closed_ms=pause.started_ms if pause is not None else restore.phase_started_ms))
+    closed_ms = restore.phase_started_ms if restore.upgrade is None else restore.started_ms
+    draft.note(reopening=Reopening(closed_ms=closed_ms if pause is None else min(closed_ms, pause.started_ms)))
     text = f"{draft.stored.primary} serves the state {restore.branch}; {restore.from_branch} ends at {end_of_log}, and is kept"
-    draft.event(f"{restore.kind.value}Finished", text, warning=True)
+    draft.event(f"{restore.word.title()}Finished", text, warning=True)
     if draft.stored.bootstrap.warning:
         # The events of the successor's own plan are dropped.
         draft.event("PreparedTransactions", draft.stored.bootstrap.warning, warning=True)
 
 
 def _parting_position(draft: Draft, restore: RestoreState) -> str:
-    """The position up to which both states have the same commits; empty if neither was restored from the other."""
+    """The position up to which both states have the same commits; empty if it is unknown, or if none is lost."""
     if restore.kind is RestoreKind.RESTORE:
-        return restore.lsn
+        return "" if restore.upgrade else restore.lsn
     both = {restore.branch, restore.from_branch}
     made = (
         it for it in draft.stored.restores if it.kind is RestoreKind.RESTORE and {it.branch, it.from_branch} == both
@@ -210,7 +240,13 @@ def _fail(draft: Draft, restore: RestoreState, why: str) -> None:
     """Gives the successor up. `kept_states.py` removes it if the list says that it has never served, and else fences it again."""
     _record(draft, as_record(restore, draft.observed.now_ms).but(problem=why[:REASON_CHARACTERS]))
     draft.grant(restore=None)
-    draft.event(f"{restore.kind.value}Failed", f"{why[:REASON_CHARACTERS]}; the database is as it was", warning=True)
+    if restore.upgrade is not None:
+        # Its job may still list the state, and no page server would tell of that soon. A removed UUID cannot be listed.
+        draft.grant(removing=tuple(dict.fromkeys((*draft.stored.removing, restore.branch))))
+    if restore.upgrade is not None and draft.stored.pause is not None:
+        # The poolers' clients go on waiting, now for the old state's next primary.
+        draft.note(pause=PauseState(started_ms=draft.observed.now_ms, is_repeated=True))
+    draft.event(f"{restore.word.title()}Failed", f"{why[:REASON_CHARACTERS]}; the database is as it was", warning=True)
 
 
 def _record(draft: Draft, record: RestoreRecord) -> None:

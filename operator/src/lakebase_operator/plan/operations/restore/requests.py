@@ -1,4 +1,4 @@
-"""Answers requests for a preview, a restore or an undo. One write begins a restore or an undo; `phases.py` goes on."""
+"""Answers requests for a preview, a restore, an undo or an upgrade. `phases.py` goes on with the last three."""
 
 from lakebase_operator.api.branch_status import RestoreAnswer, RestoreKind
 from lakebase_operator.api.point_in_time import format_time, parse_moment
@@ -17,6 +17,7 @@ from lakebase_operator.plan.core.requests import REQUEST_MS_MAX, refuse
 from lakebase_operator.plan.model import RESTORE_REQUESTS, Request, RequestKind
 from lakebase_operator.plan.operations.restore.kept_states import log_of
 from lakebase_operator.plan.operations.restore.saved_restores import last_left_ms
+from lakebase_operator.plan.operations.restore.upgrade import begin_upgrade
 from lakebase_operator.resources.site import Role
 
 KEPT_MAX = 50
@@ -32,7 +33,9 @@ def take_up_request(draft: Draft, log: Log) -> None:
         _answer_skipped(draft, request)
         return
     result = _refusal(draft, request) or obstacle(draft, log)
-    if result is None:
+    if result is None and request.kind is RequestKind.UPGRADE:
+        result = begin_upgrade(draft, log, request, _first_free_shard(draft))
+    elif result is None:
         result = _undo(draft, request) if request.kind is RequestKind.UNDO else _restore(draft, log, request)
     if isinstance(result, Impossible):
         refuse(draft, request, result.why)
@@ -90,9 +93,7 @@ def _restore(draft: Draft, log: Log, request: Request) -> Impossible | NotYet | 
     if request.kind is RequestKind.PREVIEW:
         draft.note(last_request=request.id, restore_answer=_preview(draft, request, found))
         return None
-    # Page servers are named by their shards' numbers, and those of both states run side by side.
-    servers = [name for name, member in draft.whole.members.items() if member.role is Role.PAGE_SERVER]
-    first = max([next_free_shard(draft.stored), *(shard_of(name) + 1 for name in servers)])
+    first = _first_free_shard(draft)
     restore = RestoreState(
         kind=RestoreKind.RESTORE,
         phase=RestorePhase.BRANCH,
@@ -108,6 +109,12 @@ def _restore(draft: Draft, log: Log, request: Request) -> Impossible | NotYet | 
     draft.grant(last_request=request.id, restore=restore, first_free_shard=first + len(draft.stored.shards))
     draft.event("RestoreStarted", f"to {restore.lsn}; clients go on with the present state until that one is ready")
     return None
+
+
+def _first_free_shard(draft: Draft) -> int:
+    """Page servers are named by their shards' numbers, and those of both states run side by side."""
+    servers = [name for name, member in draft.whole.members.items() if member.role is Role.PAGE_SERVER]
+    return max([next_free_shard(draft.stored), *(shard_of(name) + 1 for name in servers)])
 
 
 def _preview(draft: Draft, request: Request, found: FoundMoment) -> RestoreAnswer:

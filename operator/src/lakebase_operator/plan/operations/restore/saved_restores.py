@@ -74,6 +74,7 @@ def as_record(restore: RestoreState, finished_ms: int) -> RestoreRecord:
         lsn=restore.lsn,
         at_ms=restore.at_ms,
         lacks_earlier=restore.lacks_earlier,
+        upgraded_to=restore.upgrade.to_major if restore.upgrade else 0,
         milliseconds=max(0, finished_ms - restore.started_ms),
         finished_ms=finished_ms,
     )

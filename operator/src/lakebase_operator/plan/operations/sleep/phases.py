@@ -39,7 +39,13 @@ PHASE_MS_MAX = 15_000
 DOOR_SILENT_MS_MAX = 30_000
 """A lakebase whose door is silent for this long wakes, since no client could wake it. Replacing the door's pod takes less."""
 
-_NEED_PRIMARY = (RequestKind.SWITCHOVER, RequestKind.FAILOVER, RequestKind.RESTORE, RequestKind.UNDO)
+_NEED_PRIMARY = (
+    RequestKind.SWITCHOVER,
+    RequestKind.FAILOVER,
+    RequestKind.RESTORE,
+    RequestKind.UNDO,
+    RequestKind.UPGRADE,
+)
 
 
 def drive_sleep(draft: Draft, log: Log) -> None:

@@ -1,0 +1,252 @@
+/* Each size, offset, number and function type that the engine assumes of PostgreSQL and that a header can confirm. It is only
+ * compiled, once for each major; the macros OUR_* are the facts of `vfs_abi::majors`. Tests with a running server cover the private
+ * structures: HTAB, BTVacInfo, XLogCtlData and ReplicationSlotOnDisk. */
+#include "postgres.h"
+
+#include "access/clog.h"
+#include "access/heapam_xlog.h"
+#include "access/multixact.h"
+#include "access/nbtree.h"
+#include "access/transam.h"
+#include "access/xact.h"
+#include "access/xlog.h"
+#include "access/xlog_internal.h"
+#include "access/xloginsert.h"
+#include "access/xlogrecovery.h"
+#include "catalog/pg_authid.h"
+#include "catalog/pg_class.h"
+#include "catalog/pg_control.h"
+#include "catalog/pg_database.h"
+#include "commands/discard.h"
+#include "commands/prepare.h"
+#include "executor/instrument.h"
+#include "executor/spi.h"
+#include "libpq/pqcomm.h"
+#include "mb/pg_wchar.h"
+#include "miscadmin.h"
+#include "replication/slot.h"
+#include "replication/walsender_private.h"
+#include "storage/buf_internals.h"
+#include "storage/ipc.h"
+#include "storage/procarray.h"
+#include "storage/standby.h"
+#include "tcop/tcopprot.h"
+#include "tcop/utility.h"
+#include "utils/guc.h"
+#include "utils/memutils.h"
+#include "utils/snapmgr.h"
+#include "utils/wait_event.h"
+
+/* libpq-be.h needs the headers of OpenSSL and Kerberos, and nothing of it is used here. */
+#define LIBPQ_BE_H
+typedef struct Port Port;
+typedef struct ClientSocket ClientSocket;
+#include "libpq/libpq.h"
+
+#define EQUAL(theirs, ours) _Static_assert((theirs) == (ours), #theirs)
+#define AT(type, field, offset) _Static_assert(offsetof(type, field) == (offset), #type "." #field)
+#define IS(name, type) _Static_assert(__builtin_types_compatible_p(__typeof__(name), type), #name)
+#define BY_MAJOR(in_17, in_18) (OUR_MAJOR == 17 ? (in_17) : (in_18))
+
+EQUAL(PG_MAJORVERSION_NUM, OUR_MAJOR);
+
+/* vfs/src/backend.rs, server.rs, activity.rs, trust.rs */
+EQUAL(sizeof(BackendType), 4);
+EQUAL(B_BACKEND, 1);
+EQUAL(B_BG_WORKER, OUR_BACKGROUND_WORKER);
+EQUAL(B_WAL_SENDER, OUR_WAL_SENDER);
+EQUAL(B_STANDALONE_BACKEND, OUR_STANDALONE);
+EQUAL(B_ARCHIVER, OUR_STANDALONE + 1);
+EQUAL(B_CHECKPOINTER, OUR_CHECKPOINTER);
+EQUAL(B_STARTUP, OUR_STARTUP);
+EQUAL(B_WAL_RECEIVER, OUR_WAL_RECEIVER);
+EQUAL(NormalProcessing, 2);
+AT(WalUsage, wal_bytes, 16);
+IS(MyBackendType, BackendType);
+IS(Mode, ProcessingMode);
+IS(enableFsync, bool);
+IS(wal_segment_size, int);
+IS(max_standby_streaming_delay, int);
+IS(max_standby_archive_delay, int);
+IS(CritSectionCount, uint32);
+IS(InterruptHoldoffCount, uint32);
+IS(QueryCancelHoldoffCount, uint32);
+IS(ProcDiePending, int);
+IS(QueryCancelPending, int);
+IS(InterruptPending, int);
+IS(XactLastCommitEnd, uint64);
+IS(application_name, char *);
+IS(GetBackendTypeDesc, const char *(BackendType));
+IS(GetAuthenticatedUserId, uint32(void));
+IS(RecoveryInProgress, bool(void));
+IS(GetXLogInsertRecPtr, uint64(void));
+IS(GetCurrentReplayRecPtr, uint64(TimeLineID *));
+IS(GetXLogReplayRecPtr, uint64(TimeLineID *));
+#if __has_include("storage/aio.h") != OUR_HAS_ASYNCHRONOUS_IO
+#error "asynchronous I/O is not as assumed"
+#endif
+#if OUR_HAS_ASYNCHRONOUS_IO
+#include "storage/aio.h"
+IS(io_method, int);
+EQUAL(IOMETHOD_SYNC, 0);
+#endif
+
+/* vfs/src/detail.rs */
+AT(ErrorContextCallback, previous, 0);
+AT(ErrorContextCallback, callback, 8);
+AT(ErrorContextCallback, arg, 16);
+IS(error_context_stack, ErrorContextCallback *);
+IS(errdetail_internal, int(const char *, ...));
+
+/* vfs/src/running_transactions.rs */
+EQUAL(sizeof(FullTransactionId), 8);
+EQUAL(TRANSACTION_STATUS_COMMITTED, 1);
+EQUAL(TRANSACTION_STATUS_ABORTED, 2);
+IS(GetOldestActiveTransactionId, uint32(void));
+IS(ReadNextFullTransactionId, FullTransactionId(void));
+IS(TransactionIdGetStatus, int(uint32, uint64 *));
+IS(ShmemInitStruct, void *(const char *, size_t, bool *));
+IS(BTreeShmemSize, size_t(void));
+
+/* vfs/src/shared_buffers.rs */
+EQUAL(sizeof(BufferDescPadded), 64);
+AT(BufferDesc, tag.dbOid, 4);
+AT(BufferDesc, tag.relNumber, 8);
+AT(BufferDesc, tag.forkNum, 12);
+AT(BufferDesc, tag.blockNum, 16);
+AT(BufferDesc, state, 24);
+EQUAL(BM_VALID | BM_PERMANENT, 1U << 24 | 1U << 31);
+EQUAL(BUF_USAGECOUNT_MASK, 0xF << 18);
+IS(BufferDescriptors, BufferDescPadded *);
+IS(NBuffers, int);
+
+/* vfs/src/slots.rs, slots/loading.rs, metadata/src/slot.rs */
+EQUAL(sizeof(ReplicationSlotPersistentData), 200 - 16);
+AT(ReplicationSlot, data, 24);
+AT(ReplicationSlotPersistentData, database, 64);
+AT(ReplicationSlotPersistentData, persistency, 68);
+AT(ReplicationSlotPersistentData, restart_lsn, 80);
+AT(ReplicationSlotPersistentData, invalidated, 88);
+AT(ReplicationSlotPersistentData, confirmed_flush, 96);
+AT(ReplicationSlotPersistentData, two_phase, 112);
+AT(ReplicationSlotPersistentData, plugin, 113);
+AT(ReplicationSlotPersistentData, failover, 178);
+AT(WalSnd, state, 4);
+EQUAL(WALSNDSTATE_STOPPING, 4);
+EQUAL(XLOG_NOOP, 0x20);
+EQUAL(XLOG_MARK_UNIMPORTANT, 0x02);
+EQUAL(PG_WAIT_ACTIVITY, 0x05 << 24);
+EQUAL(LW_EXCLUSIVE, 0);
+EQUAL(sizeof(LWLockPadded), 128);
+#define PG_LWLOCK(id, name) enum { OUR_LOCK_##name = id };
+#include "storage/lwlocklist.h"
+EQUAL(OUR_LOCK_ReplicationSlotAllocation, 36);
+IS(my_wait_event_info, uint32 *);
+IS(XLogBeginInsert, void(void));
+#if OUR_MAJOR == 17
+IS(XLogRegisterData, void(char *, uint32));
+#else
+IS(XLogRegisterData, void(const void *, uint32));
+#endif
+IS(XLogSetRecordFlags, void(uint8));
+IS(XLogInsert, uint64(uint8, uint8));
+IS(XLogFlush, void(uint64));
+IS(LWLockAcquire, bool(LWLock *, LWLockMode));
+IS(LWLockRelease, void(LWLock *));
+IS(StartupReplicationSlots, void(void));
+IS(XLOGShmemSize, size_t(void));
+IS(XLogSetReplicationSlotMinimumLSN, void(uint64));
+IS(XLogGetLastRemovedSegno, uint64(void));
+
+/* vfs/src/pooled/postgres.rs */
+EQUAL(PGC_USERSET, 6);
+EQUAL(PGC_S_CLIENT, 9);
+EQUAL(PGC_S_SESSION, 13);
+EQUAL(GUC_ACTION_SET, 0);
+EQUAL(LOG, 15);
+EQUAL(LOG_SERVER_ONLY, 16);
+EQUAL(ERROR, 21);
+EQUAL(DISCARD_ALL, 0);
+EQUAL(sizeof(PQcommMethods), 48);
+EQUAL(sizeof(HASH_SEQ_STATUS) <= 32, true);
+AT(PQcommMethods, flush, 8);
+AT(PQcommMethods, putmessage, 32);
+AT(ErrorData, output_to_server, 4);
+AT(DiscardStmt, target, 4);
+AT(MemoryContextData, firstchild, 32);
+AT(MemoryContextData, nextchild, 48);
+AT(MemoryContextData, name, 56);
+AT(MemoryContextData, ident, 64);
+AT(PreparedStatement, plansource, 64);
+AT(PreparedStatement, prepare_time, 80);
+AT(CachedPlanSource, query_string, OUR_PLAN_TEXT);
+AT(CachedPlanSource, param_types, OUR_PLAN_TEXT + 16);
+AT(CachedPlanSource, num_params, OUR_PLAN_TEXT + 24);
+AT(CachedPlanSource, resultDesc, OUR_PLAN_COLUMNS);
+AT(struct TupleDescData, natts, 0);
+IS(debug_query_string, const char *);
+IS(ExitOnAnyError, bool);
+IS(*emit_log_hook, void(ErrorData *));
+IS(*ProcessUtility_hook, __typeof__(standard_ProcessUtility));
+IS(standard_ProcessUtility,
+   void(PlannedStmt *, const char *, bool, ProcessUtilityContext, ParamListInfo, QueryEnvironment *, DestReceiver *,
+        QueryCompletion *));
+IS(hash_seq_init, void(HASH_SEQ_STATUS *, HTAB *));
+IS(hash_seq_search, void *(HASH_SEQ_STATUS *));
+IS(GetCurrentStatementStartTimestamp, int64(void));
+IS(SPI_fname, char *(TupleDesc, int));
+IS(SPI_gettypeid, uint32(TupleDesc, int));
+IS(pfree, void(void *));
+IS(pg_get_client_encoding, int(void));
+IS(GetDatabaseEncoding, int(void));
+IS(GetConfigOption, const char *(const char *, bool, bool));
+IS(GetConfigOptionResetString, const char *(const char *));
+IS(set_config_option, int(const char *, const char *, GucContext, GucSource, GucAction, bool, int, bool));
+IS(ReportChangedGUCOptions, void(void));
+IS(StartTransactionCommand, void(void));
+IS(CommitTransactionCommand, void(void));
+IS(GetTransactionSnapshot, Snapshot(void));
+IS(PushActiveSnapshot, void(Snapshot));
+IS(PopActiveSnapshot, void(void));
+IS(DiscardCommand, void(DiscardStmt *, bool));
+IS(errstart, bool(int, const char *));
+IS(errmsg_internal, int(const char *, ...));
+IS(errfinish, void(const char *, int, const char *));
+IS(pq_startmsgread, void(void));
+IS(pq_getbyte, int(void));
+IS(proc_exit, void(int));
+
+/* wal, metadata */
+EQUAL(XLOG_PAGE_MAGIC, BY_MAJOR(0xD116, 0xD118));
+EQUAL(XLP_FIRST_IS_OVERWRITE_CONTRECORD, 8);
+EQUAL(RM_MAX_BUILTIN_ID, 21);
+EQUAL(sizeof(xl_xact_stats_item), BY_MAJOR(12, 16));
+EQUAL(sizeof(SharedInvalidationMessage), 16);
+EQUAL(sizeof(xl_xact_prepare), 72);
+EQUAL(sizeof(MultiXactOffset), 4);
+EQUAL(sizeof(((xl_heap_prune *) NULL)->flags), 1);
+AT(xl_xact_prepare, nsubxacts, 28);
+AT(xl_xact_prepare, gidlen, 54);
+AT(xl_running_xacts, nextXid, 12);
+AT(xl_multixact_create, nmembers, 8);
+AT(xl_heap_inplace, offnum, 0);
+
+/* pgformat */
+EQUAL(PG_CONTROL_VERSION, BY_MAJOR(1700, 1800));
+EQUAL(sizeof(ControlFileData), 296);
+EQUAL(sizeof(CheckPoint), 88);
+AT(CheckPoint, nextXid, 24);
+AT(ControlFileData, state, 16);
+AT(ControlFileData, checkPointCopy, 40);
+AT(ControlFileData, wal_level, 172);
+AT(ControlFileData, data_checksum_version, 252);
+AT(ControlFileData, mock_authentication_nonce, BY_MAJOR(256, 257));
+AT(ControlFileData, crc, BY_MAJOR(288, 292));
+
+/* Catalogs that are read without a server: transfer/src/export/catalogs.rs, backup-proof/src/logins.rs, and the operator's
+ * platform/history/catalog.py */
+AT(FormData_pg_class, relfilenode, 88);
+AT(FormData_pg_class, relkind, BY_MAJOR(115, 119));
+AT(FormData_pg_authid, rolsuper, 68);
+AT(FormData_pg_authid, rolcanlogin, 72);
+AT(FormData_pg_database, datallowconn, 78);

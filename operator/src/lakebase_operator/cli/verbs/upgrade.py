@@ -1,0 +1,159 @@
+"""The command `upgrade` on both platforms: rehearses on a branch, asks, and has the operator upgrade in place.
+
+The rehearsal is a Branch with `postgres.majorVersion`, and the rest is a restore (`restore.py`).
+"""
+
+import json
+import math
+import uuid
+
+from lakebase_operator.api.quantities import format_duration
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.cli.verbs.branch import EXPIRES_AFTER_MS, branch_manifest, make_branch
+from lakebase_operator.cli.verbs.restore import carry_out, present_state, preview, restore
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
+
+_SLOT_LAG_BYTES_MAX = 64 << 20
+"""A consumer that is further behind would hardly catch up while the primary stops."""
+_SLOTS = """
+SELECT coalesce(json_agg(json_build_array(
+    slot_name, active, invalidation_reason IS NULL, confirmed_flush_lsn, pg_current_wal_lsn() - confirmed_flush_lsn)), '[]')::text
+FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL
+"""
+_BRANCH_NAME_CHARACTERS = 40
+
+
+def upgrade(
+    lakebase: Target,
+    person: Person,
+    *,
+    to: int | None,
+    rehearse: bool,
+    give_up_after: float | None,
+    yes: bool,
+    timeout: float,
+) -> None:
+    """Returns when the rehearsal, the upgrade or the undo is done. Raises: CommandFailed."""
+    only_lakebase(lakebase, "upgrade")
+    status, serving = present_state(lakebase)
+    if to is None:
+        restore(lakebase, person, to=None, before=None, undo=_state_before(lakebase, status), yes=yes, timeout=timeout)
+        return
+    present = status.postgres_major
+    if to == present:
+        person.tell(f"{lakebase.name} runs PostgreSQL {to} already")
+        return
+    if to < present:
+        raise CommandFailed(
+            f"{lakebase.name} runs PostgreSQL {present}, and an upgrade leads only to a later major: "
+            f"`{lakebase.command('upgrade')} --undo` takes one back, and pg_dump moves data to any other lakebase"
+        )
+    seconds = _rehearse(lakebase, person, to, timeout, keeps_branch=rehearse)
+    person.tell(
+        f"No objections to PostgreSQL {to}. Writes would wait for about {math.ceil(seconds)} s, as long as the rehearsal took."
+    )
+    if rehearse:
+        return
+    limit = give_up_after or math.ceil(60 + 3 * seconds)
+    kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
+    person.tell(
+        "Sessions end, and unlogged tables are emptied, as in a failover. A pooler in transaction mode holds its clients."
+    )
+    person.tell(f"If {to} does not serve after {limit:g} s, {present} goes on.")
+    person.tell(
+        f"For {kept_for}, `{lakebase.command('upgrade')} --undo` returns to {present}, without the writes since."
+    )
+    if not yes:
+        person.confirm(f"Upgrade {lakebase.name} to PostgreSQL {to}?")
+    request = Request(
+        str(uuid.uuid4()),
+        RequestKind.UPGRADE,
+        str(to),
+        asked_ms=person.now_ms(),
+        from_branch=serving,
+        limit_ms=math.ceil(limit * 1000),
+    )
+    try:
+        status, record = carry_out(lakebase, person, request, timeout + limit)
+    except CommandFailed:
+        _await_old_primary(lakebase, person, request, timeout)
+        raise
+    person.tell(f"{lakebase.name} runs PostgreSQL {to}. Writes stood still for {record.standstill_ms / 1000:.1f} s.")
+    for kept in status.kept:
+        if kept.branch == serving:
+            person.tell(f"The state of {present} is kept until {time_text(kept.until_ms)}.")
+    if lakebase.declared_spec().postgres.major_version != to:
+        person.tell(f"Write `majorVersion: {to}` under spec.postgres in its manifest.")
+
+
+def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, keeps_branch: bool) -> float:
+    """Returns the seconds until a branch with this major served. Raises: CommandFailed with the objection."""
+    suffix = f"-pg{major}" if keeps_branch else f"-pg{major}-{uuid.uuid4().hex[:6]}"
+    name = lakebase.name[: _BRANCH_NAME_CHARACTERS - len(suffix)] + suffix
+    # It also expires, in case this command is killed.
+    lifetime = format_duration(
+        EXPIRES_AFTER_MS if keeps_branch else min(1000 * math.ceil(timeout + 60), EXPIRES_AFTER_MS)
+    )
+    spec = {"cluster": lakebase.name, "expiresAfter": lifetime, "postgres": {"majorVersion": major}}
+    try:
+        _check_slots(lakebase, person, timeout)
+        person.remark(f"rehearsing on the branch {name}; {lakebase.name} goes on as it is")
+        seconds = make_branch(lakebase, person, branch_manifest(name, spec), timeout, is_quiet=not keeps_branch)
+    except CommandFailed as error:
+        raise CommandFailed(f"the rehearsal has failed, and {lakebase.name} is as it was: {error}") from error
+    finally:
+        if not keeps_branch and lakebase.branches.find(name) is not None:
+            lakebase.branches.delete(name, timeout)
+    return seconds
+
+
+def _check_slots(lakebase: Target, person: Person, timeout: float) -> None:
+    """Raises: CommandFailed for a logical slot that would not be drained when the primary stops."""
+    status = lakebase.read_status()
+    if status.sleep is not None:
+        if status.slots:
+            raise CommandFailed(
+                "it sleeps, so no consumer of its logical slots is connected: start them, or drop the slots"
+            )
+        return
+    with lakebase.superuser() as ask:
+        slots = json.loads(ask("postgres", _SLOTS))
+    for name, is_read, is_valid, confirmed, lag_bytes in slots:
+        if not is_valid:
+            raise CommandFailed(f"the logical slot {name} is invalid: drop it")
+        if lag_bytes > _SLOT_LAG_BYTES_MAX:
+            raise CommandFailed(
+                f"the logical slot {name} is {size_text(lag_bytes)} behind: let its consumer catch up, or drop it"
+            )
+        if not is_read and ((answer := preview(lakebase, person, confirmed, timeout)).problem or answer.commits_after):
+            raise CommandFailed(
+                f"the logical slot {name} is behind, and no consumer is connected: start it, or drop the slot"
+            )
+
+
+def _await_old_primary(lakebase: Target, person: Person, request: Request, seconds: float) -> None:
+    """After an upgrade that was given up: waits until clients can write again, so that a script may go on."""
+    deadline = person.seconds() + seconds
+    while person.seconds() <= deadline:
+        status = lakebase.read_status()
+        is_given_up = any(it.request == request.id and it.problem for it in status.restores)
+        if not is_given_up or status.holds("Available") or status.holds("Fenced"):
+            return
+        person.progress(f"the upgrade is given up: PostgreSQL {status.postgres_major} starts again")
+        person.pause()
+
+
+def _state_before(lakebase: Target, status: ClusterStatus) -> str:
+    """Returns the UUID of the state that the last upgrade has left. Raises: CommandFailed."""
+    record = next((it for it in status.restores if it.upgraded_to == status.postgres_major and not it.problem), None)
+    if record is None:
+        raise CommandFailed(f"{lakebase.name} has no upgrade to undo: it runs PostgreSQL {status.postgres_major}")
+    if all(kept.branch != record.from_branch for kept in status.kept):
+        raise CommandFailed(
+            f"the state before the upgrade has expired: `{lakebase.command('restore')} --to {record.lsn}` leads there while the "
+            "history reaches that far"
+        )
+    return record.from_branch
