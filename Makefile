@@ -123,7 +123,7 @@ E2E_CI := test_chart.py test_install.py test_failover.py test_nodes.py test_repl
   test_helm.py::test_a_release_that_is_removed_leaves_lakebases_as_they_are
 
 e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, scaling, cold start, features, chart
-	@LAKEBASE_E2E_SHARED=1 scripts/e2e $(addprefix tests/e2e/,$(E2E_CI))
+	@LAKEBASE_E2E_SHARED=1 LAKEBASE_DOCKER_BUILD="$${LAKEBASE_DOCKER_BUILD:-} --build-arg ONLY_17=1" scripts/e2e $(addprefix tests/e2e/,$(E2E_CI))
 
 sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; WORLD=log or WORLD=pages for one side only; PROFILE=release for many
 	@# Build with --workspace. On its own the crate would get different features, and all dependencies would be rebuilt.

@@ -4,13 +4,17 @@ ARG BASE=debian:trixie-slim
 
 # Debian 13 has no PostgreSQL 18, so it is compiled from Debian 14's source, without patches. Both majors then use the same glibc
 # and ICU, and an upgrade does not change the order of text. The extensions need neither, and are Debian 14's binaries.
+# ONLY_17 leaves it out, which saves `make e2e-ci` ten minutes of one processor.
 FROM $BASE AS postgres-18
-RUN apt-get update \
+ARG ONLY_17
+RUN mkdir -p /installed/usr; [ -z "$ONLY_17" ] || exit 0; \
+    apt-get update \
  && apt-get install -y --no-install-recommends bison bzip2 flex gcc libc6-dev libicu-dev libkrb5-dev libldap-dev liblz4-dev \
       libpam0g-dev libreadline-dev libssl-dev libxml2-dev libxslt1-dev libzstd-dev make perl pkgconf uuid-dev zlib1g-dev
 WORKDIR /build
 COPY debian-14 /usr/local/bin/
-RUN debian-14 source --download-only --tar-only postgresql-18 \
+RUN [ -z "$ONLY_17" ] || exit 0; \
+    debian-14 source --download-only --tar-only postgresql-18 \
  && debian-14 download postgresql-18-cron postgresql-18-pgaudit postgresql-18-pgvector \
  && tar xf postgresql-18_*.orig.tar.bz2 --strip-components=1 \
  && ./configure --quiet --prefix=/usr/lib/postgresql/18 --datadir=/usr/share/postgresql/18 --with-system-tzdata=/usr/share/zoneinfo \
@@ -58,8 +62,8 @@ COPY doc /usr/share/doc/lakebase
 ENV PATH=/usr/lib/postgresql/17/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 # The build fails if the engine cannot keep the data of Debian's PostgreSQL. Computes trust the mark that a pass leaves.
 ENV LAKEBASE_CHECKED_POSTGRES=/usr/lib/lakebase/checked-postgres
-RUN for major in 17 18; do \
-      lakebase check-postgres --postgres-bin /usr/lib/postgresql/$major/bin --postgres-user lakebase --remember || exit; \
+RUN for bin in /usr/lib/postgresql/*/bin; do \
+      lakebase check-postgres --postgres-bin "$bin" --postgres-user lakebase --remember || exit; \
     done
 USER 10001:10001
 CMD ["lakebase", "--help"]

@@ -18,6 +18,8 @@ from typing import TypeVar, cast
 
 import yaml
 
+from lakebase_testing.environment import TESTED_MAJOR
+
 TOP = Path(__file__).parents[2]
 ENGINE_IMAGE = os.environ.get("LAKEBASE_E2E_ENGINE_IMAGE", "lakebase/engine:dev")
 READY_SECONDS = 300.0
@@ -141,11 +143,17 @@ class Lakebase:
     """The entries of `status.members` that stand for pods of its own."""
 
     def __init__(self, namespace: Namespace, **spec: object) -> None:
-        """Creates the lakebase from examples/cluster.yaml. `spec` replaces parts of its spec; each role gets a CPU request."""
+        """Creates the lakebase from examples/cluster.yaml. `spec` replaces parts of its spec.
+
+        Each role gets a CPU request, and the major is the tested one unless `spec` names another.
+        """
         self.namespace = namespace
         document = cast("dict[str, dict[str, object]]", yaml.safe_load((TOP / "examples" / "cluster.yaml").read_text()))
         document["metadata"]["name"] = self.name
         document["spec"] |= spec
+        postgres = cast("Document", spec.get("postgres", {}))
+        major = postgres.get("majorVersion", TESTED_MAJOR)
+        document["spec"]["postgres"] = {**cast("Document", document["spec"]["postgres"]), "majorVersion": major}
         for role in ("compute", "safekeepers", "pageServers"):
             document["spec"][role] = {"resources": _SHARE, **cast("Document", document["spec"][role])}
         namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(document))

@@ -100,8 +100,12 @@ def test_a_manifest_survives_being_written_and_read() -> None:
         ("failover.detection", "soon", "spec.failover.detection: 'soon' is no duration: write a number and ms"),
         ("failover.detection", "10ms", "spec.failover.detection: below 500ms every hiccup is a failover"),
         ("postgres.majorVersion", 19, "spec.postgres.majorVersion: PostgreSQL 19 is not supported: write 17 or 18"),
-        ("postgres.majorVersion", 18.6, "18.6 is not a major version: write 17 or 18"),
-        ("postgres.majorVersion", "18", "write 17 or 18, without quotes"),
+        ("postgres.majorVersion", 18.6, "spec.postgres.majorVersion: 18.6 is not a major version: write 17 or 18"),
+        (
+            "postgres.majorVersion",
+            "18",
+            "spec.postgres.majorVersion: '18' is not a major version: write 17 or 18, without",
+        ),
         ("postgres.parameters", {"max_connections": 200}, "spec.postgres.parameters.max_connections: 200: PostgreSQL"),
         (
             "postgres.parameters",

@@ -14,7 +14,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, chdir, contextmanager
+from contextlib import ExitStack, chdir, contextmanager, nullcontext
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import cast
 
@@ -511,6 +511,21 @@ def play_restore(scene: Scene) -> None:
     )
 
 
+def play_upgrade(scene: Scene) -> None:
+    """Has the operator open the branch of the rehearsal, and then upgrade. There is no slot."""
+    done = {"kind": "Restore", "fromBranch": "present", "branch": "new", "upgradedTo": 18, "standstillMs": 7000}
+    scene.operator = lambda asked: {"restores": [{"request": asked, "finishedMs": 1, **done}]}
+
+    def ask(*_: str) -> str:
+        return "[]"
+
+    def superuser(_: Target) -> object:
+        return nullcontext(ask)
+
+    for target in (LocalTarget, KubernetesTarget):
+        scene.monkeypatch.setattr(target, "superuser", superuser)
+
+
 def play_failover(scene: Scene) -> None:
     """Has the operator change the primary."""
     scene.operator = lambda asked: {"lastRequest": asked, "failovers": [record("Forced", asked)]}
@@ -657,6 +672,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "branch delete": (play_branch, "dev", "branch dev is deleted"),
     "history": (play_history, "--json", '"atMs": 2000, "lsn": "0/20", "transaction": null, "what": "restore point a"'),
     "restore": (play_restore, "--to 0/30 --yes", "demo is restored to position 0/30"),
+    "upgrade": (play_upgrade, "--to 18 --yes", "demo runs PostgreSQL 18. Writes stood still for 7.0 s."),
     "backup": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
     "backup create": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
     "backup list": (

@@ -118,16 +118,19 @@ spec:
     - -ceu
     - |2
 
+      bin=$1
+      shift
       if ! getent passwd "$(id -u)" >/dev/null; then
         echo "lakebase:x:$(id -u):$(id -g)::/nonexistent:/usr/sbin/nologin" >/tmp/passwd
         export LD_PRELOAD=libnss_wrapper.so NSS_WRAPPER_PASSWD=/tmp/passwd NSS_WRAPPER_GROUP=/etc/group
       fi
-      /usr/lib/postgresql/17/bin/initdb --pgdata=/scratch/pgdata --data-checksums --encoding=UTF8 --locale=C.UTF-8 --wal-segsize=64 --no-sync --username=postgres --auth-local=peer --auth-host=scram-sha-256
-      echo 'CREATE ROLE lakebase_operator SUPERUSER LOGIN' | /usr/lib/postgresql/17/bin/postgres --single -D /scratch/pgdata postgres
+      "$bin/initdb" --pgdata=/scratch/pgdata --data-checksums --encoding=UTF8 --locale=C.UTF-8 --wal-segsize=64 --no-sync --username=postgres --auth-local=peer --auth-host=scram-sha-256
+      echo 'CREATE ROLE lakebase_operator SUPERUSER LOGIN' | "$bin/postgres" --single -D /scratch/pgdata postgres
       unset LD_PRELOAD
       exec lakebase import --from-pgdata /scratch/pgdata --scratch /scratch "$@"
     - import
     args:
+    - /usr/lib/postgresql/17/bin
     - --object-storage
     - s3://bucket/demo
     - --shards

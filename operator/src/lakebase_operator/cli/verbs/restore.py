@@ -111,7 +111,7 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
     kept = _kept_state(lakebase, status, typed)
     end = f" (position {kept.end_of_log})" if kept.end_of_log else ""
     person.tell(f"{lakebase.name} returns to the kept state {_kept_text(kept)}{end}.")
-    person.tell(_undo_loss(lakebase, person, _record_of_leaving(status, kept)))
+    person.tell(_undo_loss(lakebase, person, _record_of_leaving(status, kept) or _last_done(status)))
     return kept.branch
 
 

@@ -12,7 +12,6 @@ from functools import cache
 from pathlib import Path
 
 from lakebase_operator.api.engine_config import OLDEST_MINORS, POSTGRES_MAJOR
-from lakebase_operator.api.majors import MAJORS
 from lakebase_operator.platform.local.installation import (
     engine_advice,
     engine_directory,
@@ -22,6 +21,8 @@ from lakebase_operator.platform.local.installation import (
 
 # os.pidfd_open, by which the supervisor waits for processes that are not its children.
 KERNEL_MIN = (5, 3)
+# Not `api.majors`, whose models would slow the start of quick commands.
+_OLDEST_MINORS = dict(OLDEST_MINORS)
 _PROGRAM_SECONDS = 30
 
 
@@ -93,7 +94,7 @@ def find_postgres(major: int | None) -> str:
     Raises: NotReady, with the fault of the first one.
     """
     named = os.environ.get("LAKEBASE_TEST_PG")
-    if major is not None and (named is None or _major_in(named) in set(MAJORS) - {major}):
+    if major is not None and (named is None or _major_in(named) in set(_OLDEST_MINORS) - {major}):
         named = os.environ.get(f"LAKEBASE_PG{major}")
     wanted = major or POSTGRES_MAJOR
     advice = (
@@ -102,7 +103,7 @@ def find_postgres(major: int | None) -> str:
     )
     if named is None and major is None:
         # The oldest major first: a script that ran `up` without a manifest keeps the major that it got.
-        for each in MAJORS:
+        for each in _OLDEST_MINORS:
             with suppress(NotReady):
                 return find_postgres(each)
     faults: list[NotReady] = []
@@ -161,9 +162,9 @@ def _run(command: list[str]) -> str:
 def _check_postgres(postgres: str, wanted: int | None, advice: str) -> None:
     """The engine checks the release, too. `up` does it first, so that it refuses before it creates anything."""
     major, minor, version = _release(postgres)
-    oldest = dict(OLDEST_MINORS).get(major)
+    oldest = _OLDEST_MINORS.get(major)
     if oldest is None or wanted not in (None, major):
-        needed = f"PostgreSQL {wanted or ' or '.join(map(str, MAJORS))}"
+        needed = f"PostgreSQL {wanted or ' or '.join(map(str, _OLDEST_MINORS))}"
     elif minor < oldest:
         needed = f"{major}.{oldest} or a later {major}.x"
     else:
