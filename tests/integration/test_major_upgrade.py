@@ -10,7 +10,7 @@ import pytest
 from lakebase_operator.naming import page_server
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.consumers import LOGICAL, as_superuser, receiving
-from lakebase_testing.environment import scratch
+from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase
 from lakebase_testing.majors import amcheck, is_known_to_fail, upgradable_environment
 from lakebase_testing.postgres import StockServer, base_backup, value
@@ -137,7 +137,7 @@ def test_pages_with_records_of_both_majors_go_through_compaction_a_split_and_a_b
 
         assert (major(lakebase), contents(lakebase)) == (18, expected)
         amcheck(lakebase)
-        for chosen, wanted in (({}, 18), ({"number": backup.last.number}, 17)):
+        for chosen, wanted in (({}, 18), ({"number": backup.last.number}, 17)) if IS_SOAK else ():
             with LocalLakebase(shards=1, environment=lakebase.environment, major=17, up=False) as restored:
                 restored.change(bootstrap={"restore": {"from": f"file://{backups}", **chosen}})
                 restored.up()

@@ -29,9 +29,9 @@ def server() -> Iterator[StockServer]:
         server.stop()
 
 
-@pytest.mark.parametrize("kind", StartKind)
+@pytest.mark.parametrize("kind", [kind for kind in StartKind if kind is not StartKind.UPGRADE])
 def test_without_statements_they_stay_and_are_named(server: StockServer, kind: StartKind) -> None:
-    """Only their coordinator knows whether they have committed elsewhere."""
+    """Only their coordinator knows whether they have committed elsewhere. An upgrade refuses them."""
     with server.connect("other") as connection:
         connection.execute("BEGIN; PREPARE TRANSACTION 'café'")
 

@@ -24,7 +24,7 @@ from lakebase_testing import bucket
 from lakebase_testing.churn import Churn
 from lakebase_testing.clients import Acknowledgement, Inserters, Pgbench, create_table, stored_ids, tpcb_sums
 from lakebase_testing.environment import environment, give_to_postgres, scratch
-from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load, superuser_dsn
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load, superuser_dsn, time_of_first_write
 from lakebase_testing.postgres import StockServer, format_lsn, parse_lsn, value
 from lakebase_testing.waiting import wait_for
 
@@ -355,10 +355,11 @@ def test_a_restore_that_fails_leaves_the_database_and_one_that_loses_its_operato
 
         supervisor.hold(page_server(NAME, 2))
         with lakebase.spawn("restore", "--to", position, "--yes") as interrupted:
-            term = lakebase.wait_status("the successor to start", is_starting).term
+            lakebase.wait_status("the successor to start", is_starting)
             lakebase.kill("operator")
             lakebase.command("kill", "primary")
-            lakebase.wait_failover(after_term=term)
+            # No failover is certain: an operator that hears no majority in its first round starts the primary again.
+            time_of_first_write(lakebase.dsn(), "select pg_current_xact_id()")
             supervisor.release(page_server(NAME, 2))
             said, errors = interrupted.communicate(timeout=60)
         assert interrupted.returncode == 0, said + errors

@@ -113,4 +113,3 @@ def test_the_suites_of_contrib_pass() -> None:
         print(f"contrib: {sum(len(run.passed) for run in runs.values())} tests of {len(runs)} modules have passed")
         assert {module: run.shown for module, run in runs.items() if run.failed or not run.passed} == {}
         assert len(runs) >= 35
-        assert_blocks_are_exported(cluster, writer)

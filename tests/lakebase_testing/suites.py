@@ -83,14 +83,9 @@ def run_contrib(module: str, parent: Path, port: int) -> Run:
     out = Path(shutil.copytree(environment().postgres_tests / "contrib" / module, parent / module))
     config, regress = environment().postgres_bin / "pg_config", environment().postgres_tests / "regress"
     server = ["PGHOST=127.0.0.1", f"PGPORT={port}", "PGUSER=postgres"]
-    make = [
-        "make",
-        "--silent",
-        "USE_PGXS=1",
-        f"PG_CONFIG={config}",
-        f"EXTRA_REGRESS_OPTS=--dlpath={regress}",
-        "installcheck",
-    ]
+    makefile = out / "Makefile"
+    makefile.write_text(makefile.read_text().replace("$(top_builddir)/src/test/regress", str(regress)))
+    make = ["make", "--silent", "USE_PGXS=1", f"PG_CONFIG={config}", "installcheck"]
     return _run(["env", "--unset=MAKEFLAGS", "--unset=MAKELEVEL", *server, *make], give_to_postgres(out))
 
 

@@ -79,6 +79,8 @@ impl Agent {
         };
         let mut environment = vec![
             ("LD_PRELOAD".to_owned(), preload),
+            // As in a stock server, `dblink` and `postgres_fdw` without a host then reach this one.
+            ("PGHOST".to_owned(), socket_dir.to_string_lossy().into_owned()),
             (vfs_abi::ENV_PGDATA.to_owned(), pgdata.display().to_string()),
             (vfs_abi::ENV_TRUST.to_owned(), trust),
             (vfs_abi::ENV_MAJOR.to_owned(), self.settings.major.to_string()),
