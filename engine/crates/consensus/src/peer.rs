@@ -77,6 +77,8 @@ pub(crate) struct Peer {
     pub(crate) answered: bool,
     pub(crate) retry_at: Option<Instant>,
     pub(crate) retry_delay: Duration,
+    /// The next connection goes to the address that the proposer began with, not to the configuration's.
+    pub(crate) calls_first_address: bool,
     /// When the answer to the vote, the election or a heartbeat is overdue and the connection is given up.
     pub(crate) silent_at: Instant,
     /// The acceptor's status has arrived in this run, so the highest known attempt covers the acceptor's.
@@ -134,6 +136,7 @@ impl Peer {
             answered: false,
             retry_at: None,
             retry_delay: Duration::ZERO,
+            calls_first_address: false,
             silent_at: Instant::default(),
             status_heard: false,
             lost: None,

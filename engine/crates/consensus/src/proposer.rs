@@ -99,6 +99,8 @@ pub struct Proposer {
     /// Random number of the next attempt.
     next_incarnation: Incarnation,
     configuration: Configuration,
+    /// The configuration that the proposer began with. Only its addresses are used later (`proposer/members.rs`).
+    first_configuration: Configuration,
     peers: Vec<Peer>,
     /// Highest attempt of the term that is known to be used.
     attempt_seen: Attempt,
@@ -146,6 +148,7 @@ impl Proposer {
             grant,
             incarnation,
             next_incarnation: incarnation,
+            first_configuration: configuration.clone(),
             configuration,
             peers,
             attempt_seen: Attempt(0),
@@ -311,6 +314,9 @@ impl Proposer {
         let Some(index) = self.index_of(member) else { return };
         if self.fenced || self.peers[index].stage == Stage::Disconnected {
             return;
+        }
+        if self.peers[index].stage == Stage::Connecting {
+            self.change_address(index);
         }
         let peer = &mut self.peers[index];
         peer.followed = false;

@@ -15,11 +15,30 @@ use crate::{
 
 impl Proposer {
     pub(super) fn connect(&mut self, index: usize) {
+        let peer = &self.peers[index];
+        let first = self.first_address(index).filter(|_| peer.calls_first_address);
+        let (member, address) = (peer.member.member, first.unwrap_or(&peer.member.address).into());
+        self.commands.push_back(ProposerCommand::Connect { member, address });
         let peer = &mut self.peers[index];
         peer.stage = Stage::Connecting;
         peer.retry_at = None;
-        let (member, address) = (peer.member.member, peer.member.address.clone());
-        self.commands.push_back(ProposerCommand::Connect { member, address });
+    }
+
+    /// After a failed attempt to connect, turns from the configuration's address to the one that the proposer began with, or back.
+    ///
+    /// An acceptor that missed a change of addresses reports the old ones. If nobody answers there, no acceptor could correct
+    /// them. Any address is safe to call, because the greeting shows which member and disk answer.
+    pub(super) fn change_address(&mut self, index: usize) {
+        let has_two = self.first_address(index).is_some();
+        let peer = &mut self.peers[index];
+        peer.calls_first_address = has_two && !peer.calls_first_address;
+    }
+
+    /// The member's address in the first configuration, if it differs from the present one.
+    fn first_address(&self, index: usize) -> Option<&str> {
+        let present = &self.peers[index].member;
+        let first = self.first_configuration.all_members().find(|first| first.member == present.member)?;
+        (first.address != present.address).then_some(&first.address)
     }
 
     pub(super) fn disconnect(&mut self, index: usize, retry_delay: Duration, now: Instant) {

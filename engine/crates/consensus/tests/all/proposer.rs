@@ -776,3 +776,23 @@ fn silent_acceptor_is_disconnected_and_tried_again() {
     let commands = drain(&mut proposer);
     assert!(commands.contains(&ProposerCommand::Connect { member: MemberId(3), address: "m3:1".into() }));
 }
+
+/// Regression: in a copied directory, the writer heard first from the one safekeeper that still had the original's addresses. It
+/// called those for ever, and the lakebase never started.
+#[test]
+fn outdated_addresses_alternate_with_those_that_the_writer_began_with() {
+    let mut given = Configuration { generation: Generation(0), ..configuration() };
+    given.members.iter_mut().for_each(|member| member.address = format!("copy{}:1", member.member.0));
+    let mut proposer = Proposer::new(GRANT, RUN, given);
+    drain(&mut proposer);
+    let connect = |address: &str| ProposerCommand::Connect { member: MemberId(1), address: address.into() };
+
+    proposer.handle_connected(MemberId(3), &status(3, ballot(7, 0), WRITER), ms(0));
+
+    assert!(drain(&mut proposer).contains(&connect("m1:1")));
+    for (second, address) in [(1, "copy1:1"), (3, "m1:1"), (5, "copy1:1")] {
+        proposer.handle_disconnected(MemberId(1), ms(second * 1000));
+        proposer.handle_timeout(ms((second + 1) * 1000));
+        assert!(drain(&mut proposer).contains(&connect(address)), "{address}");
+    }
+}

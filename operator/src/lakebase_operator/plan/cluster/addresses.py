@@ -19,8 +19,8 @@ def knows_addresses(draft: Draft, log: Log) -> bool:
 def has_wrong_addresses(draft: Draft, log: Log) -> bool:
     """Whether the status or a safekeeper has addresses that differ from the members' real ones.
 
-    A compute's first start waits while this holds: it would switch to the addresses in the log, and never learn of their
-    correction. While no safekeeper answers and the status has no membership, all members start together.
+    A compute's first start waits while this holds: it would switch to the addresses in the log, and reach the members only in
+    later attempts. While no safekeeper answers and the status has no membership, all members start together.
     """
     configurations = [acceptor.log.configuration for acceptor in log.acceptors.values()]
     if draft.stored.membership is not None:
