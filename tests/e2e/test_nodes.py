@@ -1,5 +1,6 @@
 """Cordoned and drained nodes, and a node that is partitioned while a session is open on its primary."""
 
+import os
 import re
 
 import yaml
@@ -17,10 +18,11 @@ while :; do id=$((id + 1)); echo "INSERT INTO session VALUES ($id) RETURNING 'ac
 
 
 def test_every_node_can_be_drained_while_writes_go_on(lakebase: Lakebase) -> None:
-    """Routine maintenance: `kubectl drain` on one node after another."""
+    """Routine maintenance: `kubectl drain` on one node after another. `make e2e-ci` drains only the primary's."""
     writer = Writer(lakebase)
-    nodes = workers()
-    for node in nodes:
+    nodes, primary = workers(), lakebase.pod(lakebase.primary())
+    assert primary is not None
+    for node in [primary.node] if os.environ.get("LAKEBASE_E2E_SHARED") else nodes:
         try:
             kubectl(
                 "drain",

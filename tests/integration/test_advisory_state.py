@@ -79,6 +79,7 @@ def test_free_space_is_found_after_a_clean_stop() -> None:
         amcheck(writer.port, ["postgres"])
 
 
+@pytest.mark.soak
 def test_free_space_is_found_after_a_crash_some_time_after_a_checkpoint() -> None:
     """PostgreSQL writes the free-space map at its checkpoint, and the agent hands it in a moment later."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
@@ -96,6 +97,7 @@ def test_free_space_is_found_after_a_crash_some_time_after_a_checkpoint() -> Non
         assert_space_is_used_again(writer, blocks)
 
 
+@pytest.mark.soak
 def test_free_space_is_found_although_the_page_server_dies_with_its_disk() -> None:
     """The page server loses the maps that came after its last layer. The agent sees a new connection, and hands in everything
     again.
@@ -267,6 +269,7 @@ def test_the_status_shows_a_map_once_the_former_shards_are_not_needed() -> None:
             assert writer.status()["shard_map"] == shards_body(cluster, 2)
 
 
+@pytest.mark.soak
 def test_a_stopping_writer_takes_the_map_that_its_last_files_need() -> None:
     """Regression: the agent took no shard map while it uploaded files at a stop, so they went to a shard that took none."""
     with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
@@ -285,6 +288,7 @@ def test_a_stopping_writer_takes_the_map_that_its_last_files_need() -> None:
             assert value(connection, "show work_mem") == "30MB"
 
 
+@pytest.mark.soak
 def test_a_replica_that_is_made_anew_finds_shards_that_have_moved() -> None:
     """The agent had got the new addresses once, and a restarted PostgreSQL used the old ones again: the replica never started."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:

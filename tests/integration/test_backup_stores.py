@@ -173,6 +173,7 @@ def test_lost_layer_keeps_its_copy_unless_that_may_be_a_namesake(site: Site, dou
     assert site.back_up()["copied_bytes"] == 0
 
 
+@pytest.mark.soak
 def test_restore_takes_no_namesake_of_a_layer(site: Site) -> None:
     """Neither from an interrupted restore of another backup, nor from a copy that was replaced."""
     site.back_up()
@@ -251,6 +252,7 @@ def test_full_store_is_named_and_gets_room_from_a_lower_keep(site: Site) -> None
         assert missing_and_unnamed(backups) == (set(), set())
 
 
+@pytest.mark.soak
 def test_kept_backup_keeps_its_number_when_a_full_store_gets_room(site: Site) -> None:
     """The leftovers of a failed attempt go when the newest backup is written again under that attempt's number."""
     with SmallDisk(site.directory / "backups", 64) as disk:
@@ -296,6 +298,7 @@ def test_archived_copies_are_named_and_made_again(site: Site, bucket: CloudBucke
     assert "is archived: exempt backups from the lifecycle rule" in said.splitlines()[-1]
 
 
+@pytest.mark.soak
 def test_vanished_copies_are_named_and_made_again(site: Site, bucket: CloudBucket) -> None:
     """Regression: a lifecycle rule could expire the layers of older backups for months, and no backup said so."""
     site.back_up()

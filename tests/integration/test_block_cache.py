@@ -33,6 +33,7 @@ def page_service(writer: Writer, key: str) -> int:
     return int(str(section[key]))
 
 
+@pytest.mark.soak
 def test_a_table_larger_than_the_cache_is_read_and_written() -> None:
     """The writer evicts blocks and reads them again. Its disk never holds much more than the limit, since the volume of a pod is
     small.

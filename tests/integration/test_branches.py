@@ -231,6 +231,7 @@ def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None
     branch.delete()
 
 
+@pytest.mark.soak
 def test_one_of_two_restores_at_once_is_refused(lakebase: LocalLakebase) -> None:
     """The first one waits meanwhile, since its page server is held back."""
     first, _ = insert(lakebase, 2)

@@ -140,6 +140,7 @@ def test_a_copy_and_the_original_run_side_by_side(stopped: LocalLakebase, order:
         assert not ports[0] & ports[1]
 
 
+@pytest.mark.soak
 def test_a_copy_that_is_removed_leaves_the_original_as_it_is(shared: LocalLakebase) -> None:
     """The copy is deleted before anything ran in it, and once more after it has run."""
     down(shared)
@@ -250,6 +251,7 @@ def test_a_copy_does_not_take_pages_that_are_elsewhere() -> None:
     shutil.rmtree(storage)
 
 
+@pytest.mark.soak
 def test_of_several_that_say_that_the_original_is_gone_one_has_the_shards_for_good() -> None:
     """Two copies that were started with `--original-is-gone` once took the shards from each other in turn, and continued with
     pages that the other one had written.

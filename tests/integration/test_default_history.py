@@ -2,6 +2,8 @@
 
 import re
 
+import pytest
+
 from lakebase_testing.jumping_clock import DAY, HOUR, JumpingClock
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.orders import collect_garbage, create_orders, look, overwrite
@@ -11,6 +13,7 @@ ROWS = 2000
 """Overwriting them takes four times the `historySize` of the test."""
 
 
+@pytest.mark.soak
 def test_a_large_mistake_can_be_taken_back_for_a_day() -> None:
     """Regression: only bytes counted, so a large UPDATE removed the moment before it once page servers were ten minutes old."""
     with LocalLakebase(shards=1, detection="10s", up=False) as lakebase:

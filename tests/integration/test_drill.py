@@ -105,6 +105,7 @@ def test_drill_fails_on_a_lost_commit(lakebase: LocalLakebase) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.soak)])
+@pytest.mark.soak
 def test_interrupted_drill_deletes_its_branch(lakebase: LocalLakebase, number: signal.Signals) -> None:
     """Its clients end, too."""
     with drilling(lakebase, seconds=300) as (drill, branch):

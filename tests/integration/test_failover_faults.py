@@ -170,6 +170,7 @@ def test_commits_continue_after_a_kill_of_postgresql(lakebase: LocalLakebase) ->
         time_of_first_write(lakebase.dsn(), "insert into acknowledged values (-2, 'after') on conflict do nothing")
 
 
+@pytest.mark.soak
 def test_a_switchover_goes_where_it_is_told(lakebase: LocalLakebase) -> None:
     """The user chooses the new primary; no commit is lost."""
     before = lakebase.status()
@@ -189,6 +190,7 @@ def test_a_switchover_goes_where_it_is_told(lakebase: LocalLakebase) -> None:
     settle(lakebase, before)
 
 
+@pytest.mark.soak
 def test_two_failovers_in_a_row(lakebase: LocalLakebase) -> None:
     """The second primary is killed right after its promotion."""
     first = lakebase.status()

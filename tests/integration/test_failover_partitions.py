@@ -73,6 +73,7 @@ def test_a_primary_without_safekeepers_is_replaced(scene: tuple[Networks, LocalL
     assert record.acknowledged_commits_lost == 0
 
 
+@pytest.mark.soak
 def test_a_target_without_safekeepers_is_replaced(scene: tuple[Networks, LocalLakebase]) -> None:
     """The target is a replica with little lag, and answers the operator all the time. But without safekeepers it is never
     elected, so writes would fail for ever.
@@ -125,6 +126,7 @@ def test_a_primary_that_only_the_operator_does_not_reach_stays(scene: tuple[Netw
     assert unchanged(before, during)
 
 
+@pytest.mark.soak
 def test_a_primary_that_only_operator_and_clients_do_not_reach_stays(scene: tuple[Networks, LocalLakebase]) -> None:
     """The agent's silence towards the operator is only one signal, and a failover needs two. A condition says that clients do not
     reach the primary.

@@ -87,6 +87,7 @@ def test_a_segment_is_verified_once_for_followers_at_the_same_position() -> None
 
 
 @pytest.mark.parametrize("promotions", [pytest.param(1, marks=pytest.mark.soak), 2])
+@pytest.mark.soak
 def test_a_log_starts_in_a_segment_with_several_timelines(promotions: int) -> None:
     """The first segment begins on timeline 1, and the base backup ends on a later one: the log has both, and followers get all of
     it.

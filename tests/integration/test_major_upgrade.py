@@ -105,6 +105,7 @@ def test_an_upgrade_keeps_every_commit_and_has_two_ways_back(tmp_path: Path) -> 
         assert (major(lakebase), contents(lakebase)) == (17, before)
 
 
+@pytest.mark.soak
 def test_pages_with_records_of_both_majors_go_through_compaction_a_split_and_a_backup() -> None:
     """No checkpoint lies between the updates of either major, so the pages have no image between their records."""
     backups = scratch("backups")
@@ -145,6 +146,7 @@ def test_pages_with_records_of_both_majors_go_through_compaction_a_split_and_a_b
     shutil.rmtree(backups)
 
 
+@pytest.mark.soak
 def test_a_subscription_goes_on_without_a_gap_or_a_repeat() -> None:
     """The rehearsal's branch must take nothing from the publisher. A repeat would stop the subscription at the key."""
     publisher = StockServer.create(scratch("publisher"), base_backup(), settings={"wal_level": "logical"})

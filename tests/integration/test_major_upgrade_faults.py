@@ -90,7 +90,8 @@ def started() -> LocalLakebase:
 
 
 @pytest.mark.timeout(1200)
-@pytest.mark.parametrize("victim", ["operator", pytest.param("page servers", marks=pytest.mark.soak)])
+@pytest.mark.soak
+@pytest.mark.parametrize("victim", ["operator", "page servers"])
 def test_a_kill_between_the_steps_loses_no_commit(victim: str) -> None:
     """Each upgrade goes on to its end, and is undone for the next. `make test` kills only in the phase `commit`."""
     with started() as lakebase:

@@ -425,6 +425,7 @@ def test_the_disk_of_a_page_server_may_be_full() -> None:
             amcheck(successor.port, ["postgres"])
 
 
+@pytest.mark.soak
 def test_a_page_server_starts_on_a_full_disk() -> None:
     """The page server once ended for lack of a few bytes before it could remove local copies of layers, and so did each further
     start.
@@ -451,6 +452,7 @@ def test_a_page_server_starts_on_a_full_disk() -> None:
             assert count(cluster.start_writer(_QUIET), "select sum(length(note)) from t") == 500 * _ROWS
 
 
+@pytest.mark.soak
 def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None:
     """Compaction once fetched the layers that it wanted to merge, ran out of space, removed local layers, and tried the same half
     a minute later.

@@ -368,6 +368,7 @@ def test_a_replica_whose_wal_is_gone_begins_anew() -> None:
             assert value(reader, "select count(*) from filler") == 81 * 980
 
 
+@pytest.mark.soak
 def test_an_idle_replica_does_not_fetch_wal_again() -> None:
     """Regression: its question for new WAL made every safekeeper read and send megabytes, every two seconds."""
     with LocalCluster(page_service=PageServiceSettings()) as cluster:
@@ -394,6 +395,7 @@ def test_an_idle_replica_does_not_fetch_wal_again() -> None:
         wait_for("four seconds without much reading", is_quiet, 20)
 
 
+@pytest.mark.soak
 def test_a_replica_goes_on_when_its_safekeeper_freezes() -> None:
     """The kernel of a frozen safekeeper still accepts connections. After 3 s of silence, the replica connects to another one."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:

@@ -2,6 +2,8 @@
 
 import time
 
+import pytest
+
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, value
@@ -127,6 +129,7 @@ def test_a_replica_raises_its_limits_to_those_of_the_writer() -> None:
             assert value(reader, "show max_connections") == "300"
 
 
+@pytest.mark.soak
 def test_a_lowered_setting_is_in_force_with_the_next_writer() -> None:
     """A replica starts with the limits that the WAL requires. It once kept them as the new writer, so that every later replica
     needed them, too: the old value stayed on all servers for ever.
@@ -180,6 +183,7 @@ def _write_segments(connection: Connection, count: int) -> None:
         connection.execute("select pg_switch_wal()")
 
 
+@pytest.mark.soak
 def test_a_replica_that_has_much_to_replay_becomes_the_writer_by_a_cold_start() -> None:
     """Page servers have the pages at the end of the log, so the promotion need not wait for the replay."""
     with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:

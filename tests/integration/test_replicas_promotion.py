@@ -184,6 +184,7 @@ def test_a_query_on_the_replica_does_not_hold_up_its_promotion(in_the_way: str) 
             assert value(connection, "show max_standby_streaming_delay") == "5min"
 
 
+@pytest.mark.soak
 def test_a_promotion_does_not_wait_for_max_standby_archive_delay() -> None:
     """PostgreSQL uses this limit instead of `max_standby_streaming_delay` once the WAL receiver has ended. The replay waited for
     so long that the agent gave up the promotion, and made a cold start instead.
@@ -221,6 +222,7 @@ def test_a_promotion_does_not_wait_for_max_standby_archive_delay() -> None:
                     reader.execute("select")
 
 
+@pytest.mark.soak
 def test_a_query_that_waits_for_a_page_does_not_hold_up_a_promotion() -> None:
     """PostgreSQL cancels queries that conflict with the replay. A query that waited for a page did not react before the page
     came, and its page server was lost with the primary. The agent then gave up the promotion and made a cold start, which needs
@@ -280,6 +282,7 @@ def _replay_waits_for_a_lock(replica: Writer) -> bool:
         return value(connection, waits) is True
 
 
+@pytest.mark.soak
 def test_a_database_that_was_promoted_before_it_was_imported_has_replicas() -> None:
     """The log begins on timeline 2, and every replica asks for the history file of that timeline."""
     directory = scratch("promoted")
@@ -427,6 +430,7 @@ def test_an_agent_that_dies_in_the_middle_of_a_promotion_goes_on_when_it_is_back
 
 
 @pytest.mark.parametrize("is_source", [True, pytest.param(False, marks=pytest.mark.soak)])
+@pytest.mark.soak
 def test_a_safekeeper_that_died_with_the_primary_does_not_matter(is_source: bool) -> None:
     """This also holds for the safekeeper that the replica streams from."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
@@ -452,6 +456,7 @@ def test_a_safekeeper_that_died_with_the_primary_does_not_matter(is_source: bool
             assert load.ids() <= stored_ids(connection)
 
 
+@pytest.mark.soak
 def test_a_safekeeper_that_freezes_with_the_primary_does_not_hold_up_the_promotion() -> None:
     """The replica streams from this safekeeper: its WAL receiver waits for a server that is connected, but silent."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
@@ -497,6 +502,7 @@ def test_a_replica_that_somebody_promotes_by_hand_acknowledges_nothing() -> None
         wait_for("the replica to follow again", follows)
 
 
+@pytest.mark.soak
 def test_computes_outlive_the_safekeepers_that_they_began_with() -> None:
     """The safekeepers are replaced one by one while a compute runs; its configuration file still names the first ones."""
     with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
@@ -534,6 +540,7 @@ def test_computes_outlive_the_safekeepers_that_they_began_with() -> None:
             assert stored_ids(connection) == {1}
 
 
+@pytest.mark.soak
 def test_a_replica_that_was_away_until_its_wal_was_removed_becomes_the_primary() -> None:
     """The replica gets the grant right after its thaw. The rest of the log never arrives, but the page service has all pages."""
     with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:

@@ -12,6 +12,8 @@ from pathlib import Path
 from random import Random
 from typing import cast
 
+import pytest
+
 from lakebase_operator.api.status import ClusterStatus, ReshardPhase
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform.local import procfs
@@ -291,6 +293,7 @@ def test_a_change_that_is_taken_back_leaves_nothing_behind() -> None:
         assert_bucket_is_exact(lakebase)
 
 
+@pytest.mark.soak
 def test_a_change_outlives_a_stop_a_copy_and_a_lost_or_restored_status() -> None:
     """The shard map in object storage says which shards serve, whatever the status says."""
     with LocalLakebase(shards=2) as lakebase, LocalLakebase(shards=3, up=False) as copy:
@@ -318,6 +321,7 @@ def test_a_change_outlives_a_stop_a_copy_and_a_lost_or_restored_status() -> None
         assert (wait_shards(lakebase, 3), count_rows(lakebase)) == ([2, 3, 4], ROWS)
 
 
+@pytest.mark.soak
 def test_a_safekeeper_that_is_replaced_during_a_change_keeps_wal_only_for_the_heirs() -> None:
     """The new safekeeper copies its list of shards, the parent included, and all page servers restart for its address."""
     with LocalLakebase(shards=1) as lakebase:

@@ -16,6 +16,7 @@ from itertools import pairwise
 from random import Random
 
 import psycopg
+import pytest
 
 from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, RestorePhase
@@ -369,6 +370,7 @@ def test_a_restore_that_fails_leaves_the_database_and_one_that_loses_its_operato
             assert value(connection, "select pg_is_in_recovery()") is True
 
 
+@pytest.mark.soak
 def test_a_restored_lakebase_outlives_its_status_its_safekeepers_and_its_first_state() -> None:
     """Object storage says which state is main. A branch follows a replaced safekeeper at once, a kept state at its undo."""
     with LocalLakebase(shards=1) as lakebase:

@@ -94,6 +94,7 @@ def test_commits_go_on_while_one_safekeeper_is_dead() -> None:
         cluster.wait_caught_up()
 
 
+@pytest.mark.soak
 def test_commits_go_on_while_one_safekeeper_is_frozen_for_thirty_seconds() -> None:
     """The connections to a frozen safekeeper stay open, so the writer must not wait until they break."""
     with LocalCluster() as cluster:

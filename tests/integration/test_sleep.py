@@ -79,6 +79,7 @@ def test_branch_of_a_sleeping_lakebase_sleeps_and_wakes(lakebase: LocalLakebase)
     branch.delete()
 
 
+@pytest.mark.soak
 def test_hundred_connections_wake_one_compute(lakebase: LocalLakebase) -> None:
     """All get their row from the same PostgreSQL, after one election. The replica follows."""
     dsn, before = lakebase.dsn(), lakebase.wait_asleep()

@@ -151,6 +151,7 @@ def test_pending_changes_are_the_same_after_each_change_of_the_primary(lakebase:
 
 
 @pytest.mark.parametrize("directory", ["snapshots", "mappings"])
+@pytest.mark.soak
 def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, directory: str) -> None:
     """Planted faults. PostgreSQL raises no error for either."""
     create_slot(lakebase, "lagging")
@@ -166,6 +167,7 @@ def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, direc
         assert directory == "mappings"
 
 
+@pytest.mark.soak
 def test_the_comparison_fails_with_a_stale_state(lakebase: LocalLakebase) -> None:
     """A planted fault, and the reason why no later copy of a slot will do: VACUUM has removed the catalog rows that it needs."""
     create_slot(lakebase, "lagging")
