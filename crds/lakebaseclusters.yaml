@@ -1455,7 +1455,8 @@ spec:
                     description: 'In a branch or a restored state: the primary runs with the declared settings, and clients may connect.'
                     type: boolean
                   warning:
-                    description: 'In a branch or a restored state: names the prepared transactions that it began with.'
+                    description: 'In a branch or a restored state: names the prepared transactions that it began with. After an import:
+                      what was left out.'
                     type: string
                   hasRunStatements:
                     description: 'In a branch: its database has a record of `onCreateSQL`, even if the spec has none.'
@@ -2597,7 +2598,8 @@ spec:
                               may connect.'
                             type: boolean
                           warning:
-                            description: 'In a branch or a restored state: names the prepared transactions that it began with.'
+                            description: 'In a branch or a restored state: names the prepared transactions that it began with. After
+                              an import: what was left out.'
                             type: string
                           hasRunStatements:
                             description: 'In a branch: its database has a record of `onCreateSQL`, even if the spec has none.'

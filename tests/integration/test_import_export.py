@@ -440,7 +440,7 @@ def test_an_import_names_what_it_leaves_out(directory: Path) -> None:
         "replication slots (standby_1)",
         "(server.key)",
         "pg_hba.conf: it lies outside",
-        "postgresql.conf includes",
+        "(include_dir = 'conf.d')",
     ):
         assert part in done.stderr, done.stderr
     quiet = import_command(base_backup(), directory / "objects")

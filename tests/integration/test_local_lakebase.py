@@ -376,6 +376,7 @@ def test_an_interrupted_first_up_leaves_nothing(member: str | None) -> None:
         assert not lakebase.directory.root.exists()
 
 
+@pytest.mark.soak
 def test_down_ends_a_running_first_up_and_keeps_the_data() -> None:
     """The first `up` once waited until its timeout, and then deleted the data although `down` had promised to keep it."""
     with LocalLakebase(up=False) as lakebase:
@@ -429,6 +430,7 @@ def test_a_frozen_postgres_whose_agent_died_unsupervised_is_ended() -> None:
         assert not any(procfs.is_alive(process) for process in frozen)
 
 
+@pytest.mark.soak
 def test_an_ordinary_user_has_a_lakebase_as_well() -> None:
     """No process runs as root or needs root: a killed primary comes back, and `down` removes everything."""
     with LocalLakebase(ordinary_user=True) as lakebase:
@@ -458,10 +460,21 @@ def test_an_existing_database_is_brought_along() -> None:
     with server.connect("shop") as connection:
         connection.execute("create table goods as select generate_series(1, 1000) i")
         connection.execute("alter table goods owner to shop")
+        connection.execute("create unlogged table carts as select 1")
+        connection.execute("set password_encryption = md5; create role veteran login password 'old'")
     server.stop()
+    # Regression: with either line the import succeeded, and no server started.
+    with (server.data / "postgresql.conf").open("a") as settings:
+        settings.write("include 'custom.conf'\nssl = on\n")
     with LocalLakebase(up=False) as lakebase:
         lakebase.change(bootstrap={"import": {"from": {"path": str(server.data)}}})
-        lakebase.up()
+        said = lakebase.up().stdout
+        for part in (
+            "(include = 'custom.conf', ssl = 'on')",
+            "unlogged tables",
+            "MD5 passwords cannot log in (veteran)",
+        ):
+            assert part in said, said
         place = lakebase.dsn().removeprefix("postgresql://").rstrip("/")
 
         with psycopg.connect(f"postgresql://shop:sesame@{place}/shop", autocommit=True) as connection:
@@ -528,6 +541,7 @@ def _is_let_in(lakebase: LocalLakebase) -> bool:
     return True
 
 
+@pytest.mark.soak
 def test_up_in_the_foreground_ends_with_everything() -> None:
     """Ctrl-C stops all processes; the data stays."""
     with LocalLakebase(up=False) as lakebase:

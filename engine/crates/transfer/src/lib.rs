@@ -11,6 +11,7 @@ mod pgdata;
 mod progress;
 mod relations;
 mod scratch;
+mod settings_files;
 
 pub use page::{PageError, PageFault};
 pub use pgdata::{PgData, PgDataError};

@@ -9,7 +9,10 @@ use pgformat::{ControlError, ControlFile, DatabaseState};
 use pgtypes::{Lsn, PgMajor};
 use shard::FILES_OUTSIDE_WAL;
 
-use crate::relations::RELATION_SEGMENT_BLOCKS;
+use crate::{
+    relations::{RELATION_SEGMENT_BLOCKS, filled_unlogged_relations},
+    settings_files::{SETTINGS_FILES, Settings},
+};
 
 /// The only one of [`FILES_OUTSIDE_WAL`] that can be too large.
 pub(crate) const STATISTICS: &str = "pg_stat/pgstat.stat";
@@ -24,6 +27,7 @@ pub struct PgData {
     pub control: ControlFile,
     /// What the import leaves out, as text for the user: replication slots, settings outside of the directory.
     pub left_out: Vec<String>,
+    pub(crate) settings: Settings,
 }
 
 /// Why the directory cannot be imported. The text says what to do.
@@ -123,8 +127,12 @@ impl PgData {
         if let Some(oid) = names(&directory.join("pg_tblspc"))?.into_iter().next() {
             return Err(PgDataError::Tablespace { directory: own(), oid });
         }
-        let left_out = left_out(directory)?;
-        Ok(PgData { directory: own(), control, left_out })
+        let read = |name| read_if_there(&directory.join(name)).map(Option::unwrap_or_default);
+        let files = SETTINGS_FILES.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        let settings = Settings::of(&files);
+        let disabled: Vec<_> = files.iter().flat_map(|file| settings.disabled(file)).collect();
+        let left_out = left_out(directory, &disabled)?;
+        Ok(PgData { directory: own(), control, left_out, settings })
     }
 
     /// A position after all WAL that the pages can refer to: at or after the end of the last checkpoint record.
@@ -144,7 +152,7 @@ impl PgData {
 }
 
 /// Lists what an import leaves out, and what to do about it.
-fn left_out(directory: &Path) -> Result<Vec<String>, PgDataError> {
+fn left_out(directory: &Path, disabled_settings: &[String]) -> Result<Vec<String>, PgDataError> {
     let mut left_out: Vec<String> = Vec::new();
     let slots = names(&directory.join("pg_replslot"))?;
     if !slots.is_empty() {
@@ -155,11 +163,12 @@ fn left_out(directory: &Path) -> Result<Vec<String>, PgDataError> {
             left_out.push(format!("{file}: it lies outside of the data directory; settings in it do not come along"));
         }
     }
-    if fs::read_to_string(directory.join("postgresql.conf")).is_ok_and(|text| text.lines().any(includes_a_file)) {
-        left_out.push(
-            "files that postgresql.conf includes: move their settings into it before the import, or no server will start"
-                .to_owned(),
-        );
+    if !disabled_settings.is_empty() {
+        let lines = disabled_settings.join(", ");
+        left_out.push(format!("settings that need files which stay behind ({lines}): declare those that you need"));
+    }
+    if let count @ 1.. = filled_unlogged_relations(directory)? {
+        left_out.push(format!("the contents of unlogged tables, indexes and sequences ({count}): they begin empty"));
     }
     if fs::metadata(directory.join(STATISTICS)).is_ok_and(|file| file.len() > shard::ADVISORY_BYTES_MAX as u64) {
         left_out.push(format!("{STATISTICS}: it is too large; run ANALYZE in each database afterwards"));
@@ -169,12 +178,6 @@ fn left_out(directory: &Path) -> Result<Vec<String>, PgDataError> {
         left_out.push(format!("files that are not PostgreSQL's own ({}): settings may name them", others.join(", ")));
     }
     Ok(left_out)
-}
-
-/// Whether a line of `postgresql.conf` is `include`, `include_if_exists` or `include_dir`.
-fn includes_a_file(line: &str) -> bool {
-    let word = line.trim_start().split([' ', '\t', '=', '\'']).next().unwrap_or_default();
-    matches!(word.to_ascii_lowercase().as_str(), "include" | "include_dir" | "include_if_exists")
 }
 
 /// Whether an entry of the data directory is a file that is not imported, although it is not just a leftover of the last server
@@ -203,17 +206,10 @@ pub(crate) fn names(directory: &Path) -> Result<Vec<String>, PgDataError> {
     Ok(names)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn include_lines_are_recognised() {
-        for line in ["include_dir = 'conf.d'", "include 'x.conf'", "  INCLUDE_IF_EXISTS='x'", "include\t'x'"] {
-            assert!(includes_a_file(line), "{line}");
-        }
-        for line in ["#include_dir = 'conf.d'", "included = 1", "", "work_mem = 1MB # include 'x'"] {
-            assert!(!includes_a_file(line), "{line}");
-        }
+pub(crate) fn read_if_there(path: &Path) -> Result<Option<Vec<u8>>, PgDataError> {
+    match fs::read(path) {
+        Ok(bytes) => Ok(Some(bytes)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(PgDataError::io(path)(error)),
     }
 }

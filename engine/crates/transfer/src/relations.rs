@@ -93,6 +93,20 @@ pub fn relation_forks(pgdata: &Path) -> Result<Vec<ForkFiles>, PgDataError> {
     Ok(forks)
 }
 
+/// The number of unlogged relations whose main fork is not empty.
+///
+/// # Errors
+/// A directory cannot be read.
+pub(crate) fn filled_unlogged_relations(pgdata: &Path) -> Result<usize, PgDataError> {
+    let mut count = 0;
+    for database in databases(pgdata)? {
+        let directory = pgdata.join("base").join(database.to_string());
+        let is_filled = |main: &&str| fs::metadata(directory.join(main)).is_ok_and(|file| file.len() > 0);
+        count += names(&directory)?.iter().filter_map(|name| name.strip_suffix("_init")).filter(is_filled).count();
+    }
+    Ok(count)
+}
+
 fn forks_of_directory(directory: &Path, place: RelFileLocator, forks: &mut Vec<ForkFiles>) -> Result<(), PgDataError> {
     let mut blocks: BTreeMap<(u32, Fork), BTreeMap<u32, u32>> = BTreeMap::new();
     let mut unlogged = BTreeSet::new();

@@ -371,7 +371,7 @@ class Bootstrap(OperatorModel):
     is_prepared: bool = False
     """In a branch or a restored state: the primary runs with the declared settings, and clients may connect."""
     warning: str = ""
-    """In a branch or a restored state: names the prepared transactions that it began with."""
+    """In a branch or a restored state: names the prepared transactions that it began with. After an import: what was left out."""
     has_run_statements: bool = False
     """In a branch: its database has a record of `onCreateSQL`, even if the spec has none."""
     prepared_lsn: str = ""

@@ -146,6 +146,8 @@ class DatabaseReply:
     """Names the prepared transactions that a first start leaves."""
     has_run_statements: bool = False
     """A branch's database has a record of `onCreateSQL`, whatever its manifest says now."""
+    locked_out: str = ""
+    """Names the imported users whose passwords no rule accepts."""
 
 
 # ---- steps ----

@@ -9,7 +9,7 @@ The operator passes its settings as connection options. These override settings 
 
 import logging
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -28,6 +28,7 @@ from lakebase_operator.platform.init_sql import (
     have_run,
 )
 from lakebase_operator.platform.login import Login
+from lakebase_operator.platform.user_messages import names_text
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -82,7 +83,13 @@ SELECT coalesce(json_agg(datname ORDER BY datname), '[]')::text FROM pg_database
 """
 """Query for the names of all databases that accept connections, as JSON."""
 
-_WAIT_LSN = """
+_MD5_USERS = """
+SELECT rolname FROM pg_authid
+WHERE rolcanlogin AND rolpassword LIKE 'md5%' AND NOT EXISTS (SELECT FROM pg_hba_file_rules WHERE auth_method = 'md5') ORDER BY 1
+"""
+
+OWN_SCHEMA = """
+CREATE SCHEMA IF NOT EXISTS lakebase;
 CREATE OR REPLACE FUNCTION lakebase.wait_lsn(lsn pg_lsn, timeout interval DEFAULT '10s') RETURNS void
 LANGUAGE plpgsql VOLATILE PARALLEL UNSAFE SET search_path = pg_catalog, pg_temp AS $body$
 DECLARE
@@ -171,7 +178,8 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             with connect(database, _USER_SQL_SETTINGS) as connection:
                 carry_out(connection, declaration.post_init_sql)
         if start is None:
-            return DatabaseReply()
+            with connect("postgres") as connection:
+                return DatabaseReply(locked_out=md5_advice([str(name) for (name,) in connection.execute(_MD5_USERS)]))
         return DatabaseReply(prepared_transactions.describe(connect), has_run or bool(declaration.post_init_sql))
     except StatementFailed as error:
         raise DeclarationFailed(f"{POST_INIT_FIELD if start is None else ON_CREATE_FIELD}, {error}".strip()) from error
@@ -211,6 +219,12 @@ def ask(where: str, database: str, statements: str) -> str:
     except psycopg.Error as error:
         raise DeclarationFailed(error.diag.message_primary or str(error).strip()) from error
     return str(row[0]) if row is not None else ""
+
+
+def md5_advice(users: Sequence[str]) -> str:
+    """Returns the way out for users whose passwords are MD5 hashes; empty if there is none."""
+    cure = 'set their passwords again, or add "host all USER all md5" to spec.postgres.hba'
+    return f"users with MD5 passwords cannot log in ({names_text(users)}): {cure}" if users else ""
 
 
 def shield() -> str:
@@ -321,5 +335,4 @@ def _declare_database(connection: Connection, login: Login) -> None:
 
 def _declare_schema(connection: Connection) -> None:
     with connection.transaction():
-        connection.execute("CREATE SCHEMA IF NOT EXISTS lakebase")
-        connection.execute(_WAIT_LSN)
+        connection.execute(OWN_SCHEMA)

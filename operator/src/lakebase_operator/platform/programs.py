@@ -24,10 +24,14 @@ async def run(
     environment: Mapping[str, str] | None = None,
     seconds: float = 60,
     memory_bytes: int | None = None,
+    *,
+    returns_errors: bool = False,
 ) -> str:
     """Returns a program's standard output. The program is killed after `seconds`, or when the caller is cancelled.
 
-    memory_bytes: limit on the program's data memory; None for no limit. Raises: ProgramFailed.
+    memory_bytes: limit on the program's data memory; None for no limit. returns_errors: return the error output instead.
+
+    Raises: ProgramFailed.
     """
     try:
         process = await asyncio.create_subprocess_exec(
@@ -55,4 +59,4 @@ async def run(
         message = (errors or output).decode(errors="replace").strip()
         text = f"{' '.join(command[:3])}: {message[-2000:] or f'exit status {process.returncode}'}"
         raise ProgramFailed(text, process.returncode or 1)
-    return output.decode(errors="replace")
+    return (errors if returns_errors else output).decode(errors="replace")

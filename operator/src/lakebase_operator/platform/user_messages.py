@@ -1,6 +1,10 @@
 """What commands and the operator's page share: the error for people, and how times and sizes are written."""
 
+from collections.abc import Sequence
+
 from lakebase_operator.api.point_in_time import format_time
+
+_NAMES_MAX = 20
 
 
 class CommandFailed(Exception):
@@ -21,3 +25,8 @@ def size_text(count: int) -> str:
             return f"{count * 10 // 1024 / 10} GiB"
         count //= 1024
     return f"{count} GiB"
+
+
+def names_text(names: Sequence[str]) -> str:
+    """Lists names, and counts those that would make the message too long."""
+    return ", ".join(names[:_NAMES_MAX]) + (f" and {len(names) - _NAMES_MAX} more" if names[_NAMES_MAX:] else "")

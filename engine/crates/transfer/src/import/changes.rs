@@ -50,7 +50,7 @@ impl<'a> Changes<'a> {
         let is_replaced = |key: &Key| !matches!(key.kind(), Ok(KeyKind::Metadata(Metadata::Notes { .. })));
         let old_keys = old.metadata.iter().map(|(key, _)| *key).filter(is_replaced);
         let mut values: BTreeMap<Key, Change> = old_keys.map(|key| (key, Change::Absent)).collect();
-        values.extend(small_values(new)?.into_iter().map(|(key, value)| (key, Change::Value(value))));
+        values.extend(small_values(new, None)?.into_iter().map(|(key, value)| (key, Change::Value(value))));
         // The status of all earlier transactions is copied unchanged, and may be large.
         slru_pages(new, |key, page| {
             let known = old.metadata.binary_search_by_key(&key, |(key, _)| *key).map(|at| &old.metadata[at].1[..]);

@@ -1,6 +1,6 @@
 //! Converts everything in a PGDATA except relation pages to metadata values: first small files, then SLRU pages.
 
-use std::{fs, io};
+use std::fs;
 
 use backup::{MAP_BYTES_MAX, compact_free_space, free_space_map_of};
 use layers::{Key, Metadata};
@@ -10,19 +10,20 @@ use shard::{ADVISORY_BYTES_MAX, Advisory, FILES_OUTSIDE_WAL};
 use wal::crc32c;
 
 use crate::{
-    pgdata::{PgData, PgDataError, STATISTICS, names},
+    pgdata::{PgData, PgDataError, STATISTICS, names, read_if_there},
     relations::{DEFAULT_TABLESPACE, GLOBAL_TABLESPACE, databases},
+    settings_files::{SETTINGS_FILES, Settings},
 };
 
 const RELATION_MAP_BYTES: usize = 524;
 /// Pages per SLRU file (`SLRU_PAGES_PER_SEGMENT`).
 const SLRU_FILE_PAGES: usize = 32;
 
-/// All metadata values except SLRU pages, in the order of their keys.
+/// All metadata values except SLRU pages, in the order of their keys. `settings` rewrites the settings files.
 ///
 /// # Errors
 /// A file cannot be read, or its name, length or checksum is wrong.
-pub(crate) fn small_values(pgdata: &PgData) -> Result<Vec<(Key, Vec<u8>)>, PgDataError> {
+pub(crate) fn small_values(pgdata: &PgData, settings: Option<Settings>) -> Result<Vec<(Key, Vec<u8>)>, PgDataError> {
     let mut values = Vec::new();
     let mut put = |what, value| values.push((Key::metadata(what), value));
     put(Metadata::Checkpoint, Counters::from_control(&pgdata.control).to_bytes());
@@ -62,6 +63,10 @@ pub(crate) fn small_values(pgdata: &PgData) -> Result<Vec<(Key, Vec<u8>)>, PgDat
             if name == STATISTICS && contents.len() > ADVISORY_BYTES_MAX {
                 continue;
             }
+            let contents = match settings {
+                Some(settings) if SETTINGS_FILES.contains(&name) => settings.rewrite(&contents),
+                _ => contents,
+            };
             let file = Advisory { name: name.to_owned(), contents };
             let value = file.to_bytes().map_err(|e| PgDataError::Unexpected { path, what: e.to_string() })?;
             values.push((file.key(), value));
@@ -127,14 +132,6 @@ fn put_database(
     }
     put(Metadata::RelationMap { tablespace, database }, map);
     Ok(())
-}
-
-fn read_if_there(path: &std::path::Path) -> Result<Option<Vec<u8>>, PgDataError> {
-    match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(PgDataError::io(path)(error)),
-    }
 }
 
 /// Calls `put` with every SLRU page in the order of keys. Keeps only one file in memory.

@@ -302,7 +302,7 @@ impl Importer<'_> {
             }
         };
         if range.begin == 0 {
-            for (key, value) in small_values(pgdata)? {
+            for (key, value) in small_values(pgdata, Some(pgdata.settings))? {
                 put(key, &value)?;
             }
             slru_pages(pgdata, &mut put)?;

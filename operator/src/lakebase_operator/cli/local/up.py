@@ -96,6 +96,7 @@ def bring_up(
         if is_new:
             directory.check_unused()
             check_free_space(directory.root)
+        imports = wish.manifest.spec.bootstrap.import_ is not None and (is_new or not _bootstrap(directory).declared)
         engine = find_engine(_major(directory, wish))
         settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
@@ -128,6 +129,8 @@ def bring_up(
     print_how_to_connect(directory)
     if address := ui_address(directory):
         print(f"  in a browser: {address}")
+    for line in _bootstrap(directory).warning.splitlines() if imports else ():
+        print(f"  {line}")
     if other := present_status(directory).reason("OtherMajor"):
         print(f"  {other.message}")
     apply_branches(directory, wish.branches, timeout_seconds)

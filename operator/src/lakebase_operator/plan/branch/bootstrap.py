@@ -236,13 +236,16 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
     stored = draft.stored
     if done := [outcome for outcome in declarations(draft) if outcome.result is Result.DONE]:
         reply = answer if isinstance(answer := done[-1].answer, DatabaseReply) else DatabaseReply()
-        state = draft.status.bootstrap.but(warning=reply.warning, has_run_statements=reply.has_run_statements)
+        # The job is about to be deleted, so its message is kept.
+        said = job.message if job is not None and job.state is JobState.SUCCEEDED else ""
+        imported = "\n".join(filter(None, (said, reply.locked_out)))
+        warning = reply.warning or (imported if draft.spec.bootstrap.import_ is not None else "")
+        state = draft.status.bootstrap.but(warning=warning, has_run_statements=reply.has_run_statements)
         draft.note(bootstrap=state.but(declared=True))
         if reply.warning:
             draft.event("PreparedTransactions", reply.warning, warning=True)
-        if job is not None and job.state is JobState.SUCCEEDED and job.message:
-            # The job is about to be deleted, so its message is kept as an event.
-            draft.event("Imported", job.message)
+        if imported:
+            draft.event("Imported", imported)
         return
     if held_by(draft, Work.USE_PRIMARY) or not has_primary(draft):
         draft.wait("bootstrap: the declared database waits for the primary")

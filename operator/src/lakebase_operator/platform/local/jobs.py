@@ -186,15 +186,15 @@ class Jobs:
             raise ProgramFailed(text, DENIED if why and why.is_denied else 1)
         restore, settings = cluster.spec.bootstrap.restore, self._settings
         if restore is None:
-            await self._import_pgdata(cluster, step)
-        else:
-            await self._make_scratch(self._import_job)
-            arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url)
-            environment = job_environment(restore.storage, cluster.spec.object_storage.kms_key)
-            await self._run_on(self._import_job, [settings.engine.lakebase, *arguments], environment)
+            return await self._import_pgdata(cluster, step)
+        await self._make_scratch(self._import_job)
+        arguments = restore_arguments(restore, step.identity, step.shards, settings.object_storage_url)
+        environment = job_environment(restore.storage, cluster.spec.object_storage.kms_key)
+        await self._run_on(self._import_job, [settings.engine.lakebase, *arguments], environment)
         return ""
 
-    async def _import_pgdata(self, cluster: Declared, step: ImportJob) -> None:
+    async def _import_pgdata(self, cluster: Declared, step: ImportJob) -> str:
+        """Returns what the import has left out, a line each."""
         declared = cluster.spec.bootstrap.import_
         if declared is None:
             pgdata = await self._initdb(cluster.spec.postgres.major_version)
@@ -208,12 +208,14 @@ class Jobs:
         # Listed while `cluster.json` does not exist: afterwards, other directories are those of branches and restores.
         leftovers = self._leftovers(step)
         environment = {**os.environ, **kms_variables(cluster.spec.object_storage.kms_key)}
-        await run(
-            [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files], environment, _JOB_SECONDS
-        )
+        command = [lakebase, "import", "--from-pgdata", str(pgdata), *storage, *identity, *files]
+        said = await run(command, environment, _JOB_SECONDS, returns_errors=True)
         shutil.rmtree(self._import_job.scratch, ignore_errors=True)
         for path in filter(Path.exists, leftovers):
             shutil.rmtree(path)
+        return "\n".join(
+            it.removeprefix("lakebase: ") for it in said.splitlines() if it.startswith("lakebase: left out")
+        )
 
     def _leftovers(self, step: ImportJob) -> list[Path]:
         """Returns the branches of killed imports. Once `cluster.json` names this import's branch, they can never be used."""
