@@ -117,7 +117,10 @@ e2e: build ## All scenarios on a real Kubernetes cluster: KUBECONFIG's, LAKEBASE
 	@scripts/e2e
 
 # The order matters: test_chart.py needs no lakebase, and test_install.py needs a lakebase that no test has changed yet.
-E2E_CI := test_chart.py test_install.py test_failover.py test_nodes.py test_replicas_follow_the_scale.py test_deleted_lakebase_is_found_again.py \
+E2E_CI := test_chart.py test_install.py \
+  test_failover.py::test_a_deleted_primary_hands_over_before_it_ends \
+  test_failover.py::test_a_primary_whose_processes_are_killed_is_replaced \
+  test_nodes.py test_replicas_follow_the_scale.py test_deleted_lakebase_is_found_again.py \
   test_features_on_and_off.py \
   test_helm.py::test_network_policies_are_added_to_a_running_lakebase_and_admit_its_clients \
   test_helm.py::test_a_release_that_is_removed_leaves_lakebases_as_they_are
@@ -138,7 +141,7 @@ bench: setup ## Benchmark against reference systems; prints a table and writes b
 	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p page-load"
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
-soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions)
+soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations)
 soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and shards, 1.5 GB imported and exported, consensus to its full bounds, ten minutes of chaos without and with page servers, 200 fenced reads, the pure crates on emulated arm64 (ONLY="soak-redo soak-chaos" for some)
 	@$(MAKE) build PROFILE=release
 	@scripts/test --soak $(ONLY)

@@ -20,6 +20,7 @@ from lakebase_testing.documents import TOP, blocks, commands, furnish
 from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, scratch
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.majors import upgradable_environment
+from lakebase_testing.migration import source
 from lakebase_testing.page_service import storage_url
 from lakebase_testing.ports import free_port
 
@@ -100,6 +101,19 @@ def test_the_major_upgrade(place: Path) -> None:
     assert re.search(r"PostgreSQL 18\.\d.*demo runs PostgreSQL 18.*It runs PostgreSQL 17 again", seen, re.DOTALL)
 
 
+@pytest.mark.soak
+def test_the_migration(place: Path) -> None:
+    """The commands of docs/guides/migrate.md. In `make test`, test_migration.py has the same ones."""
+    (script,) = commands("docs/guides/migrate.md", "Move")
+    with source(17) as old:
+        try:
+            seen = typed(f"set -e\nlakebase up\n{script}", place, {"OLD": old.url})
+        finally:
+            typed("lakebase down --delete-data", place)
+
+    assert re.search(r"No obstacles.*shop: following.*takes the writes.*prices", seen, re.DOTALL)
+
+
 def test_a_first_lakebase_on_this_machine(place: Path) -> None:
     """Checks the promise of docs/start/getting-started.md: the row is there after the primary was killed, and the last command
     removes everything.
@@ -131,6 +145,7 @@ psql "$(lakebase-operator local dsn)" -c 'DELETE FROM visits' -c 'TABLE visits'
     assert " Lisbon\n(1 row)" in found
 
 
+@pytest.mark.soak
 def test_a_lakebase_by_hand() -> None:
     """Runs every command of docs/internals/by-hand.md as an ordinary user: kills, a standby, an export, and a branch."""
     home = give_to_postgres(scratch("by-hand"))

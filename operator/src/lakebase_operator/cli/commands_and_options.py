@@ -124,11 +124,11 @@ def plugin() -> Program:
             _NAMESPACE,
         ],
     )
-    verbs = [*_everyday(on), *_data(on), export, *_operations(on), report, render, _COMPLETION]
+    verbs = [*_everyday(on), *_data(on), _migrate(on), export, *_operations(on), report, render, _COMPLETION]
     return Program(commands=verbs, params=[_NAMESPACE], help="Manages lakebases on Kubernetes.")
 
 
-def _local() -> list[Verb]:
+def _local() -> list[click.Command]:
     on, anywhere = _Platform(is_local=True), "local.directories:with_any"
     member = Argument(["member"], metavar="primary|random|NAME")
     up = [
@@ -158,6 +158,7 @@ def _local() -> list[Verb]:
         *_everyday(on),
         on.verb("ui", ".up:print_ui", "Print the address of the page that `up --ui` serves", branches=False),
         *_data(on),
+        _migrate(on),
         on.verb("export", ".export:export", "Write a data directory that stock PostgreSQL starts", *export),
         *_operations(on),
         on.verb("kill", ".faults:kill", "Kill a member (SIGKILL), to watch the lakebase recover", member, lose_disk),
@@ -303,6 +304,61 @@ def _branch(on: _Platform) -> Verb:
             verb("delete", "verbs.branch:delete", "Delete a branch; branches made of it stay", name, _TIMEOUT),
         ],
     )
+
+
+def _migrate(on: _Platform) -> Program:
+    def form(name: str, text: str, *params: Parameter, **more: Any) -> Verb:
+        return on.verb(name, f"verbs.migrate.commands:{name}", text, *params, **more)
+
+    password = (
+        option(
+            "--password-file password_in",
+            "FILE",
+            "a file with the source's password (default: the URL's, or PGPASSWORD)",
+        )
+        if on.is_local
+        else option(
+            "--password-secret password_in", "SECRET", "a Secret with the source's password, in the key `password`"
+        )
+    )
+    source = (
+        option("--from address", "URL", "the source: postgresql://USER@HOST:5432/DATABASE", required=True),
+        password,
+        option("--database", "NAME", "the lakebase's database, empty or new (default: the source's name)"),
+    )
+    which = option("--database", "NAME", "the lakebase's database, if several are moving")
+    pause = (
+        option("--give-up-after", "S", "seconds that writes may wait (30)", type=value("seconds"), default=30),
+        option(
+            "--compare",
+            "sample|all|none",
+            "sample (default): small tables whole, and the highest keys of the others",
+            type=click.Choice(["sample", "all", "none"]),
+            default="sample",
+        ),
+        option("--ignore-schema-changes", "", "go on although the two schemas seem to differ"),
+        option("-y --yes", "", "do not ask"),
+    )
+    is_gone = option("--source-is-gone", "", "go on without the source")
+    forms = [
+        form("check", "List every obstacle with its cure; changes nothing", *source, branches=False),
+        form("start", "Copy roles, schema and rows, and then follow the source", *source, branches=False),
+        form("status", "Show the progress, the lag, and the WAL that the source holds", which, _JSON),
+        form(
+            "finish",
+            "Stop the writes at the source, compare, and open the lakebase for them",
+            which,
+            option("--keep-source-current", "", "then stream the changes to the source, for `migrate back`"),
+            option("--reached-at", "HOST:PORT", "where the source reaches the lakebase", type=value("address")),
+            is_gone,
+            *pause,
+            exclusive=["--keep-source-current --source-is-gone"],
+        ),
+        form("back", "Return to a source that was kept current, with all writes since", which, *pause, branches=False),
+        form("abort", "Remove the copy, and leave nothing at the source", which, is_gone, branches=False),
+    ]
+    text = "Move a database in from a running PostgreSQL, with seconds of downtime"
+    return Program("migrate", forms, help=f"{text}.", short_help=text)
 
 
 def _operations(on: _Platform) -> list[Verb]:

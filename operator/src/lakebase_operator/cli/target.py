@@ -50,6 +50,25 @@ class PageServerShell:
     object_storage_url: str
 
 
+@dataclass(frozen=True)
+class PrimaryShell:
+    """How to run PostgreSQL's programs with the primary's network, and how they reach it as the superuser."""
+
+    prefix: Sequence[str]
+    """The words before the program's own; they pass on the input."""
+    environment: Mapping[str, str] | None
+    """None: that of this command."""
+    descriptors: Sequence[int]
+    """The program must inherit these."""
+    major: int
+    bin_dir: str
+    host: str
+    port: str
+    """libpq's parameters for the primary's socket."""
+    address: str
+    """The read-write endpoint, as `HOST:PORT`."""
+
+
 class Branches(Protocol):
     """The branches of one lakebase, as a platform offers them to the command. Every method may raise CommandFailed."""
 
@@ -132,6 +151,14 @@ class Target(Protocol):
 
     def superuser(self) -> AbstractContextManager[Ask]:
         """Returns a way to run SQL on the primary."""
+        ...
+
+    def primary_shell(self) -> AbstractContextManager[PrimaryShell]:
+        """Returns a way to run programs beside the primary. Wakes a sleeping lakebase."""
+        ...
+
+    def read_password(self, place: str) -> str:
+        """Returns the password in a file or, on Kubernetes, in a Secret."""
         ...
 
     def page_server_shell(self) -> PageServerShell:

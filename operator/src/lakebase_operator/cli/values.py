@@ -100,3 +100,10 @@ def transaction(text: str) -> int:
 def major(text: str) -> int:
     """Parses a major version of PostgreSQL."""
     return check_major(int(text) if text.strip().isdecimal() else text)
+
+
+def address(text: str) -> str:
+    """A host and a port."""
+    if not re.fullmatch(r"(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):[0-9]{1,5}", text):
+        raise ValueError(f"{text!r}: write HOST:PORT, as in db.example.org:5432")
+    return text

@@ -1,7 +1,9 @@
 """The `Target` on Kubernetes: a LakebaseCluster or a Branch, with requests in an annotation."""
 
+import base64
 import json
 import shlex
+import time
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from http import HTTPStatus
@@ -20,7 +22,7 @@ from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.history import page_servers
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
-from lakebase_operator.cli.target import PageServerShell, Target, living
+from lakebase_operator.cli.target import PageServerShell, PrimaryShell, Target, living
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.bootstrap_database import shield
@@ -37,10 +39,12 @@ from lakebase_operator.platform.orphans import Ask
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
-from lakebase_operator.resources.kubernetes.site import DATA, PORTS, POSTGRES_BIN
+from lakebase_operator.resources.kubernetes.site import DATA, PORTS, POSTGRES_BIN, PodSite
 from lakebase_operator.resources.site import Port, Role
 
 _METRICS_SECONDS = 15.0
+_WAKE_SECONDS = 40
+"""Longer than a door holds a client."""
 _SQL_SECONDS = 120.0
 """Timeout per psql call; longer than the SQL of `orphans` waits for running transactions."""
 
@@ -172,6 +176,38 @@ class KubernetesTarget(Target):
             return read(["exec", "--namespace", self.namespace, primary, "--", *command], _SQL_SECONDS).strip()
 
         return nullcontext(ask)
+
+    def primary_shell(self) -> AbstractContextManager[PrimaryShell]:
+        status, port = self.wake(), PORTS[Port.POSTGRES]
+        prefix = ["kubectl", *inside(self.namespace, status.primary, Role.COMPUTE, "--stdin")]
+        major, address = status.postgres_major, f"{naming.read_write(self.name)}.{self.namespace}.svc:{port}"
+        bin_dir = PodSite.postgres_bin_dir(major)
+        return nullcontext(PrimaryShell(prefix, None, (), major, bin_dir, f"{DATA}/run", str(port), address))
+
+    def wake(self) -> ClusterStatus:
+        """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its door from a page server's pod."""
+        status, deadline = self.read_status(), time.monotonic() + _WAKE_SECONDS
+        if not status.is_asleep and not status.is_waking:
+            if not status.primary:
+                raise CommandFailed("there is no primary")
+            return status
+        server = inside(self.namespace, naming.page_server(self.name, status.shards[0].shard), Role.PAGE_SERVER)
+        knock = [f"{POSTGRES_BIN}/pg_isready", "--host", naming.read_write(self.name), "--username", "postgres"]
+        try:
+            read([*server, *knock, "--timeout", str(_WAKE_SECONDS)], _WAKE_SECONDS)
+        except CommandFailed as error:
+            raise CommandFailed(f"it does not wake: {'; '.join(self.read_status().waiting) or error}") from error
+        while not (status := self.read_status()).primary:
+            if time.monotonic() > deadline:
+                raise CommandFailed(f"it does not wake: {'; '.join(status.waiting) or 'does the operator run?'}")
+            self.session.person.pause()
+        return status
+
+    def read_password(self, place: str) -> str:
+        data = cast("dict[str, str]", (self.session.get("Secret", place) or {}).get("data", {}))
+        if "password" not in data:
+            raise CommandFailed(f"the namespace {self.namespace} has no Secret {place} with the key `password`")
+        return base64.b64decode(data["password"]).decode(errors="replace")
 
     def page_server_shell(self) -> PageServerShell:
         pod = naming.page_server(self.name, self.read_status().shards[0].shard)

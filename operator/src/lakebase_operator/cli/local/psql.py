@@ -3,19 +3,14 @@
 import os
 import signal
 import subprocess
-import time
 from dataclasses import replace
 from pathlib import Path
 
 from lakebase_operator.cli.local.dsn import find_login
-from lakebase_operator.platform.local.directory import READ_WRITE, Directory
+from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.user_messages import CommandFailed
-
-_WAKE_SECONDS = 40
-"""Longer than a door holds a client."""
-_POLL_SECONDS = 0.05
 
 
 def psql(
@@ -63,13 +58,8 @@ def _as_superuser(directory: Directory, program: str, passed_on: tuple[str, ...]
     # Imported late: an ordinary session needs no models.
     from lakebase_operator.cli.local.target import LocalTarget
 
-    target, deadline = LocalTarget(directory), time.monotonic() + _WAKE_SECONDS
-    if target.read_status().sleep is not None:
-        # Any attempt to connect wakes the lakebase.
-        knock = f"host={directory.loopback} port={directory.endpoint(READ_WRITE)} connect_timeout={_WAKE_SECONDS}"
-        subprocess.run([program, "-Xw", "--command=", knock], env=environment, capture_output=True, check=False)
-        while not target.read_status().primary and time.monotonic() < deadline:
-            time.sleep(_POLL_SECONDS)
+    target = LocalTarget(directory)
+    target.wake(program, environment)
     database, _ = target.accepted_spec().bootstrap.login or ("postgres", "")
     with target.primary_socket() as (host, port):
         descriptors = [int(link.readlink().name) for link in Path(host).iterdir()]

@@ -1,16 +1,19 @@
 """The `Target` on this machine: the files of a directory."""
 
 import json
+import os
 import re
 import signal
 import subprocess
-from collections.abc import Callable, Generator
+import time
+from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractAsyncContextManager, closing, contextmanager
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TypeVar, cast
 
+from lakebase_operator.addresses import join_address
 from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.backup_status import LastBackup
 from lakebase_operator.api.branch import Branch
@@ -21,7 +24,7 @@ from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.cli.local.faults import running
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import PageServerShell, Target, living
+from lakebase_operator.cli.target import PageServerShell, PrimaryShell, Target, living
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.door.sockets import pinned_directory
 from lakebase_operator.naming import page_server
@@ -31,6 +34,7 @@ from lakebase_operator.platform.local import procfs, state_files
 from lakebase_operator.platform.local.backup_store import job_environment
 from lakebase_operator.platform.local.branches import change_branch, read_branch
 from lakebase_operator.platform.local.directory import READ_WRITE, Directory
+from lakebase_operator.platform.local.engine import find_postgres
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
@@ -42,6 +46,8 @@ from lakebase_operator.resources.site import Port
 
 _POLL_SECONDS = 0.03
 _METRICS_SECONDS = 10
+_WAKE_SECONDS = 40
+"""Longer than a door holds a client."""
 _Manifest = TypeVar("_Manifest", LakebaseCluster, Branch)
 
 
@@ -138,6 +144,37 @@ class LocalTarget(Target):
                 yield host, socket.suffix.removeprefix(".")
         except OSError as error:
             raise CommandFailed(f"{primary} cannot be reached at {socket}: {error.strerror}") from error
+
+    @contextmanager
+    def primary_shell(self) -> Generator[PrimaryShell]:
+        self.check_running()
+        settings, port = self._directory.settings(), self._directory.endpoint(READ_WRITE)
+        major = self.read_status().postgres_major
+        bin_dir = settings.engine.bin_dir(major) or find_postgres(major)
+        # PGHOSTADDR or PGSERVICE would lead to another server.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
+        self.wake(f"{bin_dir}/psql", environment)
+        with self.primary_socket() as (host, socket_port):
+            descriptors = [int(link.readlink().name) for link in Path(host).iterdir()]
+            address = join_address(settings.loopback, port)
+            yield PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address)
+
+    def wake(self, psql: str, environment: Mapping[str, str]) -> None:
+        """Connects to a sleeping lakebase, which wakes it, and waits for its primary."""
+        if self.read_status().sleep is None:
+            return
+        deadline, port = time.monotonic() + _WAKE_SECONDS, self._directory.endpoint(READ_WRITE)
+        knock = f"host={self._directory.loopback} port={port} connect_timeout={_WAKE_SECONDS}"
+        subprocess.run([psql, "-Xw", "--command=", knock], env=environment, capture_output=True, check=False)
+        while not self.read_status().primary and time.monotonic() < deadline:
+            time.sleep(_POLL_SECONDS)
+
+    def read_password(self, place: str) -> str:
+        try:
+            return Path(place).read_text(encoding="utf-8-sig")
+        except (OSError, UnicodeDecodeError) as error:
+            why = error.strerror if isinstance(error, OSError) else "it is not UTF-8"
+            raise CommandFailed(f"the password in {place} cannot be read: {why}") from None
 
     def page_server_shell(self) -> PageServerShell:
         settings = self._directory.settings()

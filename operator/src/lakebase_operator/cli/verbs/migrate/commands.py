@@ -1,0 +1,339 @@
+"""The forms of `migrate`, on both platforms. Each can be run again after an interruption, and raises CommandFailed."""
+
+import os
+from collections.abc import Generator
+from contextlib import contextmanager
+
+from psycopg import ProgrammingError
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.cli.verbs.migrate import cutover, first_copy, leftovers, record, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate.cutover import Options, Way
+from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health
+from lakebase_operator.cli.verbs.migrate.obstacles import Findings, examine
+from lakebase_operator.cli.verbs.migrate.psql import Database, identifier, shown
+from lakebase_operator.cli.verbs.migrate.record import Step
+from lakebase_operator.cli.verbs.migrate.sides import Sides, connected, own_database
+from lakebase_operator.cli.verbs.migrate.tables import read_tables
+from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
+
+_BEFORE_THE_MOVE = (Step.PREPARING, Step.COPYING, Step.FOLLOWING)
+_GOING_BACK = (Step.COMPARED_BACK, Step.MOVED_BACK, Step.OPEN_BACK)
+_NAME_BYTES_MAX = 63
+
+
+def check(lakebase: Target, person: Person, *, address: str, password_in: str | None, database: str | None) -> None:
+    """Prints the obstacles and the notes."""
+    source, name = read_source(address, _password(lakebase, password_in), database)
+    with lakebase.primary_shell() as shell:
+        findings = examine(shell, source, own_database(shell), name)
+    _report(person, findings)
+    person.tell(f"No obstacles. `migrate start` would copy {size_text(findings.total_bytes)} into the database {name}.")
+
+
+def start(lakebase: Target, person: Person, *, address: str, password_in: str | None, database: str | None) -> None:
+    """Returns when the lakebase follows the source."""
+    only_lakebase(lakebase, "migrate start")
+    source, name = read_source(address, _password(lakebase, password_in), database)
+    with connected(lakebase) as sides:
+        if any(it.database == name for it in record.read_all(sides.control)):
+            sides.choose(name)
+            _resume(sides, source)
+        else:
+            findings = examine(sides.shell, source, sides.postgres, name)
+            _report(person, findings)
+            first_copy.begin(sides, source, name, findings, person.now().timestamp())
+        if sides.migration.step is Step.PREPARING:
+            first_copy.prepare(sides, person)
+    if sides.migration.step is Step.COPYING:
+        person.remark("copying the tables; that goes on if you end this command, and `migrate start` returns to it")
+        first_copy.await_copy(lakebase, person, name)
+        with connected(lakebase) as sides:
+            sides.choose(name)
+            if sides.migration.step is Step.COPYING:
+                first_copy.complete(sides, person)
+    person.tell(f"The database {name} of {lakebase.name} follows the source, and is read-only until `migrate finish`.")
+
+
+def status(lakebase: Target, person: Person, *, database: str | None, as_json: bool) -> None:
+    """Prints the state of each migration."""
+    with connected(lakebase, locks=False) as sides:
+        names = [it.database for it in record.read_all(sides.control) if database in (None, it.database)]
+    found: list[Health] = []
+    for name in names:
+        with connected(lakebase, locks=False) as sides:
+            sides.choose(name)
+            found.append(read_health(sides, person.now().timestamp()))
+    if as_json:
+        person.tell_json(found)
+    else:
+        person.tell("\n".join(line for it in found for line in it.lines()) or f"{lakebase.name} has no migration")
+
+
+def finish(
+    lakebase: Target,
+    person: Person,
+    *,
+    database: str | None,
+    keep_source_current: bool,
+    reached_at: str | None,
+    source_is_gone: bool,
+    give_up_after: float,
+    compare: leftovers.Comparison,
+    ignore_schema_changes: bool,
+    yes: bool,
+) -> None:
+    """Moves the writes to the lakebase; after a move with a way back, ends that."""
+    with connected(lakebase) as sides:
+        sides.choose(database)
+        name = sides.migration.database
+        is_branch = lakebase.name != lakebase.host_name
+        if sides.is_copy and (keep_source_current or not (is_branch or source_is_gone)):
+            raise CommandFailed("this is a copy of the lakebase that migrates: it opens only with --source-is-gone")
+        if source_is_gone or is_branch:
+            _open_alone(sides, person, yes=yes or is_branch)
+            return
+        cutover.settle(sides)
+        if (step := sides.migration.step) in _GOING_BACK:
+            raise CommandFailed(f"{name} is on its way back to the source: run `migrate back` again")
+        if step is Step.KEEPING and not keep_source_current:
+            if not yes:
+                person.confirm(f"Stop keeping the source of {name} current? There is no way back afterwards.")
+            sides.advance(Step.OPEN, keeps_source=False)
+        began, options = None, Options(give_up_after, compare, ignore_schema_changes)
+        if step in _BEFORE_THE_MOVE:
+            began = _move_in(sides, person, options, keeps_source=keep_source_current, address=reached_at, yes=yes)
+        if sides.migration.step is Step.MOVED:
+            cutover.open_lakebase(sides)
+        person.tell(f"The database {name} of {lakebase.name} takes the writes.{_standstill(person, began)}")
+        if sides.migration.step is Step.OPEN:
+            cutover.tidy_source(sides, sides.there)
+        is_kept = sides.migration.step is Step.KEEPING
+        future = "is kept current until `migrate back`, or another `migrate finish`" if is_kept else "gets no changes"
+        person.tell(f"The source admits no users, and {future}.")
+
+
+def back(
+    lakebase: Target,
+    person: Person,
+    *,
+    database: str | None,
+    give_up_after: float,
+    compare: leftovers.Comparison,
+    ignore_schema_changes: bool,
+    yes: bool,
+) -> None:
+    """Moves the writes back to a source that was kept current. The lakebase's database stays, closed."""
+    with connected(lakebase) as sides:
+        sides.choose(database)
+        if sides.is_copy or sides.migration.step not in (Step.KEEPING, *_GOING_BACK):
+            raise CommandFailed("there is a way back only after `migrate finish --keep-source-current` has ended")
+        cutover.settle(sides)
+        migration, began = sides.migration, None
+        if migration.step is Step.KEEPING:
+            if (slot := stream.read_slot(sides.control, migration.name_back)) is None or slot.is_lost:
+                raise CommandFailed(
+                    "the lakebase has lost the slot, so the source is out of date: move back with pg_dump"
+                )
+            if not yes:
+                person.confirm(f"End all sessions of {migration.database}, and move its writes back to the source?")
+            way = Way(
+                migration.name_back, sides.here, sides.there, sides.own_holder, migration.database, migration.shapes
+            )
+            options = Options(give_up_after, compare, ignore_schema_changes)
+            cutover.rehearse(way, person, options)
+            began = person.seconds()
+            with _outcome_told(sides, "the lakebase"):
+                person.tell(f"Compared: {cutover.move(way, options, lambda: sides.advance(Step.COMPARED_BACK))}.")
+            sides.advance(Step.MOVED_BACK)
+        sides.own_holder.allow_connections()
+        if sides.migration.step is Step.MOVED_BACK:
+            sides.there.run(f"ALTER SUBSCRIPTION {migration.name_back} DISABLE")
+            sides.source_holder.open(migration.connection_limit, sides.there)
+            sides.advance(Step.OPEN_BACK)
+        person.tell(f"The source takes the writes again.{_standstill(person, began)}")
+        cutover.remove_way_back(sides, sides.there)
+        record.forget(sides.control, migration)
+    person.tell(
+        f"The lakebase's copy admits no users: DROP DATABASE {shown(identifier(migration.database))} removes it."
+    )
+
+
+def abort(lakebase: Target, person: Person, *, database: str | None, source_is_gone: bool) -> None:
+    """Removes the stream and the copy."""
+    with connected(lakebase) as sides:
+        sides.choose(database)
+        is_alone = source_is_gone or sides.is_copy
+        if not is_alone:
+            with _advised("if the source is gone for good, add --source-is-gone"):
+                cutover.settle(sides)
+                is_retired = sides.source_holder.is_retired()
+            if is_retired and sides.migration.step in _BEFORE_THE_MOVE:
+                raise CommandFailed(
+                    "the source admits no users, as after a move: --source-is-gone drops this copy anyway"
+                )
+        if sides.migration.step not in _BEFORE_THE_MOVE:
+            raise CommandFailed(f"{sides.migration.database} has moved, or may have: see `migrate status`")
+        source = None if is_alone else sides.there
+        cutover.remove_way_back(sides, source)
+        is_removed = first_copy.remove_copy(sides, source)
+    copy = (
+        "The copy is removed"
+        if is_removed
+        else f"The database {sides.migration.database} has other contents, and stays"
+    )
+    person.tell(
+        f"{copy}; the copied roles stay. {_left_behind(sides) if is_alone else 'Nothing is left at the source.'}"
+    )
+
+
+def read_source(address: str, password: str, database: str | None) -> tuple[Database, str]:
+    """Returns the source and the name of the lakebase's database. The address is never quoted: it may have a password."""
+    example = "write it as postgresql://USER@HOST:5432/DATABASE"
+    try:
+        parts = {key: str(value) for key, value in conninfo_to_dict(address.strip()).items()}
+    except ProgrammingError:
+        raise CommandFailed(f"--from is no connection string: {example}, with special characters as in %40") from None
+    typed = parts.pop("password", "")
+    if missing := [key for key in ("host", "user", "dbname") if not parts.get(key)]:
+        raise CommandFailed(f"--from lacks {' and '.join(missing)}: {example}")
+    if (
+        "@" in parts["host"][1:]
+        or "@" in parts.get("port", "")
+        or not parts.get("port", "0").replace(",", "").isdecimal()
+    ):
+        raise CommandFailed(
+            f"--from has no valid host and port: {example}, and a password with special characters as in %40"
+        )
+    if "sslpassword" in parts:
+        raise CommandFailed("--from has an sslpassword, which would show in process lists: use a key without one")
+    if "\n" in (password := password or typed or os.environ.get("PGPASSWORD", "")):
+        raise CommandFailed("the source's password has a line break: use a role with another one")
+    if len((name := database or parts["dbname"]).encode()) > _NAME_BYTES_MAX:
+        raise CommandFailed(f"the name of a database has at most {_NAME_BYTES_MAX} bytes")
+    return Database("the source", make_conninfo("", **parts), password), name
+
+
+def _standstill(person: Person, began: float | None) -> str:
+    return "" if began is None else f" Writes stood still for {person.seconds() - began:.1f} s."
+
+
+def _left_behind(sides: Sides) -> str:
+    if sides.is_copy:
+        return "The source was not touched."
+    return f"If the source returns, drop its slots, publications and subscriptions {sides.migration.name}*: a slot holds WAL."
+
+
+def _password(lakebase: Target, password_in: str | None) -> str:
+    return "" if password_in is None else lakebase.read_password(password_in).removesuffix("\n").removesuffix("\r")
+
+
+def _report(person: Person, findings: Findings) -> None:
+    for note in findings.notes:
+        person.tell(f"note: {note}")
+    for obstacle in findings.obstacles:
+        person.tell(f"obstacle: {obstacle}")
+    if findings.obstacles:
+        raise CommandFailed("the database cannot move yet, and nothing was changed")
+
+
+def _resume(sides: Sides, source: Database) -> None:
+    """Lets `start` go on with an earlier run, perhaps with a new password."""
+    migration = sides.migration
+    if sides.is_copy or migration.source_conninfo != source.conninfo or migration.step not in _BEFORE_THE_MOVE:
+        raise CommandFailed(f"{migration.database} has a migration already: see `migrate status`")
+    if source.password and source.password != migration.password:
+        if migration.step is not Step.PREPARING:
+            stream.redirect(sides.here, migration.name, source.with_password)
+        sides.advance(migration.step, password=source.password)
+
+
+def _move_in(
+    sides: Sides, person: Person, options: Options, *, keeps_source: bool, address: str | None, yes: bool
+) -> float:
+    """Takes the migration to the step `MOVED`; returns when the pause began."""
+    migration, health = sides.migration, Health(sides.migration.database, sides.migration.step)
+    if migration.step is Step.PREPARING:
+        raise CommandFailed("`migrate start` has not ended: run it again")
+    check_stream(sides, health, read_copy(sides, health, person.now().timestamp()))
+    if health.problems or health.copied_tables < health.tables:
+        raise CommandFailed("; ".join(health.problems) or f"the copy still runs: {health.progress}")
+    if not yes:
+        person.confirm(
+            f"End all sessions of the source's {migration.source_database}, close it, and move its writes here?"
+        )
+    if migration.step is Step.COPYING:
+        first_copy.complete(sides, person)
+    here, there = sides.here, sides.there
+    way = Way(migration.name, there, here, sides.source_holder, migration.source_database, migration.shapes)
+    sides.control.run(f"BEGIN; {roles.role_statements(there, sides.control)} COMMIT")
+    cutover.remove_way_back(sides, there)
+    if keeps_source:
+        cutover.prepare_way_back(sides, address)
+    shapes = schema.read_shapes(here) if keeps_source else {}
+    cutover.rehearse(way, person, options)
+
+    def when_equal() -> None:
+        if keeps_source:
+            stream.create_slot(here, migration.name_back)
+        sides.advance(Step.COMPARED, keeps_source=keeps_source, shapes_back=shapes)
+
+    began = person.seconds()
+    with _outcome_told(sides, "the source"):
+        person.tell(f"Compared: {cutover.move(way, options, when_equal)}.")
+    sides.advance(Step.MOVED)
+    return began
+
+
+def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
+    """Opens the database as it is, without touching the source: for a rehearsal on a branch, or if the source is lost."""
+    migration, health = sides.migration, Health(sides.migration.database, sides.migration.step)
+    if migration.step is Step.COPYING:
+        read_copy(sides, health, person.now().timestamp())
+    if migration.step is Step.PREPARING or health.copied_tables < health.tables:
+        raise CommandFailed("the first copy is not complete here, so this database cannot be opened")
+    if migration.step in _BEFORE_THE_MOVE:
+        state = "empty" if migration.step is Step.COPYING else "as of `migrate start`"
+        stale = [shown(it.name) for it in read_tables(sides.here) if it.why_not_streamed]
+        person.remark(
+            f"the last changes may be missing, and these are {state}: {names_text([*stale, 'large objects'])}"
+        )
+    if not yes:
+        person.confirm(f"Open {migration.database} without the source?")
+    sides.own_holder.allow_connections()
+    if migration.step in _BEFORE_THE_MOVE:
+        for creation in schema.postponed(sides.here):
+            schema.make_up(sides.here, creation)
+        leftovers.advance_sequences(sides.here)
+    if migration.step not in (Step.OPEN, Step.KEEPING):
+        sides.advance(Step.MOVED)
+        cutover.open_lakebase(sides)
+    cutover.tidy_source(sides, None)
+    person.tell(f"The database {migration.database} of {sides.target.name} takes writes. {_left_behind(sides)}")
+
+
+@contextmanager
+def _outcome_told(sides: Sides, paused: str) -> Generator[None]:
+    """After a failed pause: finds out with new sessions which side takes the writes, and says so."""
+    try:
+        yield
+    except CommandFailed as error:
+        again = "run this command again"
+        sides.close()
+        advice = f"{paused} opens again by itself, unless its server has restarted or the move is done: {again}"
+        with _advised(advice, error), connected(sides.target) as anew:
+            anew.choose(sides.migration.database)
+            cutover.settle(anew)
+        if anew.migration.step in (Step.MOVED, Step.MOVED_BACK):
+            raise CommandFailed(f"{error}; {paused} is closed, and the move is decided: {again}") from error
+        raise CommandFailed(f"{error}; nothing has moved, and {paused} is open again") from error
+
+
+@contextmanager
+def _advised(advice: str, cause: CommandFailed | None = None) -> Generator[None]:
+    try:
+        yield
+    except CommandFailed as error:
+        raise CommandFailed(f"{cause or error}; {advice}") from error

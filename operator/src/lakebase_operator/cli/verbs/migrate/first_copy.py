@@ -1,0 +1,171 @@
+"""From an empty database to one that follows the source, and the removal of that again. Each step can be repeated."""
+
+import uuid
+
+from psycopg.conninfo import conninfo_to_dict
+
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import Target
+from lakebase_operator.cli.verbs.migrate import leftovers, record, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy
+from lakebase_operator.cli.verbs.migrate.obstacles import CONTENTS, Findings
+from lakebase_operator.cli.verbs.migrate.psql import Database, Session, dump_schema, identifier
+from lakebase_operator.cli.verbs.migrate.record import Migration, Step
+from lakebase_operator.cli.verbs.migrate.sides import Sides, connected
+from lakebase_operator.cli.verbs.migrate.tables import read_tables
+from lakebase_operator.platform.bootstrap_database import OWN_SCHEMA
+from lakebase_operator.platform.user_messages import CommandFailed
+
+_REPORT_SECONDS = 5
+_FAILING_REPORTS_MAX = 4
+"""PostgreSQL repeats a failed copy every 5 s. After so many reports with new errors and no new table, a person has to look."""
+_RECONNECT_SECONDS = 120
+"""Longer than a failover of the lakebase or a restart of the source."""
+_EXTENSIONS = """
+SELECT format('CREATE SCHEMA IF NOT EXISTS %I; CREATE EXTENSION IF NOT EXISTS %I SCHEMA %1$I CASCADE;', nspname, extname)
+FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace WHERE nspname !~ '^pg_'
+UNION ALL SELECT format('CREATE EXTENSION IF NOT EXISTS %I;', extname) FROM pg_extension WHERE extnamespace = 11
+"""
+
+
+def begin(sides: Sides, source: Database, database: str, findings: Findings, now_seconds: float) -> None:
+    """Stores the record, before anything else is made on either side."""
+    identity, name = sides.target.read_status().identity, str(conninfo_to_dict(source.conninfo)["dbname"])
+    earlier, contents = roles.read_properties(sides.control, database), ""
+    if earlier is not None:
+        with Session(sides.shell, sides.postgres.named(database)) as session:
+            own = OWN_SCHEMA if session.holds("to_regnamespace('lakebase') IS NOT NULL") else ""
+            contents = "".join([own, *session.texts(_EXTENSIONS)])
+    with Session(sides.shell, source) as there:
+        theirs, shapes = roles.read_properties(there, name), schema.read_shapes(there)
+    assert identity is not None, "the lakebase has a primary"
+    assert theirs is not None, "the session was in that database"
+    sides.migration = Migration(
+        database=database,
+        name=f"lakebase_migration_{uuid.uuid4().hex[:12]}",
+        lakebase=identity.cluster,
+        branch=identity.branch,
+        source_conninfo=source.conninfo,
+        password=source.password,
+        source_database=name,
+        maintenance_database=findings.maintenance_database,
+        connection_limit=theirs.connection_limit,
+        started_seconds=now_seconds,
+        total_bytes=findings.total_bytes,
+        shapes=shapes,
+        earlier_database=earlier.creation(database) if earlier else "",
+        earlier_contents=contents,
+    )
+    sides.advance(Step.PREPARING)
+
+
+def prepare(sides: Sides, person: Person) -> None:
+    """Makes the roles, the database and its schema, and subscribes. From then on PostgreSQL copies by itself."""
+    migration, control, there = sides.migration, sides.control, sides.there
+    person.remark("creating the roles and the schema")
+    control.run(f"BEGIN; {roles.role_statements(there, control)} COMMIT")
+    theirs, name = roles.read_properties(there, migration.source_database), identifier(migration.database)
+    assert theirs is not None, "the session is in that database"
+    if roles.read_properties(control, migration.database) is None:
+        control.run(theirs.creation(migration.database))
+    statements = roles.database_statements(there, control, migration.database, theirs.owner)
+    control.run(f"BEGIN; {statements} ALTER DATABASE {name} SET {roles.READ_ONLY} = on; COMMIT")
+    if not schema.is_restored(sides.here):
+        script = dump_schema(sides.shell, migration.source)
+        sides.here.run("BEGIN")
+        schema.restore(sides.here, script)
+        sides.here.run("COMMIT")
+    stream.publish(there, migration.name, read_tables(there))
+    person.remark("creating the slot, which waits for the source's running transactions")
+    stream.create_slot(there, migration.name)
+    stream.subscribe(sides.here, migration.name, migration.source.with_password, copies=True)
+    sides.advance(Step.COPYING, started_seconds=person.now().timestamp())
+
+
+def await_copy(target: Target, person: Person, database: str) -> None:
+    """Returns when all tables are copied, also through a failover. Other commands may run meanwhile. Raises: CommandFailed."""
+    heard_at = person.seconds()
+    while True:
+        try:
+            with connected(target, locks=False) as sides:
+                if all(it.database != database for it in record.read_all(sides.control)):
+                    problem = "the migration was aborted"
+                    break
+                sides.choose(database)
+                sides.beside_source.run("")
+                heard_at = None
+                problem = _watch_copy(sides, person)
+                break
+        except CommandFailed as error:
+            heard_at = heard_at or person.seconds()
+            if person.seconds() - heard_at > _RECONNECT_SECONDS:
+                raise
+            person.progress(f"connecting again: {error}")
+            _wait(person, 1)
+    if problem:
+        raise CommandFailed(problem)
+
+
+def complete(sides: Sides, person: Person) -> None:
+    """After the copy: builds the postponed indexes, fills what is not streamed, and gathers statistics."""
+    here, there = sides.here, sides.there
+    waiting = schema.postponed(here)
+    for done, creation in enumerate(waiting):
+        person.progress(f"building {len(waiting)} indexes and constraints: {10 * done // len(waiting) * 10} %")
+        schema.make_up(here, creation)
+    tables = leftovers.unstreamed(read_tables(there, sides.migration.name), here, with_jobs=False)
+    leftovers.copy_leftovers(there, here, tables)
+    person.progress("gathering statistics")
+    here.run("SET lock_timeout = 0; ANALYZE; SET lock_timeout = '30s'")
+    for failure in leftovers.refresh_views(there, here):
+        person.remark(failure)
+    sides.advance(Step.FOLLOWING)
+
+
+def remove_copy(sides: Sides, source: Session | None) -> bool:
+    """Removes the stream from both sides, and leaves the lakebase's database as it was before: empty, or absent.
+
+    Returns False, and keeps the database, if somebody has filled it in another way.
+    """
+    migration, control = sides.migration, sides.control
+    exists = roles.read_properties(control, migration.database) is not None
+    is_ours = not exists or schema.is_restored(sides.here) or not sides.here.texts(CONTENTS)
+    stream.remove(migration.name, source, sides.here if exists else None)
+    if is_ours:
+        control.run(f"DROP DATABASE IF EXISTS {identifier(migration.database)} WITH (FORCE)")
+    if is_ours and migration.earlier_database:
+        control.run(migration.earlier_database)
+        with Session(sides.shell, sides.postgres.named(migration.database)) as session:
+            session.run(migration.earlier_contents)
+    record.forget(control, migration)
+    return is_ours
+
+
+def _watch_copy(sides: Sides, person: Person) -> str:
+    """Returns a problem that a person has to solve; empty when the copy is done."""
+    failing, last = 0, None
+    while True:
+        health = Health(sides.migration.database, Step.COPYING)
+        found = read_copy(sides, health, person.now().timestamp())
+        check_stream(sides, health, found)
+        if found is None or health.problems or found.copied_tables == found.tables:
+            return "; ".join(health.problems)
+        person.progress(f"copied: {health.progress}")
+        if last is not None and last.copied_tables < found.copied_tables:
+            failing = 0
+        elif last is not None and last.copy_errors + last.apply_errors < found.copy_errors + found.apply_errors:
+            failing += 1
+        if failing >= _FAILING_REPORTS_MAX:
+            logs = sides.target.command("logs")
+            return f"the copy keeps failing, and `{logs}` shows why: mend that and start again, or run `migrate abort`"
+        last, until = found, person.seconds() + _REPORT_SECONDS
+        while person.seconds() < until and sides.here.holds(
+            "EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')"
+        ):
+            _wait(person, 0.2)
+
+
+def _wait(person: Person, seconds: float) -> None:
+    until = person.seconds() + seconds
+    while person.seconds() < until:
+        person.pause()

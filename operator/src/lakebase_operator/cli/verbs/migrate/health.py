@@ -1,0 +1,131 @@
+"""The state of a migration in words and figures, with the way out of each problem."""
+
+from dataclasses import dataclass, field
+
+from lakebase_operator.cli.verbs.migrate import schema, stream
+from lakebase_operator.cli.verbs.migrate.record import Step
+from lakebase_operator.cli.verbs.migrate.sides import Sides
+from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
+
+_AGAIN = "run `migrate abort`, and start again"
+_INTERRUPTED = {
+    Step.PREPARING: "start",
+    Step.COMPARED: "finish",
+    Step.MOVED: "finish",
+    Step.OPEN: "finish",
+    Step.COMPARED_BACK: "back",
+    Step.MOVED_BACK: "back",
+    Step.OPEN_BACK: "back",
+}
+
+
+@dataclass
+class Health:
+    """What `migrate status --json` prints."""
+
+    database: str
+    step: Step
+    tables: int = 0
+    copied_tables: int = 0
+    total_bytes: int = 0
+    copied_bytes: int = 0
+    seconds_left: int | None = None
+    """Of the copy, at its pace so far."""
+    lag_bytes: int | None = None
+    held_wal_bytes: int | None = None
+    """At the side that takes the writes."""
+    problems: list[str] = field(default_factory=list[str])
+    next: str = ""
+
+    @property
+    def progress(self) -> str:
+        """Of the copy."""
+        sizes = f"{size_text(min(self.copied_bytes, self.total_bytes))} of about {size_text(self.total_bytes)}"
+        left = "" if self.seconds_left is None else f"; about {_rough(self.seconds_left)} left"
+        return f"{self.copied_tables} of {self.tables} tables, {sizes}{left}"
+
+    def lines(self) -> list[str]:
+        """For a person."""
+        holder = "the lakebase" if self.step is Step.KEEPING else "the source"
+        lines = [f"copied: {self.progress}"] if self.step is Step.COPYING else []
+        if self.lag_bytes is not None and self.held_wal_bytes is not None:
+            lines += [f"lag: {size_text(self.lag_bytes)}", f"WAL held at {holder}: {size_text(self.held_wal_bytes)}"]
+        lines += [*(f"problem: {it}" for it in self.problems), *([f"next: {self.next}"] if self.next else [])]
+        return [f"{self.database}: {self.step}", *(f"  {it}" for it in lines)]
+
+
+def read_health(sides: Sides, now_seconds: float) -> Health:
+    """Looks at both sides without changing them. An unreachable source is a problem, not an error."""
+    migration = sides.migration
+    health = Health(migration.database, migration.step)
+    if sides.is_copy:
+        health.next = "this is a copy of the lakebase that migrates: `migrate finish --source-is-gone` opens it"
+    elif verb := _INTERRUPTED.get(migration.step):
+        health.next = f"unless `migrate {verb}` still runs, run it again with the same options"
+    elif migration.step is Step.KEEPING:
+        health.next = "`migrate finish` ends the way back, and `migrate back` takes it"
+        slot = stream.read_slot(sides.control, migration.name_back)
+        _note_slot(health, slot, "the lakebase", "`migrate finish` ends the way back")
+        if slot is not None and not slot.is_lost and not slot.is_read:
+            health.problems.append("the source does not read the changes at present: see its log")
+    else:
+        subscription = read_copy(sides, health, now_seconds)
+        is_copying = health.copied_tables < health.tables
+        if migration.step is Step.FOLLOWING:
+            health.next = "`migrate finish`"
+        elif not is_copying:
+            health.next = "unless `migrate start` still runs, run it again to build the indexes"
+        try:
+            slot = check_stream(sides, health, subscription)
+            logs = f"`{sides.target.command('logs')}` shows why"
+            if subscription is not None and is_copying and subscription.copy_errors:
+                health.problems.append(f"{subscription.copy_errors} attempts to copy a table have failed: {logs}")
+            if subscription is not None and slot is not None and subscription.apply_errors and not slot.is_read:
+                health.problems.append(f"changes are not applied at present: {logs}")
+            if changed := schema.unmatched_changes(migration.shapes, sides.there, sides.here):
+                health.problems.append(schema_problem(changed, "the source", "the lakebase"))
+        except CommandFailed as error:
+            health.problems.append(str(error))
+    return health
+
+
+def read_copy(sides: Sides, health: Health, now_seconds: float) -> stream.Subscription | None:
+    """Notes the progress of the copy, without asking the source."""
+    migration = sides.migration
+    if (found := stream.read_subscription(sides.here, migration.name)) is not None:
+        health.tables, health.copied_tables = found.tables, found.copied_tables
+        health.total_bytes, health.copied_bytes = migration.total_bytes, found.copied_bytes
+        if found.copied_tables < found.tables and 0 < found.copied_bytes < migration.total_bytes:
+            share = found.copied_bytes / migration.total_bytes
+            health.seconds_left = round((now_seconds - migration.started_seconds) * (1 - share) / share)
+    return found
+
+
+def check_stream(sides: Sides, health: Health, subscription: stream.Subscription | None) -> stream.Slot | None:
+    """Notes the lag, and the problems that do not pass by themselves."""
+    identity = sides.target.read_status().identity
+    # After a restore the slot is ahead of the lakebase: enabling the subscription would skip changes.
+    is_restored = identity is None or identity.branch != sides.migration.branch
+    if subscription is None or not subscription.is_enabled or is_restored:
+        health.problems.append(f"the stream was interrupted by a restore, an upgrade or ALTER SUBSCRIPTION: {_AGAIN}")
+    slot = stream.read_slot(sides.beside_source, sides.migration.name)
+    _note_slot(health, slot, "the source", _AGAIN)
+    return slot
+
+
+def schema_problem(changed: list[str], origin: str, destination: str) -> str:
+    """The sentence for DDL, which is not replicated."""
+    return f"the schema of {origin} has changed ({names_text(changed)}): make the same change in {destination}"
+
+
+def _note_slot(health: Health, slot: stream.Slot | None, side: str, way_out: str) -> None:
+    if slot is None or slot.is_lost:
+        health.problems.append(
+            f"{side} has lost the slot, by a failover, a restore or max_slot_wal_keep_size: {way_out}"
+        )
+    else:
+        health.lag_bytes, health.held_wal_bytes = slot.lag_bytes, slot.held_bytes
+
+
+def _rough(seconds: int) -> str:
+    return f"{seconds} s" if seconds < 120 else f"{seconds // 60} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"

@@ -1,0 +1,237 @@
+"""Finds what would stop a migration, and what a person should know before it. Changes nothing on either side."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from lakebase_operator.cli.target import PrimaryShell
+from lakebase_operator.cli.verbs.migrate import roles
+from lakebase_operator.cli.verbs.migrate.leftovers import LARGE_OBJECTS_MAX, SEQUENCES
+from lakebase_operator.cli.verbs.migrate.pause import lasting_sessions
+from lakebase_operator.cli.verbs.migrate.psql import Database, Session, dump_schema, literal, shown
+from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension, read_tables
+from lakebase_operator.platform.bootstrap_database import md5_advice
+from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
+
+OLDEST_MAJOR = 13
+_SLOTS = 3
+"""One for the stream, and one for each of the two tables that are copied at a time."""
+_OWN_DATABASES = ("postgres", "template0", "template1")
+
+_SERVER = """
+SELECT current_setting('server_version_num')::int / 10000 AS major, current_database() AS database, current_user AS role,
+  pg_is_in_recovery() AS is_standby, current_setting('wal_level') AS wal_level,
+  current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS free_slots,
+  current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication) AS free_senders,
+  current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
+  EXISTS (SELECT FROM pg_roles WHERE CASE rolname WHEN current_user THEN rolsuper OR rolreplication
+                                     WHEN 'rds_replication' THEN pg_has_role(oid, 'USAGE') END) AS may_replicate,
+  (SELECT pg_has_role(datdba, 'USAGE') FROM pg_database WHERE datname = current_database()) AS owns_database,
+  (SELECT count(*) FROM pg_largeobject_metadata) AS large_objects
+"""
+CONTENTS = f"""
+SELECT pg_describe_object(catalog, object, 0) FROM (
+  SELECT tableoid, oid FROM pg_class WHERE relnamespace IN {USER_SCHEMAS} AND relkind NOT IN ('i', 'I')
+  UNION ALL SELECT tableoid, oid FROM pg_proc WHERE pronamespace IN {USER_SCHEMAS}
+  UNION ALL SELECT tableoid, oid FROM pg_type WHERE typnamespace IN {USER_SCHEMAS} AND typtype IN ('d', 'e', 'r')
+  UNION ALL SELECT tableoid, oid FROM pg_namespace WHERE oid IN {USER_SCHEMAS} AND nspname <> 'public'
+  UNION ALL SELECT 'pg_largeobject'::regclass, oid FROM pg_largeobject_metadata
+) AS found (catalog, object) WHERE {not_of_extension("catalog", "object")}
+"""
+_OBSTACLES = {
+    "the user's {} would end the copy of a large table: ALTER ROLE … SET it to 0": """
+        SELECT name FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout') AND reset_val <> '0'""",
+    "the schema {} is reserved in a lakebase: rename it": """
+        SELECT nspname FROM pg_namespace WHERE nspname = 'lakebase_migration' OR (nspname = 'lakebase'
+          AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = pg_namespace.oid AND proname = 'wait_lsn'))""",
+    "the user cannot read the sequences {}: grant it SELECT on them": (
+        f"SELECT name FROM ({SEQUENCES}) AS s WHERE NOT is_readable"
+    ),
+    "the user cannot read the large objects of {}: make it a member of those roles": """
+        SELECT DISTINCT lomowner::regrole FROM pg_largeobject_metadata WHERE NOT pg_has_role(lomowner, 'USAGE')""",
+    "the triggers {} are enabled for replicas, and would run again in the lakebase: ALTER TABLE … ENABLE TRIGGER": f"""
+        SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
+        WHERE tgenabled IN ('A', 'R') AND relnamespace IN {USER_SCHEMAS}""",
+}
+_NOTES = {
+    "only this database moves, not {}: run `migrate` for each one that you need": """
+        SELECT datname FROM pg_database
+        WHERE NOT datistemplate AND datname NOT IN (current_database(), 'postgres', 'rdsadmin') ORDER BY 1""",
+    "the publications {} stay behind: create them again, and give their consumers a new copy": """
+        SELECT pubname FROM pg_publication WHERE pubname !~ '^lakebase_migration_' ORDER BY 1""",
+    "the subscriptions {} stay behind: disable them before `finish`, and create them again": """
+        SELECT subname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()""",
+    "the tablespaces {} stay behind, but not their tables": """
+        SELECT DISTINCT spcname FROM pg_class JOIN pg_tablespace t ON t.oid = reltablespace WHERE spcname <> 'pg_global'""",
+    "the security labels of {} stay behind": "SELECT DISTINCT provider FROM pg_seclabel",
+    "user mappings for the servers {} move without the options that this user cannot see": """
+        SELECT DISTINCT srvname FROM pg_user_mappings WHERE umoptions IS NULL""",
+    "the materialized views {} are refreshed, not copied": """
+        SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated""",
+    "the transactions {} are prepared: `finish` needs them committed or rolled back": """
+        SELECT gid FROM pg_prepared_xacts WHERE database = current_database()""",
+}
+
+
+@dataclass(frozen=True)
+class Server:
+    """The source, as its user sees it."""
+
+    major: int
+    database: str
+    role: str
+    is_standby: bool
+    wal_level: str
+    free_slots: int
+    free_senders: int
+    keeps_all_wal: bool
+    may_replicate: bool
+    owns_database: bool
+    large_objects: int
+
+
+@dataclass(frozen=True)
+class Findings:
+    """Each sentence has its cure."""
+
+    obstacles: list[str]
+    notes: list[str]
+    maintenance_database: str = ""
+    total_bytes: int = 0
+    """The size of the tables that are streamed."""
+
+
+def examine(shell: PrimaryShell, source: Database, lakebase: Database, database: str) -> Findings:
+    """Looks at the source, and at the lakebase's database of this name. Raises: CommandFailed if one cannot be reached."""
+    with Session(shell, source) as there, Session(shell, lakebase) as here:
+        found = int(there.run("SHOW server_version_num")[0]) // 10_000
+        if obstacle := version_obstacle(found, shell.major):
+            return Findings([obstacle], [])
+        (server,), tables = there.rows(Server, _SERVER), read_tables(there)
+        theirs, ours = roles.read_properties(there, server.database), roles.read_properties(here, database)
+        assert theirs is not None, "the session is in that database"
+        maintenance = _maintenance_database(shell, source, server.database)
+        obstacles = [*source_obstacles(server, tables, maintenance), *_listed(there, _OBSTACLES)]
+        notes = [*table_notes(server, tables), *_role_notes(there, here, server.database), *_listed(there, _NOTES)]
+        available = set(here.texts("SELECT name FROM pg_available_extensions"))
+        if missing := sorted(set(there.texts("SELECT extname FROM pg_extension")) - available):
+            obstacles.append(f"the lakebase lacks the extensions {names_text(missing)}: install them, or drop them")
+        obstacles += _database_obstacles(shell, lakebase, database, theirs, ours)
+        if ours is not None and ours.locale != theirs.locale:
+            notes.append(f"text may sort differently: the source has {theirs.locale}, and {database} has {ours.locale}")
+        if not obstacles:
+            statements = f"{roles.role_statements(there, here)}\n{dump_schema(shell, source)}"
+            if error := _trial(shell, lakebase.named(database if ours else "template1"), statements):
+                obstacles.append(f"the schema cannot be made in {error}: change or drop that object at the source")
+        return Findings(obstacles, notes, maintenance, sum(it.size_bytes for it in tables if not it.why_not_streamed))
+
+
+def version_obstacle(source: int, lakebase: int) -> str:
+    """Empty if a database can move between these majors."""
+    if source < OLDEST_MAJOR:
+        return f"the source is PostgreSQL {source}, and `migrate` needs {OLDEST_MAJOR} or later: load a dump instead"
+    if source > lakebase:
+        return f"the source is PostgreSQL {source}, the lakebase {lakebase}: make one with `majorVersion: {source}`"
+    return ""
+
+
+def source_obstacles(server: Server, tables: Sequence[Table], maintenance_database: str) -> Iterator[str]:
+    """Yields what the source's settings and its user's rights lack."""
+    if server.is_standby:
+        yield "the source is a standby: name its primary"
+    if server.wal_level != "logical":
+        yield f"the source has wal_level = {server.wal_level}: set it to logical (RDS: rds.logical_replication), and restart"
+    for setting, free in (("max_replication_slots", server.free_slots), ("max_wal_senders", server.free_senders)):
+        if free < _SLOTS:
+            yield f"the source's {setting} leaves {free} free, and the copy needs {_SLOTS}: raise it, and restart"
+    if not server.may_replicate:
+        yield f"{server.role} may not replicate: ALTER ROLE {server.role} REPLICATION (at RDS: GRANT rds_replication)"
+    if not server.owns_database:
+        yield f"{server.role} does not own the database, and so cannot stop its writes: make it a member of the owner's role"
+    if not maintenance_database:
+        yield f"{server.role} must reach a second database to stop the writes: admit it to postgres or template1 in pg_hba.conf"
+    own = [it for it in tables if not it.is_of_extension]
+    if names := [shown(it.name) for it in own if not it.is_owned]:
+        yield f"{server.role} does not own the tables {names_text(names)}: make it a member of their owners' roles"
+    if names := [shown(it.name) for it in own if it.is_owned and not it.is_readable]:
+        yield f"{server.role} cannot read all rows of {names_text(names)}: give it BYPASSRLS, and USAGE on their schemas"
+    if server.large_objects > LARGE_OBJECTS_MAX:
+        yield f"the source has {server.large_objects:,} large objects, and at most {LARGE_OBJECTS_MAX:,} can move: load a dump"
+
+
+def table_notes(server: Server, tables: Sequence[Table]) -> Iterator[str]:
+    """Yields what makes the pause longer, and what does not move."""
+    paused = [it for it in reversed(tables) if it.why_not_streamed and it.is_readable]
+    for why in dict.fromkeys(it.why_not_streamed for it in paused):
+        names = [f"{shown(it.name)} ({size_text(it.size_bytes)})" for it in paused if it.why_not_streamed == why]
+        cure = "; a primary key avoids that" if why.startswith("has no") else ""
+        yield f"a table that {why} is copied while writes wait{cure}: {names_text(names)}"
+    if server.large_objects:
+        yield f"large objects ({server.large_objects:,}) are compared and copied while writes wait"
+    if names := [shown(it.name) for it in tables if it.is_of_extension and not it.is_readable]:
+        yield f"the rows of {names_text(names)} stay behind, since {server.role} cannot read them all: add them again"
+    if server.keeps_all_wal:
+        yield "the source keeps WAL until the lakebase has it: watch `migrate status`, or set max_slot_wal_keep_size"
+
+
+def _role_notes(there: Session, here: Session, database: str) -> Iterator[str]:
+    present = roles.role_names(here)
+    users = [it for it in roles.read_roles(there) if it.can_log_in]
+    if names := [it.name for it in users if it.name in present]:
+        yield f"the lakebase's users {names_text(names)} keep their passwords and attributes"
+    if names := [it.name for it in users if it.name not in present and not it.verifier]:
+        yield f"the users {names_text(names)} come without a password: declare them in spec.roles, or use ALTER ROLE"
+    if advice := md5_advice(
+        [it.name for it in users if it.name not in present and (it.verifier or "").startswith("md5")]
+    ):
+        yield advice
+    if names := sorted({it.name for it in roles.read_settings(there, here)[1]}):
+        yield f"the defaults of roles or of the database for {names_text(names)} stay behind"
+    if why := lasting_sessions(there, database):
+        yield why
+
+
+def _database_obstacles(
+    shell: PrimaryShell, lakebase: Database, name: str, theirs: roles.Properties, ours: roles.Properties | None
+) -> Iterator[str]:
+    if name in _OWN_DATABASES:
+        yield f"the database {name} is the lakebase's own: name another one with --database"
+    elif ours is None:
+        options = f"lc_collate = {literal(theirs.collation)}, lc_ctype = {literal(theirs.character_type)}"
+        if theirs.encoding == "UTF8" and _trial(shell, lakebase, f"CREATE COLLATION pg_temp.tried ({options});"):
+            yield (
+                f"the lakebase lacks the locale {theirs.collation}: add it to the machine or the image, "
+                f"or create the database {name} with another one first"
+            )
+    else:
+        with Session(shell, lakebase.named(name)) as session:
+            if found := [shown(it) for it in session.texts(CONTENTS)]:
+                yield f"the lakebase's database {name} is not empty ({names_text(found)}): name another one with --database"
+        if ours.encoding != theirs.encoding:
+            yield f"{name} has the encoding {ours.encoding}, and the source {theirs.encoding}: name a new one with --database"
+
+
+def _maintenance_database(shell: PrimaryShell, source: Database, moving: str) -> str:
+    for name in ("postgres", "template1"):
+        # The caller reports that none admits the user.
+        with suppress(CommandFailed):
+            if name != moving:
+                Session(shell, source.named(name)).close()
+                return name
+    return ""
+
+
+def _listed(session: Session, queries: dict[str, str]) -> Iterator[str]:
+    for sentence, query in queries.items():
+        if names := session.texts(query):
+            yield sentence.format(names_text([shown(it) for it in names]))
+
+
+def _trial(shell: PrimaryShell, database: Database, statements: str) -> str:
+    """Runs statements, and rolls them back; returns their error."""
+    with Session(shell, database) as session:
+        try:
+            session.run(f"BEGIN; {statements}\nROLLBACK")
+        except CommandFailed as error:
+            return str(error)
+    return ""

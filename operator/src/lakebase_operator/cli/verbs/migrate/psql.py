@@ -1,0 +1,249 @@
+"""Sessions with the lakebase and with the source, each a psql that runs beside the primary.
+
+So the source has to be reachable only from the primary, as the subscription needs anyway. A password reaches psql through its
+input, and is in no command line.
+"""
+
+import json
+import os
+import re
+import select
+import subprocess
+import time
+import uuid
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Self, TypeVar
+
+from psycopg.conninfo import make_conninfo
+from pydantic import TypeAdapter
+
+from lakebase_operator.cli.target import PrimaryShell
+from lakebase_operator.platform.user_messages import CommandFailed
+
+Row = TypeVar("Row")
+
+# The subscription would not find this user's password file.
+_WITH_PASSWORD = 'IFS= read -r PGPASSWORD; export PGPASSWORD PGPASSFILE=/dev/null/none PGCONNECT_TIMEOUT=15; exec "$@"'
+_PSQL = ("--no-psqlrc", "--no-password", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1")
+_READ_BYTES = 1 << 16
+_ERROR_BYTES_MAX = 4000
+_DUMP_SECONDS = 3600
+_END_SECONDS = 1
+# The same values give the same text on both sides, and no limit meant for clients ends a copy. Older majors lack some settings.
+SETTINGS = """
+SET client_min_messages = error;
+SELECT pg_catalog.set_config(name, value, false) FROM (VALUES
+  ('search_path', 'pg_catalog, pg_temp'), ('standard_conforming_strings', 'on'), ('quote_all_identifiers', 'on'),
+  ('DateStyle', 'ISO, YMD'), ('IntervalStyle', 'postgres'), ('TimeZone', 'UTC'), ('extra_float_digits', '3'),
+  ('bytea_output', 'hex'), ('xmloption', 'content'), ('lc_monetary', 'C'), ('row_security', 'off'), ('jit', 'off'),
+  ('statement_timeout', '0'), ('transaction_timeout', '0'), ('idle_session_timeout', '0'), ('lock_timeout', '30s'),
+  ('idle_in_transaction_session_timeout', '0'), ('client_connection_check_interval', '1s'), ('synchronous_commit', 'on'),
+  ('default_transaction_read_only', 'off'), ('default_transaction_isolation', 'read committed'),
+  ('tcp_keepalives_idle', '10'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '4')
+) AS wanted (name, value) JOIN pg_catalog.pg_settings USING (name);
+"""
+
+
+class Overdue(CommandFailed):
+    """A session's deadline has passed."""
+
+
+@dataclass(frozen=True)
+class Database:
+    """Where a session goes."""
+
+    side: str
+    """For messages: `the source` or `the lakebase`."""
+    conninfo: str
+    """Without the password."""
+    password: str = field(default="", repr=False)
+
+    def named(self, name: str) -> "Database":
+        """Returns another database of the same server."""
+        return replace(self, conninfo=make_conninfo(self.conninfo, dbname=name))
+
+    @property
+    def with_password(self) -> str:
+        """The connection string for a subscription."""
+        return make_conninfo(self.conninfo, password=self.password or None)
+
+
+class Session:
+    """One psql. The first error ends it, and with it an open transaction. Every method may raise CommandFailed."""
+
+    def __init__(self, shell: PrimaryShell, database: Database) -> None:
+        self.side, self._password = database.side, database.password
+        self.deadline: float | None = None
+        """By the monotonic clock; after it, waiting raises Overdue."""
+        self._end = f"{uuid.uuid4().hex}\n".encode()
+        self._unread, self._last = bytearray(), b""
+        arguments = (*_PSQL, "--set=SHOW_CONTEXT=never", f"--dbname={_options(database)}")
+        self._process = _start(shell, f"{_WITH_PASSWORD} 2>&1", "psql", arguments, subprocess.STDOUT)
+        assert self._process.stdin is not None, "it is a pipe"
+        assert self._process.stdout is not None, "it is a pipe"
+        self._input, self._output = self._process.stdin.fileno(), self._process.stdout.fileno()
+        os.set_blocking(self._input, False)
+        try:
+            self.run(f"{database.password}\n{SETTINGS}")
+        except BaseException:
+            self.close()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Ends psql, also within a statement."""
+        if self._process.returncode is None:
+            with suppress(subprocess.TimeoutExpired):
+                self._process.communicate(timeout=_END_SECONDS)
+            self._process.kill()
+            self._process.communicate()
+
+    def run(self, statements: str) -> list[str]:
+        """Returns the lines that the statements print."""
+        self.send(statements)
+        return self.receive()
+
+    def rows(self, kind: type[Row], query: str) -> list[Row]:
+        """Returns a query's rows as dataclasses, whose fields are its columns."""
+        (text,) = self.run(f"SELECT coalesce(jsonb_agg(found), '[]') FROM ({query}) AS found")
+        return list(map(TypeAdapter(kind).validate_python, json.loads(text)))
+
+    def texts(self, query: str) -> list[str]:
+        """Returns a query's only column, without nulls."""
+        (text,) = self.run(f"SELECT coalesce(jsonb_agg(x::text), '[]') FROM ({query}) AS t (x) WHERE x IS NOT NULL")
+        return TypeAdapter(list[str]).validate_json(text)
+
+    def holds(self, condition: str) -> bool:
+        """Whether an expression is true."""
+        return self.run(f"SELECT ({condition}) IS TRUE") == ["t"]
+
+    def send(self, statements: str) -> None:
+        """Begins statements without waiting for them; `receive` or `stream` must follow."""
+        self.write(f"{statements}\n;\n\\echo ".encode() + self._end)
+
+    def receive(self) -> list[str]:
+        """Returns the lines that the sent statements print."""
+        return b"".join(self.stream()).decode(errors="replace").split("\n")[:-1]
+
+    def stream(self) -> Iterator[bytes]:
+        """Yields what the sent statements print, in whole lines."""
+        while not self._unread.endswith(self._end):
+            if complete := self._unread.rfind(b"\n") + 1:
+                yield bytes(self._unread[:complete])
+                del self._unread[:complete]
+            self._await(writes=False)
+        yield bytes(self._unread[: -len(self._end)])
+        self._unread.clear()
+        self._last = b""
+
+    def write(self, data: bytes) -> None:
+        """Gives psql input, such as the rows of a COPY."""
+        rest = memoryview(data)
+        while rest:
+            if self._await(writes=True):
+                # After a broken pipe, the next read finds the reason.
+                with suppress(BrokenPipeError, BlockingIOError):
+                    rest = rest[os.write(self._input, rest) :]
+
+    def _await(self, *, writes: bool) -> bool:
+        """Reads output, or waits until psql takes input; returns whether it does."""
+        seconds = None if self.deadline is None else self.deadline - time.monotonic()
+        if seconds is not None and seconds <= 0:
+            raise Overdue(f"{self.side} has not answered in time")
+        readable, writable, _ = select.select([self._output], [self._input] if writes else [], [], seconds)
+        if readable:
+            if not (read := os.read(self._output, _READ_BYTES)):
+                raise CommandFailed(f"{self.side}: {_reason(self._last, self._password)}")
+            self._unread += read
+            self._last = (self._last + read)[-_ERROR_BYTES_MAX:]
+        return bool(writable)
+
+
+def dump_schema(shell: PrimaryShell, database: Database) -> str:
+    """Returns a database's schema as a script for psql, by the lakebase's own `pg_dump`. Raises: CommandFailed."""
+    arguments = (
+        *(
+            "--schema-only",
+            "--no-password",
+            "--encoding=UTF8",
+            "--lock-wait-timeout=30000",
+            "--exclude-schema=lakebase",
+        ),
+        *("--no-tablespaces", "--no-publications", "--no-subscriptions", "--no-security-labels"),
+        f"--dbname={_options(database)}",
+    )
+    with _start(shell, _WITH_PASSWORD, "pg_dump", arguments, subprocess.PIPE) as process:
+        try:
+            script, errors = process.communicate(f"{database.password}\n".encode(), _DUMP_SECONDS)
+        except subprocess.TimeoutExpired:
+            raise CommandFailed(f"pg_dump has not read the schema within {_DUMP_SECONDS} s") from None
+        finally:
+            process.kill()
+    if process.returncode != 0:
+        raise CommandFailed(f"{database.side}: {_reason(errors[-_ERROR_BYTES_MAX:], database.password)}")
+    return script.decode()
+
+
+def identifier(name: str) -> str:
+    """Quotes a name for SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+def literal(text: str) -> str:
+    """Quotes a text for SQL."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def shown(quoted: str) -> str:
+    """Drops the quotes that a name from a session does not need."""
+    return re.sub(
+        r'"(?:[^"]|"")*"', lambda it: it[0][1:-1] if re.fullmatch(r'"[a-z_][a-z0-9_]*"', it[0]) else it[0], quoted
+    )
+
+
+def _options(database: Database) -> str:
+    """Keepalives end the wait for a server that has lost power."""
+    return make_conninfo(
+        database.conninfo,
+        client_encoding="UTF8",
+        application_name="lakebase migrate",
+        keepalives_idle=10,
+        keepalives_interval=5,
+        keepalives_count=4,
+    )
+
+
+def _start(
+    shell: PrimaryShell, script: str, program: str, arguments: tuple[str, ...], errors: int
+) -> subprocess.Popen[bytes]:
+    command = [*shell.prefix, "sh", "-c", script, "sh", f"{shell.bin_dir}/{program}", *arguments]
+    try:
+        # In a session of its own: Ctrl-C must not cancel the statement that opens a paused database again.
+        return subprocess.Popen(
+            command,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            env=shell.environment,
+            pass_fds=shell.descriptors,
+            start_new_session=True,
+        )
+    except OSError as error:
+        raise CommandFailed(f"{command[0]} cannot be run: {error.strerror}") from error
+
+
+def _reason(output: bytes, password: str) -> str:
+    """The error at the end of a program's output, without the quoted statement, which may have a password."""
+    text = output.decode(errors="replace")
+    first = re.search(r"^(psql|pg_dump|ERROR|FATAL|PANIC)\b", text, re.MULTILINE)
+    lines = text[first.start() :].splitlines() if first else text.splitlines()[-3:]
+    kept = [it.strip() for it in lines if not re.match(r"LINE \d+:|\s*\^$|QUERY:|command terminated", it)]
+    reason = re.sub(r"^(psql: error:|ERROR:) +", "", " ".join(kept)) or "the connection has ended"
+    return re.sub(r"password=\S+", "password=…", reason) if password else reason

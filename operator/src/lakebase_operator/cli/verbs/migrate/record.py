@@ -1,0 +1,101 @@
+"""What a migration remembers between commands: a row in the lakebase's database `postgres`, as durable as any commit."""
+
+from enum import StrEnum
+
+from pydantic import BaseModel, Field
+
+from lakebase_operator.cli.verbs.migrate.psql import Database, Session, literal
+from lakebase_operator.platform.user_messages import CommandFailed
+
+SCHEMA = "lakebase_migration"
+_TABLE = f"{SCHEMA}.migrations"
+_LOCK = "hashtext('lakebase migrate')"
+
+
+class Step(StrEnum):
+    """In the order in which they are taken."""
+
+    PREPARING = "preparing"
+    COPYING = "copying"
+    FOLLOWING = "following"
+    COMPARED = "compared"
+    """Writes are paused and both sides are equal. Only the source knows whether the move has happened (`pause.py`)."""
+    MOVED = "moved"
+    OPEN = "open"
+    """The lakebase takes writes; the source is yet to be tidied."""
+    KEEPING = "keeping the source current"
+    COMPARED_BACK = "compared for the way back"
+    MOVED_BACK = "moved back"
+    OPEN_BACK = "open at the source"
+
+
+class Migration(BaseModel):
+    """The move of one database."""
+
+    database: str
+    """Its name in the lakebase."""
+    name: str
+    """Of the publication, the slot and the subscription."""
+    lakebase: str
+    """The UUID of the lakebase that began it. A copy of that lakebase must not touch the source."""
+    branch: str
+    """The UUID of its state then, which a restore changes."""
+    source_conninfo: str
+    password: str = Field(repr=False)
+    source_database: str
+    maintenance_database: str
+    """Another database of the source: no session may close its own."""
+    connection_limit: int
+    step: Step = Step.PREPARING
+    started_seconds: float
+    total_bytes: int
+    shapes: dict[str, str]
+    """The schema of the side that takes writes, as of the beginning of the stream (`schema.py`)."""
+    earlier_database: str
+    """The statement that makes the lakebase's empty database again; empty if there was none."""
+    earlier_contents: str
+    keeps_source: bool = False
+    shapes_back: dict[str, str] = {}
+    """The lakebase's schema at the move, until it replaces `shapes`."""
+
+    @property
+    def source(self) -> Database:
+        """The database that moves."""
+        return Database("the source", self.source_conninfo, self.password)
+
+    @property
+    def name_back(self) -> str:
+        """Of the publication, the slot, the subscription and the role of the way back."""
+        return f"{self.name}_back"
+
+
+def lock(session: Session) -> None:
+    """Keeps other `migrate` commands out of the session's database, also the last statements of a killed one."""
+    try:
+        session.run(f"SELECT pg_advisory_lock({_LOCK})")
+    except CommandFailed as error:
+        if "lock timeout" in str(error):
+            raise CommandFailed("another `migrate` command is at work: wait for it, or end it") from error
+        raise
+
+
+def read_all(control: Session) -> list[Migration]:
+    """Returns the lakebase's migrations. control: a session in `postgres`."""
+    if not control.holds(f"to_regclass('{_TABLE}') IS NOT NULL"):
+        return []
+    return [Migration.model_validate_json(it) for it in control.texts(f"SELECT record FROM {_TABLE} ORDER BY database")]
+
+
+def save(control: Session, migration: Migration) -> None:
+    """Writes a migration's record."""
+    control.run(f"""
+        CREATE SCHEMA IF NOT EXISTS {SCHEMA};
+        CREATE TABLE IF NOT EXISTS {_TABLE} (database text PRIMARY KEY, record jsonb NOT NULL);
+        INSERT INTO {_TABLE} VALUES ({literal(migration.database)}, {literal(migration.model_dump_json())})
+        ON CONFLICT (database) DO UPDATE SET record = excluded.record""")
+
+
+def forget(control: Session, migration: Migration) -> None:
+    """Removes a migration's record, and the table with the last one."""
+    control.run(f"BEGIN; DELETE FROM {_TABLE} WHERE database = {literal(migration.database)}")
+    control.run("COMMIT" if read_all(control) else f"DROP SCHEMA {SCHEMA} CASCADE; COMMIT")

@@ -1,0 +1,105 @@
+"""The sessions that one `migrate` command has with the lakebase and with the source."""
+
+from collections.abc import Generator
+from contextlib import ExitStack, contextmanager
+from functools import cached_property
+
+from psycopg.conninfo import make_conninfo
+
+from lakebase_operator.cli.target import PrimaryShell, Target
+from lakebase_operator.cli.verbs.migrate import record
+from lakebase_operator.cli.verbs.migrate.pause import Holder
+from lakebase_operator.cli.verbs.migrate.psql import Database, Session
+from lakebase_operator.cli.verbs.migrate.record import Migration, Step
+from lakebase_operator.platform.bootstrap_database import shield
+from lakebase_operator.platform.user_messages import CommandFailed, names_text
+
+
+def own_database(shell: PrimaryShell) -> Database:
+    """Returns the lakebase's database `postgres`. Its sessions log no statements, some of which have passwords."""
+    options = f"{shield()} -c pgaudit.log=none"
+    conninfo = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname="postgres", options=options)
+    return Database("the lakebase", conninfo)
+
+
+class Sides:
+    """One migration. Each session is opened when it is first used, and ends with the stack."""
+
+    def __init__(self, stack: ExitStack, target: Target, shell: PrimaryShell, *, locks: bool) -> None:
+        self._stack, self._locks, self.target, self.shell = stack, locks, target, shell
+        self.postgres = own_database(shell)
+        self.control = self._open(self.postgres)
+        """In the lakebase's database `postgres`."""
+        self.migration: Migration
+        if locks:
+            record.lock(self.control)
+
+    def choose(self, database: str | None) -> None:
+        """Sets `migration`: that of this database, or the only one. Raises: CommandFailed."""
+        found = [it for it in record.read_all(self.control) if database in (None, it.database)]
+        if not found:
+            which = f" of {database}" if database else ""
+            raise CommandFailed(f"{self.target.name} has no migration{which}: `migrate start` begins one")
+        if found[1:]:
+            raise CommandFailed(f"choose a migration with --database: {names_text([it.database for it in found])}")
+        self.migration = found[0]
+
+    def advance(self, step: Step, **changes: object) -> None:
+        """Stores the next step."""
+        self.migration = self.migration.model_copy(update={"step": step, **changes})
+        record.save(self.control, self.migration)
+
+    def close(self) -> None:
+        """Ends all sessions."""
+        self._stack.close()
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether this is a branch, or was restored from a backup, of the lakebase that migrates."""
+        identity = self.target.read_status().identity
+        is_branch = self.target.name != self.target.host_name
+        return is_branch or identity is None or identity.cluster != self.migration.lakebase
+
+    @cached_property
+    def here(self) -> Session:
+        """In the lakebase's database."""
+        session = self._open(self.postgres.named(self.migration.database))
+        if self._locks:
+            record.lock(session)
+        return session
+
+    @cached_property
+    def there(self) -> Session:
+        """In the source's database, also if it admits no users any more."""
+        if self.migration.step in (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK):
+            return self._open(self.migration.source)
+        return self._stack.enter_context(self.source_holder.enter(self.migration.source))
+
+    @cached_property
+    def beside_source(self) -> Session:
+        """In another database of the source."""
+        return self._open(self._maintenance)
+
+    @cached_property
+    def source_holder(self) -> Holder:
+        """Pauses and opens the source's database."""
+        return Holder(self.shell, self._maintenance, self.migration.source_database, self.beside_source)
+
+    @cached_property
+    def own_holder(self) -> Holder:
+        """Pauses and opens the lakebase's database."""
+        return Holder(self.shell, self.postgres, self.migration.database, self._open(self.postgres))
+
+    @property
+    def _maintenance(self) -> Database:
+        return self.migration.source.named(self.migration.maintenance_database)
+
+    def _open(self, database: Database) -> Session:
+        return self._stack.enter_context(Session(self.shell, database))
+
+
+@contextmanager
+def connected(target: Target, *, locks: bool = True) -> Generator[Sides]:
+    """Connects to the primary. locks: keeps other `migrate` commands out. Raises: CommandFailed."""
+    with target.primary_shell() as shell, ExitStack() as stack:
+        yield Sides(stack, target, shell, locks=locks)

@@ -1,0 +1,309 @@
+"""`migrate` from a running stock PostgreSQL: there and back under load, what it refuses, and how it fails."""
+
+import os
+import re
+import signal
+import subprocess
+from collections.abc import Iterator
+
+import psycopg
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from lakebase_testing.clients import Inserters, stored_ids
+from lakebase_testing.environment import TESTED_MAJOR
+from lakebase_testing.local import LocalLakebase
+from lakebase_testing.migration import (
+    Application,
+    allow_subscriptions,
+    contents,
+    health,
+    inside,
+    interrupt,
+    migrate,
+    owner_dsn,
+    source,
+)
+from lakebase_testing.postgres import value
+from lakebase_testing.waiting import wait_for
+
+SMALL = (
+    "create table acknowledged (id bigserial primary key, note text not null); insert into acknowledged values (0, '')"
+)
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[LocalLakebase]:
+    """One lakebase for all tests."""
+    with LocalLakebase(shards=1, parameters={"wal_level": "logical"}) as lakebase:
+        yield lakebase
+
+
+@pytest.fixture
+def lakebase(shared: LocalLakebase) -> Iterator[LocalLakebase]:
+    """The shared lakebase. The test has to end its migration."""
+    yield shared
+    left = health(shared)
+    if left:
+        form = ("abort",) if left[0]["step"] in ("preparing", "copying", "following") else ("finish", "--yes")
+        migrate(shared, *form, "--source-is-gone")
+    with inside(shared, "postgres") as connection:
+        connection.execute("drop database if exists shop with (force)")
+    assert left == []
+
+
+def more(inserters: Inserters) -> None:
+    """Waits for further commits."""
+    wanted = inserters.count() + 20
+    wait_for("20 more ids", lambda: inserters.count() >= wanted)
+
+
+@pytest.mark.parametrize(
+    "major",
+    [
+        it if it == TESTED_MAJOR else pytest.param(it, marks=pytest.mark.soak)
+        for it in (13, 15, 17, 18)
+        if it <= TESTED_MAJOR
+    ],
+)
+def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major: int) -> None:
+    """Clients try both sides all the time, and each acknowledged row is on both at the end."""
+    with source(major) as old:
+        application = Application(old.url)
+        with Inserters(application) as inserters:
+            checked = migrate(lakebase, "check", "--from", old.url)
+            assert old.traces() == []
+            migrate(lakebase, "start", "--from", old.url)
+            application.addresses.append(new := owner_dsn(lakebase))
+            with old.connect() as connection:
+                # Each of these would fail if its table were published.
+                connection.execute(
+                    "update early set value = 'e'; update whole set a = 2; delete from journal where id = 1"
+                )
+                connection.execute("insert into carts values (8); select lo_put(4711, 2000000, 'x'), lo_unlink(4712)")
+            assert re.search(
+                r"shop: following\n  lag: .*\n  WAL held at the source: .*\n  next", migrate(lakebase, "status")
+            )
+            more(inserters)
+            allow_subscriptions(old, major)
+
+            moved = migrate(lakebase, "finish", "--yes", "--keep-source-current")
+
+            assert not old.is_open()
+            more(inserters)
+            with psycopg.connect(new, autocommit=True) as connection:
+                assert not inserters.ids() - stored_ids(connection)
+                assert value(connection, "select count(*) from carts") == 2
+                assert value(connection, "select * from total") == 1
+                assert value(connection, "show search_path") == '"$user", public, "Odd \'schema\' :x"'
+                assert value(connection, "select count(*) from pg_indexes where indexdef like '%(f)'") == 1
+                assert value(connection, "select convalidated from pg_constraint where conname = 'positive'") is False
+                connection.execute("update early set value = 'back'; select lo_from_bytea(4713, 'new')")
+
+            returned = migrate(lakebase, "back", "--yes")
+
+            inserters.end()
+        with old.connect() as connection:
+            assert not inserters.ids() - stored_ids(connection)
+            # The clients went on at the source for a moment.
+            with inside(lakebase) as closed:
+                last = value(closed, "select max(number) from acknowledged")
+            connection.execute(
+                "delete from journal where id in (select id from acknowledged where number > %s)", [last]
+            )
+            connection.execute("delete from acknowledged where number > %s", [last])
+            assert value(connection, f"select last_value >= {last} from acknowledged_number_seq")
+        theirs, ours = contents(old.server.connect("shop")), contents(inside(lakebase))
+        assert {name for name in {*theirs, *ours} if theirs.get(name) != ours.get(name)} <= {
+            '"public"."acknowledged_number_seq"'
+        }
+        assert old.traces() == []
+    print(checked, moved, returned)
+    for part in (
+        "no replica identity",
+        "public.journal",
+        "public.carts",
+        "public.whole",
+        "large objects (2)",
+        "No obstacles",
+    ):
+        assert part in checked
+    assert "Compared: 8 of 8 tables are equal in all rows" in moved
+    assert "Compared: 8 of 8 tables are equal in all rows" in returned
+    assert "s3cret" not in lakebase.command("logs").stdout
+
+
+def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> None:
+    """`start` refuses the same, and neither leaves anything."""
+    with source(TESTED_MAJOR, SMALL, "wal_level=replica", "max_replication_slots=2") as old:
+        old.run("""
+            alter role shop noreplication nobypassrls; alter role shop set statement_timeout = '1min'; create schema lakebase;
+            create table foreigners (i int primary key);
+            create trigger twice before update on acknowledged for each row execute function suppress_redundant_updates_trigger();
+            alter table acknowledged enable always trigger twice, enable row level security, force row level security;
+            create extension cube; update pg_extension set extname = 'absent' where extname = 'cube'""")
+        with lakebase.connect() as connection:
+            connection.execute("create table present ()")
+
+        said = migrate(lakebase, "start", "--from", old.url, "--database", "app", check=False)
+
+        for part in (
+            "wal_level = replica: set it to logical",
+            "max_replication_slots leaves 2 free",
+            "ALTER ROLE shop REPLICATION",
+            "does not own the tables public.foreigners",
+            "cannot read all rows of public.acknowledged",
+            "triggers twice on public.acknowledged",
+            "lacks the extensions absent",
+            "statement_timeout would end the copy",
+            "schema lakebase is reserved",
+            "app is not empty (table public.present)",
+        ):
+            assert part in said, said
+        with lakebase.connect() as connection:
+            connection.execute("drop table present")
+        assert "password authentication failed" in migrate(
+            lakebase, "check", "--from", old.url.replace("%20", ""), check=False
+        )
+
+
+def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebase: LocalLakebase) -> None:
+    """The causes: DDL, a prepared transaction, rows that differ, and a command that hangs or dies while writes wait."""
+    finish = ("finish", "--yes")
+    with source(TESTED_MAJOR, SMALL) as old:
+        migrate(lakebase, "start", "--from", old.url, "--database", "app")
+        old.run("create table later (i int primary key); alter table later owner to shop; insert into later values (1)")
+        assert "schema of the source has changed (index public.later_pkey, table" in migrate(lakebase, "status")
+        assert "make the same change in the lakebase" in migrate(lakebase, *finish, check=False)
+        with inside(lakebase, "app") as connection:
+            connection.execute("set default_transaction_read_only = off")
+            connection.execute("create table later (i int primary key); alter table later owner to shop")
+            connection.execute("update acknowledged set note = 'changed here'")
+
+        old.run("begin; insert into later values (2); prepare transaction 'open'")
+        assert "open are prepared" in migrate(lakebase, *finish, check=False)
+        old.run("rollback prepared 'open'")
+        said = migrate(lakebase, *finish, check=False)
+        assert "rows of public.acknowledged differ" in said
+        assert "the source is open again" in said
+        assert old.is_open()
+
+        for how in ("SIGKILL", "SIGSTOP"):
+            with interrupt(
+                lakebase, "pg_prepared_xacts", how, *finish, "--give-up-after=2", "--compare=none"
+            ) as command:
+                wait_for(f"the source to open again after {how}", old.is_open)
+                command.send_signal(signal.SIGCONT)
+                assert how == "SIGKILL" or "writes have waited for 2 s" in command.communicate()[0]
+
+        assert "Nothing is left at the source" in migrate(lakebase, "abort")
+        assert (old.traces(), old.is_open()) == ([], True)
+    with lakebase.connect() as connection:
+        connection.execute("select lakebase.wait_lsn('0/0'); create table acknowledged (); drop table acknowledged")
+
+
+@pytest.mark.soak
+def test_a_branch_is_the_rehearsal(lakebase: LocalLakebase) -> None:
+    """It takes writes without duplicate keys, and the migration goes on."""
+    with source(TESTED_MAJOR, SMALL) as old:
+        migrate(lakebase, "start", "--from", old.url)
+        owner_dsn(lakebase)
+        old.run("insert into acknowledged (note) select 'later' from generate_series(1, 100)")
+        with inside(lakebase) as connection:
+            wait_for("the rows", lambda: len(stored_ids(connection)) == 101)
+        lakebase.branch("trial")
+        traces = old.traces()
+
+        assert "The source was not touched" in migrate(lakebase, "finish", "--branch", "trial")
+
+        insert = "insert into acknowledged (note) values ('tried') returning id"
+        where = ("--dir", str(lakebase.directory.root), "--branch=trial", "--superuser")
+        tried = subprocess.check_output(["lakebase", "psql", *where, "--", "-qAtd", "shop", "-c", insert], text=True)
+        assert (tried, old.traces(), old.is_open()) == ("101\n", traces, True)
+        lakebase.command("branch", "delete", "trial")
+        migrate(lakebase, "finish", "--yes", "--compare=all")
+        assert contents(inside(lakebase)) == contents(old.server.connect("shop"))
+        assert (old.traces(), old.is_open()) == ([], False)
+
+
+@pytest.mark.soak
+def test_a_restore_ends_the_migration(lakebase: LocalLakebase) -> None:
+    """The slot has gone on, so the changes since the restored moment would be missing."""
+    with source(TESTED_MAJOR, SMALL) as old:
+        migrate(lakebase, "start", "--from", old.url)
+        with inside(lakebase, "postgres") as connection:
+            connection.execute("select pg_create_restore_point('following')")
+        old.run("insert into acknowledged (note) values ('later')")
+        lakebase.restore("following")
+        with inside(lakebase) as connection:
+            name = value(connection, "select subname from pg_subscription")
+            connection.execute("set default_transaction_read_only = off")
+            connection.execute(f"alter subscription {name} enable".encode())
+
+        assert "interrupted by a restore" in migrate(lakebase, "finish", "--yes", "--compare=none", check=False)
+        migrate(lakebase, "abort")
+        assert (old.traces(), old.is_open()) == ([], True)
+
+
+@pytest.mark.soak
+def test_abort_keeps_a_database_that_was_filled_otherwise(lakebase: LocalLakebase) -> None:
+    """After a failed `start`, a person may load a dump under the same name."""
+    with source(TESTED_MAJOR, SMALL) as old:
+        interrupt(lakebase, "CREATE DATABASE", "SIGKILL", "start", "--from", old.url).communicate()
+        with inside(lakebase, "postgres") as connection:
+            connection.execute("create database shop")
+        with inside(lakebase) as connection:
+            connection.execute(SMALL)
+
+            assert "has other contents, and stays" in migrate(lakebase, "abort")
+            assert stored_ids(connection) == {0}
+
+
+@pytest.mark.soak
+def test_a_lost_slot_and_a_failing_copy_are_named(lakebase: LocalLakebase) -> None:
+    """PostgreSQL would repeat both attempts for ever."""
+    failing = f"{SMALL}; alter table acknowledged add check (current_database() = 'shop')"
+    with source(TESTED_MAJOR, failing) as old:
+        assert "the copy keeps failing" in migrate(
+            lakebase, "start", "--from", old.url, "--database=other", check=False
+        )
+        assert "attempts to copy a table have failed" in migrate(lakebase, "status")
+        old.run("""
+            alter role shop noreplication; commit;
+            select pg_terminate_backend(pid, 5000) from pg_stat_replication;
+            select pg_drop_replication_slot(slot_name) from pg_replication_slots;
+            alter role shop replication""")
+
+        assert "the source has lost the slot" in migrate(lakebase, "finish", "--yes", check=False)
+        migrate(lakebase, "abort")
+        assert old.traces() == []
+
+
+@pytest.mark.soak
+def test_a_django_application_moves_whole(lakebase: LocalLakebase, tmp_path_factory: pytest.TempPathFactory) -> None:
+    """Wagtail's migrations make a schema that we did not write. Afterwards the application finds nothing to migrate."""
+    site = tmp_path_factory.mktemp("site")
+
+    def wagtail(*line: str, **variables: str) -> str:
+        command = ["uv", "run", "--quiet", "--no-project", "--with=wagtail==7.0", "--with=psycopg[binary]", *line]
+        return subprocess.check_output(command, cwd=site, env=os.environ | variables, text=True)
+
+    def manage(dsn: str, *line: str) -> str:
+        parts = conninfo_to_dict(dsn)
+        return wagtail("python", "manage.py", *line, **{f"PG{key.upper()}": str(it) for key, it in parts.items()})
+
+    wagtail("wagtail", "start", "shop", ".")
+    (site / "shop/settings/local.py").write_text(
+        "DATABASES = {'default': {'ENGINE': 'django.db.backends.postgresql', 'NAME': 'shop'}}"
+    )
+    with source(TESTED_MAJOR, "select") as old:
+        manage(old.url, "migrate")
+        migrate(lakebase, "start", "--from", old.url)
+        manage(old.url, "createsuperuser", "--no-input", "--username=ana", "--email=ana@example.org")
+
+        migrate(lakebase, "finish", "--yes")
+
+        assert contents(inside(lakebase)) == (moved := contents(old.server.connect("shop")))
+    assert len(moved) > 80
+    manage(new := owner_dsn(lakebase), "migrate", "--check")
+    manage(new, "createsuperuser", "--no-input", "--username=ben", "--email=ben@example.org")

@@ -1,0 +1,70 @@
+"""The parts of `migrate` that need no server: what a person types, and what comes from a catalog."""
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from lakebase_operator.cli.verbs.migrate.commands import read_source
+from lakebase_operator.cli.verbs.migrate.obstacles import version_obstacle
+from lakebase_operator.cli.verbs.migrate.psql import shown
+from lakebase_operator.cli.verbs.migrate.roles import Setting, setting_values
+from lakebase_operator.platform.user_messages import CommandFailed
+
+
+@pytest.mark.parametrize(
+    "address",
+    [
+        "postgresql://u:p%40ss@h:1/d",
+        " postgres://u@h:1/d?password=p@ss\n",
+        "host=h port=1 user=u dbname=d password='p@ss'",
+    ],
+)
+def test_the_password_is_taken_out_of_the_address(address: str) -> None:
+    """The rest becomes an argument of psql."""
+    source, database = read_source(address, "", None)
+
+    assert conninfo_to_dict(source.conninfo) == {"host": "h", "port": "1", "user": "u", "dbname": "d"}
+    assert (source.password, database) == ("p@ss", "d")
+    assert "p@ss" not in repr(source)
+
+
+@pytest.mark.parametrize(
+    ("address", "cause"),
+    [
+        ("jdbc:postgresql://h/d?password=secret", "no connection string"),
+        ("postgresql://u:secret%@h/d", "no connection string"),
+        ("postgresql://u:secret@h", "lacks dbname"),
+        ("postgresql://u:my@secret@h/d", "no valid host and port"),
+        ("postgresql://u:secret/x@h/d", "lacks user"),
+        ("postgresql://u@h/d?sslpassword=secret", "sslpassword"),
+    ],
+)
+def test_a_mistake_in_the_address_is_named_without_the_password(address: str, cause: str) -> None:
+    """libpq's own messages quote the address."""
+    with pytest.raises(CommandFailed, match=cause) as raised:
+        read_source(address, "", None)
+
+    assert "secret" not in str(raised.value)
+
+
+@pytest.mark.parametrize(("source", "way_out"), [(12, "load a dump"), (18, "majorVersion: 18")])
+def test_a_source_that_is_too_old_or_too_new_is_refused(source: int, way_out: str) -> None:
+    """The lakebase has 17."""
+    assert way_out in version_obstacle(source, 17)
+
+
+@pytest.mark.parametrize(
+    ("name", "stored", "values"),
+    [
+        ("search_path", '"$user", public, "a, ""b"""', ["$user", "public", 'a, "b"']),
+        ("search_path", '""', [""]),
+        ("DateStyle", "ISO, DMY", ["ISO, DMY"]),
+    ],
+)
+def test_stored_lists_are_split(name: str, stored: str, values: list[str]) -> None:
+    """As one value, a search path would name one schema with commas in its name."""
+    assert setting_values(Setting("", True, name, stored)) == values
+
+
+def test_only_needless_quotes_are_dropped() -> None:
+    """A message's name can be pasted into SQL."""
+    assert shown('"public"."A ""b"""') == 'public."A ""b"""'
