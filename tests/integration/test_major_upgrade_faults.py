@@ -93,11 +93,11 @@ def started() -> LocalLakebase:
 @pytest.mark.soak
 @pytest.mark.parametrize("victim", ["operator", "page servers"])
 def test_a_kill_between_the_steps_loses_no_commit(victim: str) -> None:
-    """Each upgrade goes on to its end, and is undone for the next. `make test` kills only in the phase `commit`."""
+    """Each upgrade goes on to its end, and is undone for the next."""
     with started() as lakebase:
         with lakebase.connect() as connection:
             create_table(connection)
-        for step in STEPS if IS_SOAK else STEPS[3:4]:
+        for step in STEPS:
             with load(lakebase):
                 with halting_operator(lakebase, step) as wait_halted:
                     request = ask(lakebase)

@@ -11,6 +11,7 @@ from lakebase_testing.environment import environment, give_to_postgres, is_root,
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.majors import amcheck, programs, upgradable, upgradable_environment
 from lakebase_testing.ports import free_port
+from lakebase_testing.waiting import wait_for
 
 # Lakebase has no tablespaces. The functions of the suite's own library exist for one major only.
 _CLEAN_UP = """
@@ -54,6 +55,8 @@ def test_the_regression_database_dumps_like_after_a_stock_upgrade() -> None:
             f"--schedule={suite}/parallel_schedule",
         ]
         assert "ok 200 " in run(suite / "pg_regress", *where, *places, cwd=root, check=False)
+        # The suite of 17.12 tests fixes that a stock 17.11 lacks. That crashes a few times, and may be recovering now.
+        wait_for("the old server", lambda: "accepting" in run(old / "pg_isready", *where, cwd=root, check=False))
         run(old / "psql", *where, "--set=ON_ERROR_STOP=1", "regression", text=_CLEAN_UP, cwd=root)
     finally:
         run(old / "pg_ctl", "stop", "--pgdata=old", cwd=root)

@@ -71,6 +71,7 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
     with source(major) as old:
         application = Application(old.url)
         with Inserters(application) as inserters:
+            old.run("create role app; alter role app set work_mem = '7MB'")
             checked = migrate(lakebase, "check", "--from", old.url)
             assert old.traces() == []
             migrate(lakebase, "start", "--from", old.url)
@@ -131,6 +132,8 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
     assert "Compared: 8 of 8 tables are equal in all rows" in moved
     assert "Compared: 8 of 8 tables are equal in all rows" in returned
     assert "s3cret" not in lakebase.command("logs").stdout
+    with lakebase.connect() as connection:
+        assert value(connection, "show work_mem") == "7MB"
 
 
 def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> None:

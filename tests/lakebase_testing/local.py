@@ -215,6 +215,9 @@ class LocalLakebase:
         output: int | None = subprocess.PIPE,
     ) -> subprocess.CompletedProcess[str]:
         """Runs a command; returns its status and, unless `output` sent it elsewhere, its output (see `spawn`)."""
+        if arguments[0] == "upgrade":
+            # It runs pg_upgrade twice, which takes a minute each beside other suites.
+            timeout_seconds = max(timeout_seconds, 3 * _COMMAND_SECONDS)
         if arguments[0] in {"up", "down"}:
             self._dsns.clear()
         changes_start = any(name.startswith(("LD_", "PYTHON")) for name in self.environment)

@@ -107,7 +107,7 @@ def finish(
             began = _move_in(sides, person, options, keeps_source=keep_source_current, address=reached_at, yes=yes)
         if sides.migration.step is Step.MOVED:
             cutover.open_lakebase(sides)
-        person.tell(f"The database {name} of {lakebase.name} takes the writes.{_standstill(person, began)}")
+        person.tell(f"The database {name} at {sides.shell.address} takes the writes.{_standstill(person, began)}")
         if sides.migration.step is Step.OPEN:
             cutover.tidy_source(sides, sides.there)
         is_kept = sides.migration.step is Step.KEEPING
@@ -260,6 +260,9 @@ def _move_in(
     check_stream(sides, health, read_copy(sides, health, person.now().timestamp()))
     if health.problems or health.copied_tables < health.tables:
         raise CommandFailed("; ".join(health.problems) or f"the copy still runs: {health.progress}")
+    users = {it.name for it in roles.read_roles(sides.there) if it.can_log_in} - {"postgres"}
+    if names := sorted(users - set(sides.control.texts("SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL"))):
+        person.remark(f"the users {names_text(names)} have no password in the lakebase yet")
     if not yes:
         person.confirm(
             f"End all sessions of the source's {migration.source_database}, close it, and move its writes here?"

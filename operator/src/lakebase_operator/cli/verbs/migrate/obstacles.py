@@ -178,7 +178,7 @@ def _role_notes(there: Session, here: Session, database: str) -> Iterator[str]:
     present = roles.role_names(here)
     users = [it for it in roles.read_roles(there) if it.can_log_in]
     if names := [it.name for it in users if it.name in present]:
-        yield f"the lakebase's users {names_text(names)} keep their passwords and attributes"
+        yield f"the lakebase has its own users {names_text(names)}: their passwords from the source do not work here"
     if names := [it.name for it in users if it.name not in present and not it.verifier]:
         yield f"the users {names_text(names)} come without a password: declare them in spec.roles, or use ALTER ROLE"
     if advice := md5_advice(

@@ -246,4 +246,6 @@ def _reason(output: bytes, password: str) -> str:
     lines = text[first.start() :].splitlines() if first else text.splitlines()[-3:]
     kept = [it.strip() for it in lines if not re.match(r"LINE \d+:|\s*\^$|QUERY:|command terminated", it)]
     reason = re.sub(r"^(psql: error:|ERROR:) +", "", " ".join(kept)) or "the connection has ended"
+    if "no password supplied" in reason:
+        return f"{reason}: set PGPASSWORD, or see --help for a file or a Secret"
     return re.sub(r"password=\S+", "password=…", reason) if password else reason

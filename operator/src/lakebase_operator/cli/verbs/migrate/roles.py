@@ -128,7 +128,7 @@ def read_settings(source: Session, lakebase: Session) -> tuple[list[Setting], li
 
 
 def role_statements(source: Session, lakebase: Session) -> str:
-    """Returns the statements for the roles that the lakebase lacks. Its own roles only gain memberships."""
+    """Returns the statements for the roles that the lakebase lacks. Its own roles gain memberships and defaults."""
     roles, present = read_roles(source), role_names(lakebase)
     new = {it.name: it for it in roles if it.name not in present}
     statements = [
@@ -141,7 +141,7 @@ def role_statements(source: Session, lakebase: Session) -> str:
         for it in source.rows(_Membership, _MEMBERSHIPS)
         if it.member in members and it.role in {*present, *new} - {"postgres"}
     ]
-    settings = [it for it in read_settings(source, lakebase)[0] if not it.is_of_database and it.role in new]
+    settings = [it for it in read_settings(source, lakebase)[0] if not it.is_of_database and it.role in members]
     return "\n".join([*statements, *_setting_statements(settings, "")])
 
 
