@@ -8,6 +8,7 @@ import json
 import os
 import re
 import select
+import signal
 import subprocess
 import time
 import uuid
@@ -25,7 +26,9 @@ from lakebase_operator.platform.user_messages import CommandFailed
 Row = TypeVar("Row")
 
 # The subscription would not find this user's password file.
-_WITH_PASSWORD = 'IFS= read -r PGPASSWORD; export PGPASSWORD PGPASSFILE=/dev/null/none PGCONNECT_TIMEOUT=15; exec "$@"'
+_WITH_PASSWORD = "IFS= read -r PGPASSWORD; export PGPASSWORD PGPASSFILE=/dev/null/none PGCONNECT_TIMEOUT=15"
+# Errors must arrive in order with the output. The shell stays: containerd ends the input when the error stream is closed.
+_MERGING = f'{_WITH_PASSWORD}; "$@" 2>&1; exit'
 _PSQL = ("--no-psqlrc", "--no-password", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1")
 _READ_BYTES = 1 << 16
 _ERROR_BYTES_MAX = 4000
@@ -80,7 +83,7 @@ class Session:
         self._end = f"{uuid.uuid4().hex}\n".encode()
         self._unread, self._last = bytearray(), b""
         arguments = (*_PSQL, "--set=SHOW_CONTEXT=never", f"--dbname={_options(database)}")
-        self._process = _start(shell, f"{_WITH_PASSWORD} 2>&1", "psql", arguments, subprocess.STDOUT)
+        self._process = _start(shell, _MERGING, "psql", arguments, subprocess.STDOUT)
         assert self._process.stdin is not None, "it is a pipe"
         assert self._process.stdout is not None, "it is a pipe"
         self._input, self._output = self._process.stdin.fileno(), self._process.stdout.fileno()
@@ -100,10 +103,11 @@ class Session:
     def close(self) -> None:
         """Ends psql, also within a statement."""
         if self._process.returncode is None:
-            with suppress(subprocess.TimeoutExpired):
+            try:
                 self._process.communicate(timeout=_END_SECONDS)
-            self._process.kill()
-            self._process.communicate()
+            except subprocess.TimeoutExpired:
+                os.killpg(self._process.pid, signal.SIGKILL)
+                self._process.communicate()
 
     def run(self, statements: str) -> list[str]:
         """Returns the lines that the statements print."""
@@ -179,7 +183,7 @@ def dump_schema(shell: PrimaryShell, database: Database) -> str:
         *("--no-tablespaces", "--no-publications", "--no-subscriptions", "--no-security-labels"),
         f"--dbname={_options(database)}",
     )
-    with _start(shell, _WITH_PASSWORD, "pg_dump", arguments, subprocess.PIPE) as process:
+    with _start(shell, f'{_WITH_PASSWORD}; exec "$@"', "pg_dump", arguments, subprocess.PIPE) as process:
         try:
             script, errors = process.communicate(f"{database.password}\n".encode(), _DUMP_SECONDS)
         except subprocess.TimeoutExpired:
