@@ -193,11 +193,11 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
 
         for how in ("SIGKILL", "SIGSTOP"):
             with interrupt(
-                lakebase, "pg_prepared_xacts", how, *finish, "--give-up-after=2", "--compare=none"
+                lakebase, "pg_prepared_xacts", how, *finish, "--give-up-after=8", "--compare=none"
             ) as command:
                 wait_for(f"the source to open again after {how}", old.is_open)
                 command.send_signal(signal.SIGCONT)
-                assert how == "SIGKILL" or "writes have waited for 2 s" in command.communicate()[0]
+                assert how == "SIGKILL" or "writes have waited for 8 s" in command.communicate()[0]
 
         assert "Nothing is left at the source" in migrate(lakebase, "abort")
         assert (old.traces(), old.is_open()) == ([], True)
