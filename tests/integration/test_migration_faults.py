@@ -1,4 +1,4 @@
-"""`migrate` is killed before each of its statements that change something, and so is the lakebase's primary."""
+"""`migrate` is killed at thirty points, in each of its steps, and so is the lakebase's primary."""
 
 import psycopg
 import pytest

@@ -227,7 +227,7 @@ def contents(connection: Connection) -> dict[str, object]:
 
 
 class Application:
-    """Chooses the address of clients that do not know where the writes are taken: each attempt goes to the next one."""
+    """Chooses the address of clients that do not know where the writes are taken: each attempt goes to either side."""
 
     def __init__(self, *addresses: str) -> None:
         self.addresses = list(addresses)

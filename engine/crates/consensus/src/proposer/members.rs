@@ -26,8 +26,8 @@ impl Proposer {
 
     /// After a failed attempt to connect, turns from the configuration's address to the one that the proposer began with, or back.
     ///
-    /// An acceptor that missed a change of addresses reports the old ones. If nobody answers there, no acceptor could correct
-    /// them. Any address is safe to call, because the greeting shows which member and disk answer.
+    /// An acceptor that missed a change of addresses reports the old addresses. The proposer would call those for ever, and
+    /// so never hear the newer configuration. Any address is safe to call: the greeting shows member and disk.
     pub(super) fn change_address(&mut self, index: usize) {
         let has_two = self.first_address(index).is_some();
         let peer = &mut self.peers[index];
