@@ -97,7 +97,7 @@ wheel: ## Build one wheel with operator, engine and library in build/wheel/ (doc
 	@scripts/wheel
 
 wheel-postgres: export LAKEBASE_SETUP_SUITES := wheel-postgres
-wheel-postgres: setup ## Build the wheel lakebase-postgres, a PostgreSQL 17 that runs from any directory, in build/wheel-postgres/dist/ (compiles for minutes)
+wheel-postgres: setup ## Build the wheel lakebase-postgres, PostgreSQL 17 and 18 that run from any directory, in build/wheel-postgres/dist/ (compiles for minutes)
 	@scripts/wheel-postgres
 
 release: ## Build the artifacts of a release: images, and build/release/ with chart, wheels, licences and checksums (docs/internals/release.md)

@@ -28,9 +28,9 @@ def run(*command: str | Path) -> str:
     return result.stdout.strip()
 
 
-@pytest.fixture(scope="module")
-def bin_dir() -> Iterator[Path]:
-    """The result of `bin_dir()` in a virtual environment that was moved after the installation."""
+@pytest.fixture(scope="module", params=["", "18"], ids=["17", "18"])
+def bin_dir(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """The result of `bin_dir` in a virtual environment that was moved after the installation."""
     wheels = list(DIST.glob("*manylinux*.whl"))
     assert len(wheels) == 1, f"{DIST} has {len(wheels)} wheels: run `make wheel-postgres`"
     root = scratch("wheel")
@@ -39,7 +39,13 @@ def bin_dir() -> Iterator[Path]:
     subprocess.run([first / "bin" / "pip", "install", "--quiet", "--no-index", *wheels], check=True)
     moved.parent.mkdir()
     first.rename(moved)
-    found = Path(run(moved / "bin" / "python", "-c", "import lakebase_postgres; print(lakebase_postgres.bin_dir())"))
+    found = Path(
+        run(
+            moved / "bin" / "python",
+            "-c",
+            f"import lakebase_postgres; print(lakebase_postgres.bin_dir({request.param}))",
+        )
+    )
     assert found.is_relative_to(moved)
     yield found
     shutil.rmtree(root)
@@ -63,7 +69,7 @@ def psql(bin_dir: Path) -> Iterator[list[str | Path]]:
 
 def test_only_promised_libraries_come_from_the_system(bin_dir: Path) -> None:
     """The machine that builds the wheel has all libraries, so a missing library would fail only at a user's."""
-    site_packages = bin_dir.parent.parent
+    site_packages = next(it for it in bin_dir.parents if it.name == "site-packages")
     lines = run("ldd", *bin_dir.iterdir(), *bin_dir.parent.glob("lib/*.so*")).splitlines()
     loaded = {line.strip() for line in lines if "=>" in line}
 
@@ -73,7 +79,7 @@ def test_only_promised_libraries_come_from_the_system(bin_dir: Path) -> None:
 
 def test_each_library_has_its_licence_and_none_is_readline(bin_dir: Path) -> None:
     """Readline is under the GPL, so psql edits lines with libedit."""
-    site_packages = bin_dir.parent.parent
+    site_packages = next(it for it in bin_dir.parents if it.name == "site-packages")
     libraries = {path.name.rsplit("-", 1)[0] for path in site_packages.glob("lakebase_postgres.libs/*")}
     licences = {path.stem for path in site_packages.glob("lakebase_postgres-*.dist-info/licenses/licences/*")}
 
@@ -133,14 +139,17 @@ def test_psql_connects_with_verified_tls(psql: list[str | Path]) -> None:
         ),
     ],
 )
-def test_features_and_extensions_work(psql: list[str | Path], statements: str, expected: str) -> None:
-    """Most of these need a library that the wheel brings."""
+def test_features_and_extensions_work(bin_dir: Path, psql: list[str | Path], statements: str, expected: str) -> None:
+    """Most of these need a library that the wheel brings. Only its 17 has pgvector."""
+    if "vector" in statements and bin_dir.parent.name == "18":
+        statements, expected = "select count(*) from pg_available_extensions where name = 'vector'", "0"
     assert run(*psql, "--command", statements) == expected
 
 
 def test_lakebase_keeps_its_commits_when_the_primary_is_killed(bin_dir: Path) -> None:
     """The engine accepts this build, and the virtual disk intercepts its calls."""
-    with LocalLakebase(replicas=1, ordinary_user=True, environment={"LAKEBASE_TEST_PG": str(bin_dir)}) as lakebase:
+    major, variables = 18 if bin_dir.parent.name == "18" else 17, {"LAKEBASE_TEST_PG": str(bin_dir)}
+    with LocalLakebase(replicas=1, ordinary_user=True, environment=variables, major=major) as lakebase:
         before = lakebase.wait_ready()
         assert Path(f"/proc/{lakebase.postmaster(before.primary).pid}/exe").readlink() == bin_dir / "postgres"
         with lakebase.connect() as connection:

@@ -1,8 +1,9 @@
-"""An unmodified PostgreSQL 17 that runs from wherever this package is installed."""
+"""Unmodified PostgreSQL 17 and 18 that run from wherever this package is installed."""
 
 from pathlib import Path
 
 
-def bin_dir() -> Path:
-    """Returns the absolute path of the directory with `postgres`, `initdb`, `psql` and the other programs."""
-    return Path(__file__).resolve().parent / "bin"
+def bin_dir(major: int = 17) -> Path:
+    """Returns the absolute path of the directory with a major's `postgres`, `initdb`, `psql` and other programs."""
+    package = Path(__file__).resolve().parent
+    return package / "bin" if major == 17 else package / str(major) / "bin"

@@ -98,7 +98,7 @@ def find_postgres(major: int | None) -> str:
         named = os.environ.get(f"LAKEBASE_PG{major}")
     wanted = major or POSTGRES_MAJOR
     advice = (
-        f"install PostgreSQL {wanted} (the system's package, or for 17 the wheel `lakebase-postgres`: "
+        f"install PostgreSQL {wanted} (the system's package, or a file of the wheel `lakebase-postgres`: "
         f"docs/start/install.md), or name the directory of its programs in LAKEBASE_PG{wanted}"
     )
     if named is None and major is None:

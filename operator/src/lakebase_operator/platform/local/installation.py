@@ -44,7 +44,9 @@ def postgres_directories(major: int) -> list[str]:
     """
     directories: list[Path] = []
     if importlib.util.find_spec(_POSTGRES_PACKAGE) is not None:
-        directories.append(Path(importlib.import_module(_POSTGRES_PACKAGE).bin_dir()))
+        # Not `bin_dir(major)`: an earlier wheel takes no argument.
+        first = Path(importlib.import_module(_POSTGRES_PACKAGE).bin_dir())
+        directories += [first.parent / str(major) / "bin", first]
     if on_path := shutil.which("postgres"):
         directories.append(Path(on_path).parent)
     for version in (major, "*"):
