@@ -5,15 +5,18 @@ import re
 import signal
 import subprocess
 from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
 
 import psycopg
 import pytest
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.environment import TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.migration import (
+    PASSWORD,
     Application,
     allow_subscriptions,
     contents,
@@ -25,7 +28,7 @@ from lakebase_testing.migration import (
     source,
 )
 from lakebase_testing.postgres import value
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import hold, wait_for
 
 SMALL = (
     "create table acknowledged (id bigserial primary key, note text not null); insert into acknowledged values (0, '')"
@@ -136,6 +139,42 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
         assert value(connection, "show work_mem") == "7MB"
 
 
+def test_the_copy_builds_its_keys_without_the_command(lakebase: LocalLakebase) -> None:
+    """Until a key is back, an update stops the stream. Meanwhile the copy has a superuser's rights, so users are kept out."""
+    schema = f"""{SMALL};
+        create table "a b" (i int, j int, constraint "its key" primary key (j, i) with (fillfactor = 70));
+        create table parents (i int primary key, t text); create table children (i int primary key references parents);
+        create table grouped (i int primary key, t text); create view groups as select t from grouped group by i;
+        alter database shop set role = shop; alter database shop set default_transaction_isolation = serializable"""
+    keys = (
+        "select array_agg(pg_get_indexdef(conindid) || conname order by conname) from pg_constraint where contype = 'p'"
+    )
+    keys += " and connamespace = 'public'::regnamespace"
+    owner = "select datdba::regrole::text from pg_database where datname = 'shop'"
+    with source(TESTED_MAJOR, schema) as old, old.connect() as there:
+        interrupt(lakebase, "CREATE PUBLICATION", "SIGKILL", "start", "--from", old.url).communicate()
+        with inside(lakebase) as here:
+            assert value(here, owner) == "postgres"
+            assert re.findall(r"ON public\.(\w+)", str(value(here, keys))) == ["grouped", "parents"]
+            with pytest.raises(psycopg.OperationalError, match="permission denied"):
+                psycopg.connect(owner_dsn(lakebase))
+
+            interrupt(lakebase, "copied_tables", "SIGKILL", "start", "--from", old.url).communicate()
+            there.execute("update acknowledged set note = 'later'")
+
+            wait_for("the update", lambda: here.execute("select note from acknowledged").fetchall() == [("later",)])
+            wait_for("all keys", lambda: value(here, keys) == value(there, keys))
+            migrate(lakebase, "start", "--from", old.url)
+            assert value(here, "select subrunasowner from pg_subscription") is False
+        with inside(lakebase) as here:
+            assert [value(here, it) for it in ("show transaction_read_only", "show role", owner)] == [
+                "on",
+                "shop",
+                "shop",
+            ]
+        migrate(lakebase, "abort")
+
+
 def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> None:
     """`start` refuses the same, and neither leaves anything."""
     with source(TESTED_MAJOR, SMALL, "wal_level=replica", "max_replication_slots=2") as old:
@@ -203,6 +242,21 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
         assert (old.traces(), old.is_open()) == ([], True)
     with lakebase.connect() as connection:
         connection.execute("select lakebase.wait_lsn('0/0'); create table acknowledged (); drop table acknowledged")
+
+
+@pytest.mark.soak
+def test_abort_does_not_wait_for_the_build_of_a_key(lakebase: LocalLakebase) -> None:
+    """A large key takes hours, during which the source would keep its WAL. Here a reader holds the build up."""
+    with source(TESTED_MAJOR, SMALL) as old:
+        interrupt(lakebase, "CREATE PUBLICATION", "SIGKILL", "start", "--from", old.url).communicate()
+        with closing(inside(lakebase)) as reader:
+            reader.execute("begin; lock acknowledged in access share mode")
+            interrupt(lakebase, "copied_tables", "SIGKILL", "start", "--from", old.url).communicate()
+            wait_for("the build", lambda: value(reader, "select count(*) from pg_locks where not granted"))
+
+            migrate(lakebase, "abort")
+
+        assert old.traces() == []
 
 
 @pytest.mark.soak
@@ -310,3 +364,42 @@ def test_a_django_application_moves_whole(lakebase: LocalLakebase, tmp_path_fact
     assert len(moved) > 80
     manage(new := owner_dsn(lakebase), "migrate", "--check")
     manage(new, "createsuperuser", "--no-input", "--username=ben", "--email=ben@example.org")
+
+
+@pytest.mark.soak
+def test_a_migration_beside_the_pooler_sleep_a_split_and_a_backup(tmp_path: Path) -> None:
+    """Asleep, the lakebase would fill the source's disk. A restored backup has the record, and must leave the source alone.
+
+    Regression: PgBouncer learned that the copy was read-only, and kept its clients so after the move.
+    """
+    backups = f"file://{tmp_path}"
+    with source(TESTED_MAJOR, SMALL) as old, LocalLakebase(shards=1, up=False) as lakebase:
+        lakebase.change(pooler={}, backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
+        lakebase.change_compute(sleepAfter="5s")
+        lakebase.up()
+        lakebase.wait_asleep()
+        application = Application(old.url)
+        with Inserters(application) as inserters:
+            migrate(lakebase, "start", "--from", old.url)
+            owner_dsn(lakebase)
+            pooled = make_conninfo(lakebase.dsn(pooler=True), user="shop", password=PASSWORD, dbname="shop")
+            term = lakebase.status().term
+            hold(15)
+            assert (lakebase.status().sleep, lakebase.status().term) == (None, term)
+            application.addresses.append(pooled)
+            lakebase.reshard(2)
+            lakebase.command("backup", "--prove")
+            with LocalLakebase(shards=1, up=False) as restored:
+                restored.change(bootstrap={"restore": {"from": backups}})
+                restored.up()
+                traces = old.traces()
+                assert "The source was not touched" in migrate(restored, "abort")
+                assert old.traces() == traces
+
+            migrate(lakebase, "finish", "--yes", "--compare=all")
+
+            more(inserters)
+        lakebase.wait_asleep()
+        with psycopg.connect(pooled) as connection:
+            assert not inserters.ids() - stored_ids(connection)
+        assert (old.traces(), old.is_open()) == ([], False)

@@ -9,7 +9,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
-from lakebase_operator.cli.verbs.migrate import cutover, first_copy, leftovers, record, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate import cutover, first_copy, leftovers, postponed, record, roles, schema, stream
 from lakebase_operator.cli.verbs.migrate.cutover import Options, Way
 from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health
 from lakebase_operator.cli.verbs.migrate.obstacles import Findings, examine
@@ -54,7 +54,9 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
             sides.choose(name)
             if sides.migration.step is Step.COPYING:
                 first_copy.complete(sides, person)
-    person.tell(f"The database {name} of {lakebase.name} follows the source, and is read-only until `migrate finish`.")
+    person.tell(
+        f"The database {name} of {lakebase.name} follows the source, and admits no users until `migrate finish`."
+    )
 
 
 def status(lakebase: Target, person: Person, *, database: str | None, as_json: bool) -> None:
@@ -182,7 +184,7 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
     copy = (
         "The copy is removed"
         if is_removed
-        else f"The database {sides.migration.database} has other contents, and stays"
+        else f"The database {sides.migration.database} has other contents, and stays: check its owner and rights"
     )
     person.tell(
         f"{copy}; the copied roles stay. {_left_behind(sides) if is_alone else 'Nothing is left at the source.'}"
@@ -307,8 +309,8 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
         person.confirm(f"Open {migration.database} without the source?")
     sides.own_holder.allow_connections()
     if migration.step in _BEFORE_THE_MOVE:
-        for creation in schema.postponed(sides.here):
-            schema.make_up(sides.here, creation)
+        for creation in postponed.statements(sides.here):
+            postponed.make_up(sides.here, creation)
         leftovers.advance_sequences(sides.here)
     if migration.step not in (Step.OPEN, Step.KEEPING):
         sides.advance(Step.MOVED)

@@ -6,10 +6,10 @@ from psycopg.conninfo import conninfo_to_dict
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
-from lakebase_operator.cli.verbs.migrate import leftovers, record, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate import leftovers, postponed, record, roles, schema, stream
 from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy
 from lakebase_operator.cli.verbs.migrate.obstacles import CONTENTS, Findings
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session, dump_schema, identifier
+from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, dump_schema, identifier, literal
 from lakebase_operator.cli.verbs.migrate.record import Migration, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides, connected
 from lakebase_operator.cli.verbs.migrate.tables import read_tables
@@ -21,6 +21,13 @@ _FAILING_REPORTS_MAX = 4
 """PostgreSQL repeats a failed copy every 5 s. After so many reports with new errors and no new table, a person has to look."""
 _RECONNECT_SECONDS = 120
 """Longer than a failover of the lakebase or a restart of the source."""
+_COPY_SETTINGS = (
+    "role = none",
+    "temp_file_limit = -1",
+    "default_transaction_isolation = 'read committed'",
+    f"{roles.READ_ONLY} = off",
+)
+"""The database's own defaults for these could fail the build of a key."""
 _EXTENSIONS = """
 SELECT format('CREATE SCHEMA IF NOT EXISTS %I; CREATE EXTENSION IF NOT EXISTS %I SCHEMA %1$I CASCADE;', nspname, extname)
 FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace WHERE nspname !~ '^pg_'
@@ -64,17 +71,12 @@ def prepare(sides: Sides, person: Person) -> None:
     migration, control, there = sides.migration, sides.control, sides.there
     person.remark("creating the roles and the schema")
     control.run(f"BEGIN; {roles.role_statements(there, control)} COMMIT")
-    theirs, name = roles.read_properties(there, migration.source_database), identifier(migration.database)
+    theirs = roles.read_properties(there, migration.source_database)
     assert theirs is not None, "the session is in that database"
     if roles.read_properties(control, migration.database) is None:
         control.run(theirs.creation(migration.database))
-    statements = roles.database_statements(there, control, migration.database, theirs.owner)
-    control.run(f"BEGIN; {statements} ALTER DATABASE {name} SET {roles.READ_ONLY} = on; COMMIT")
-    if not schema.is_restored(sides.here):
-        script = dump_schema(sides.shell, migration.source)
-        sides.here.run("BEGIN")
-        schema.restore(sides.here, script)
-        sides.here.run("COMMIT")
+    if not postponed.has_begun(sides.here):
+        _restore_schema(sides, theirs.owner)
     stream.publish(there, migration.name, read_tables(there))
     person.remark("creating the slot, which waits for the source's running transactions")
     stream.create_slot(there, migration.name)
@@ -109,10 +111,10 @@ def await_copy(target: Target, person: Person, database: str) -> None:
 def complete(sides: Sides, person: Person) -> None:
     """After the copy: builds the postponed indexes, fills what is not streamed, and gathers statistics."""
     here, there = sides.here, sides.there
-    waiting = schema.postponed(here)
+    waiting = postponed.statements(here)
     for done, creation in enumerate(waiting):
         person.progress(f"building {len(waiting)} indexes and constraints: {10 * done // len(waiting) * 10} %")
-        schema.make_up(here, creation)
+        postponed.make_up(here, creation)
     tables = leftovers.unstreamed(read_tables(there, sides.migration.name), here, with_jobs=False)
     leftovers.copy_leftovers(there, here, tables)
     person.progress("gathering statistics")
@@ -127,18 +129,45 @@ def remove_copy(sides: Sides, source: Session | None) -> bool:
 
     Returns False, and keeps the database, if somebody has filled it in another way.
     """
-    migration, control = sides.migration, sides.control
+    migration, control, name = sides.migration, sides.control, identifier(sides.migration.database)
     exists = roles.read_properties(control, migration.database) is not None
-    is_ours = not exists or schema.is_restored(sides.here) or not sides.here.texts(CONTENTS)
+    is_ours = not exists or postponed.has_begun(sides.here) or not sides.here.texts(CONTENTS)
     stream.remove(migration.name, source, sides.here if exists else None)
     if is_ours:
-        control.run(f"DROP DATABASE IF EXISTS {identifier(migration.database)} WITH (FORCE)")
+        control.run(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
+    else:
+        control.run(f"ALTER DATABASE {name} CONNECTION LIMIT -1; ALTER ROLE postgres IN DATABASE {name} RESET ALL")
     if is_ours and migration.earlier_database:
         control.run(migration.earlier_database)
         with Session(sides.shell, sides.postgres.named(migration.database)) as session:
             session.run(migration.earlier_contents)
     record.forget(control, migration)
     return is_ours
+
+
+def _restore_schema(sides: Sides, owner: str) -> None:
+    """The copy would run a user's trigger as the superuser. So owner and rights of the database are postponed, too."""
+    migration, control, here, name = sides.migration, sides.control, sides.here, identifier(sides.migration.database)
+    defaults = roles.default_statements(sides.there, control, migration.database)
+    copying = f"ALTER ROLE postgres IN DATABASE {name}"
+    # The limit stays until the move: a pooler would keep the read-only default for all its later clients.
+    control.run(f"""
+        BEGIN; {defaults} {"".join(f"{copying} SET {it};" for it in _COPY_SETTINGS)}
+        ALTER DATABASE {name} OWNER TO postgres; REVOKE ALL ON DATABASE {name} FROM PUBLIC;
+        ALTER DATABASE {name} CONNECTION LIMIT 0;
+        COMMIT;
+        SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid
+        WHERE datname = {literal(migration.database)} AND NOT rolsuper""")
+    script = dump_schema(sides.shell, migration.source)
+    here.run(f"BEGIN; SET quote_all_identifiers = off;\n{script}\n{SETTINGS}")
+    postponed.leave_out(here)
+    afterwards = f"""
+        ALTER SUBSCRIPTION {migration.name} SET (run_as_owner = {stream.needs_owners_rights(here)});
+        {roles.access_statements(sides.there, migration.database, owner)}
+        {copying} RESET ALL; {defaults}
+        ALTER DATABASE {name} SET {roles.READ_ONLY} = on"""
+    postponed.add(here, afterwards)
+    here.run("COMMIT")
 
 
 def _watch_copy(sides: Sides, person: Person) -> str:

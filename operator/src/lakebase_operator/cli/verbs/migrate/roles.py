@@ -1,7 +1,7 @@
 """Statements that give the lakebase what a dump of one database lacks: roles, and the database with its rights and settings."""
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.migrate.psql import Session, identifier, literal
@@ -145,18 +145,21 @@ def role_statements(source: Session, lakebase: Session) -> str:
     return "\n".join([*statements, *_setting_statements(settings, "")])
 
 
-def database_statements(source: Session, lakebase: Session, database: str, owner: str) -> str:
-    """Returns the statements that give the lakebase's database the owner, the rights and the settings of the source's."""
+def access_statements(source: Session, database: str, owner: str) -> str:
+    """Returns the statements that give the lakebase's database the owner and the rights of the source's."""
     name = literal(identifier(database))
     grants = source.texts(f"""
         SELECT format('GRANT %s ON DATABASE %s TO %s%s;', privilege_type, {name},
           CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END)
         FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba))) WHERE datname = current_database()""")
-    roles: Collection[str] = {"", *role_names(lakebase)}
+    return "\n".join([f"ALTER DATABASE {identifier(database)} OWNER TO {identifier(owner)};", *grants])
+
+
+def default_statements(source: Session, lakebase: Session, database: str) -> str:
+    """Returns the statements that give the lakebase's database the settings of the source's."""
+    roles = {"", *role_names(lakebase)}
     settings = [it for it in read_settings(source, lakebase)[0] if it.is_of_database and it.role in roles]
-    owning = f"ALTER DATABASE {identifier(database)} OWNER TO {identifier(owner)};"
-    closing = f"REVOKE ALL ON DATABASE {identifier(database)} FROM PUBLIC;"
-    return "\n".join([owning, closing, *grants, *_setting_statements(settings, identifier(database))])
+    return "\n".join(_setting_statements(settings, identifier(database)))
 
 
 def _setting_statements(settings: list[Setting], database: str) -> Iterator[str]:

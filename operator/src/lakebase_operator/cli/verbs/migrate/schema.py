@@ -1,39 +1,9 @@
-"""Copies the schema, postpones what would slow or fail the copy of the rows, and finds later changes."""
+"""Finds changes of the schema, which logical replication does not carry."""
 
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Session, literal, shown
-from lakebase_operator.cli.verbs.migrate.record import SCHEMA
+from lakebase_operator.cli.verbs.migrate.psql import Session, shown
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, not_of_extension
-
-_POSTPONED = f"{SCHEMA}.postponed"
-
-
-@dataclass(frozen=True)
-class Removable:
-    """An object that can be dropped for a while."""
-
-    removal: str
-    creation: str
-
-
-# Old rows may violate a NOT VALID constraint, but COPY checks it.
-UNVALIDATED = f"""
-SELECT format('ALTER %s DROP CONSTRAINT %I;', owner, conname) AS removal,
-  format('ALTER %s ADD CONSTRAINT %I %s; COMMENT ON CONSTRAINT %2$I ON %4$s IS %5$L;', owner, conname,
-         pg_get_constraintdef(oid), regexp_replace(owner, '^TABLE ', ''), obj_description(oid, 'pg_constraint')) AS creation
-FROM pg_constraint,
-  LATERAL (SELECT CASE conrelid WHEN 0 THEN 'DOMAIN ' || contypid::regtype ELSE 'TABLE ' || conrelid::regclass END) AS o (owner)
-WHERE contype IN ('c', 'n') AND NOT convalidated AND coninhcount = 0 AND connamespace IN {USER_SCHEMAS}
-"""
-# An index is built faster after the copy. These have nothing that their definition would not bring back.
-_PLAIN_INDEXES = f"""
-SELECT format('DROP INDEX %s;', indexrelid::regclass) AS removal, pg_get_indexdef(indexrelid) || ';' AS creation
-FROM pg_index JOIN pg_class c ON c.oid = indexrelid JOIN pg_class t ON t.oid = indrelid
-WHERE c.relnamespace IN {USER_SCHEMAS} AND t.relkind = 'r' AND t.relreplident <> 'f' AND {not_of_extension("t.tableoid", "t.oid")}
-  AND NOT (indisunique OR indisexclusion OR indisclustered OR c.relispartition) AND obj_description(c.oid, 'pg_class') IS NULL
-  AND NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attstattarget >= 0)
-"""
 
 
 def _rights(acl: str, owner: str) -> str:
@@ -98,27 +68,3 @@ def unmatched_changes(earlier: dict[str, str], origin: Session, destination: Ses
     changed = sorted(name for name in {*earlier, *present} if earlier.get(name) != present.get(name))
     there = read_shapes(destination) if changed else {}
     return [shown(name) for name in changed if there.get(name) != present.get(name)]
-
-
-def is_restored(session: Session) -> bool:
-    """Whether `restore` has committed in this database."""
-    return session.holds(f"to_regclass('{_POSTPONED}') IS NOT NULL")
-
-
-def restore(session: Session, script: str) -> None:
-    """Runs a dump in the open transaction, and postpones indexes and constraints."""
-    session.run(f"SET quote_all_identifiers = off;\n{script}\n{SETTINGS}")
-    session.run(f"CREATE SCHEMA {SCHEMA}; CREATE TABLE {_POSTPONED} (creation text)")
-    for it in session.rows(Removable, f"{UNVALIDATED} UNION ALL {_PLAIN_INDEXES}"):
-        session.run(f"{it.removal} INSERT INTO {_POSTPONED} VALUES ({literal(it.creation)})")
-
-
-def postponed(session: Session) -> list[str]:
-    """Returns the statements that are still to be run."""
-    return session.texts(f"SELECT creation FROM {_POSTPONED}")
-
-
-def make_up(session: Session, creation: str) -> None:
-    """Runs one postponed statement, and forgets it. It waits for the subscription's locks as long as that takes."""
-    forgetting = f"DELETE FROM {_POSTPONED} WHERE creation = {literal(creation)}"
-    session.run(f"BEGIN; SET LOCAL lock_timeout = 0; {creation} {forgetting}; COMMIT")

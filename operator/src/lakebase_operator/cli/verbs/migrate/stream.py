@@ -60,17 +60,20 @@ def subscribe(subscriber: Session, name: str, conninfo: str, *, copies: bool) ->
         major = int(subscriber.run("SHOW server_version_num")[0]) // 10_000
         options = f"create_slot = false, copy_data = {copies}, enabled = {copies}"
         options += ", streaming = off" if major >= 14 else ""
-        # Otherwise it works as each table's owner, which is safer, but PostgreSQL refuses that under row security.
-        if major >= 16 and subscriber.holds(
-            "EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND relforcerowsecurity)"
-        ):
+        # A table's owner could not build the postponed key.
+        if copies or (major >= 16 and needs_owners_rights(subscriber)):
             options += ", run_as_owner = true"
         subscriber.run(f"CREATE SUBSCRIPTION {name} CONNECTION {literal(conninfo)} PUBLICATION {name} WITH ({options})")
 
 
+def needs_owners_rights(subscriber: Session) -> bool:
+    """Whether changes must be applied as the subscription's owner. Each table's owner is safer, but not under row security."""
+    return subscriber.holds("EXISTS (SELECT FROM pg_class WHERE relrowsecurity AND relforcerowsecurity)")
+
+
 def redirect(subscriber: Session, name: str, conninfo: str) -> None:
     """Changes the subscription's connection string."""
-    subscriber.run(f"ALTER SUBSCRIPTION {name} CONNECTION {literal(conninfo)}")
+    _alter(subscriber, name, f"CONNECTION {literal(conninfo)}")
 
 
 def is_subscribed(subscriber: Session, name: str) -> bool:
@@ -117,7 +120,7 @@ def remove(name: str, publisher: Session | None, subscriber: Session | None) -> 
     """Removes a stream from the sides that are given, and never touches the other one."""
     copy_slots = "$^"
     if subscriber is not None and is_subscribed(subscriber, name):
-        subscriber.run(f"ALTER SUBSCRIPTION {name} DISABLE")
+        _alter(subscriber, name, "DISABLE")
         (number, *_) = subscriber.texts(f"SELECT subid FROM pg_stat_subscription WHERE subname = '{name}'")
         if subscriber.holds("has_function_privilege('pg_control_system()', 'EXECUTE')"):
             (system,) = subscriber.texts("SELECT system_identifier FROM pg_control_system()")
@@ -129,6 +132,12 @@ def remove(name: str, publisher: Session | None, subscriber: Session | None) -> 
         # With a working address, PostgreSQL would drop the slots of unfinished copies, also on behalf of a branch.
         redirect(subscriber, name, "host=/dev/null/none password=none")
         subscriber.run(f"ALTER SUBSCRIPTION {name} SET (slot_name = NONE); DROP SUBSCRIPTION {name}")
+
+
+def _alter(subscriber: Session, name: str, change: str) -> None:
+    """Ends the running copies first, as the change would: one that builds its key has a lock on the subscription."""
+    copies = f"pg_stat_subscription WHERE subname = '{name}' AND relid IS NOT NULL"
+    subscriber.run(f"SELECT pg_terminate_backend(pid) FROM {copies}; ALTER SUBSCRIPTION {name} {change}")
 
 
 def _drop_slots(publisher: Session, which: str) -> None:
