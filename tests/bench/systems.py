@@ -159,6 +159,7 @@ class Shape:
     replicas: int = 2
     spares: int = 0
     commit: str = ""
+    major: int | None = None
 
     def prepare(self) -> Path | None:
         """Builds the release if it is missing, which takes minutes; returns its directory.
@@ -180,7 +181,9 @@ class Lakebase(System):
         rig = self._rig = Rig(stack, _ZONES) if on_rig else None
         disks = {name: rig.add_disk(name) for name in _ZONES} if rig else {}
         places = {name: {"host": rig.address(name), "wrapper": rig.wrapper(name)} for name in _ZONES} if rig else None
-        lakebase = LocalLakebase(shards=1, parameters=_RIG_SETTINGS if rig else _SETTINGS, places=places, up=False)
+        lakebase = LocalLakebase(
+            shards=1, parameters=_RIG_SETTINGS if rig else _SETTINGS, places=places, up=False, major=shape.major
+        )
         self._lakebase = stack.enter_context(lakebase)
         computes = {"replicas": shape.replicas} | ({"spares": shape.spares} if shape.spares else {})
         lakebase.change(compute=computes, failover={})

@@ -1,19 +1,14 @@
 """U: how long a major upgrade stops writes, by the size of the data and the number of tables."""
 
-import os
 import statistics
 import time
-from collections.abc import Generator, Iterator
-from contextlib import contextmanager
-from unittest.mock import patch
+from collections.abc import Iterator
 
 from bench.branches import LARGE_SCALE, SCALE, await_rows, pgbench_lakebase
 from bench.report import Row, compare, fact
 from lakebase_testing.clients import Inserters, longest_gap
-from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalLakebase
-from lakebase_testing.majors import upgradable_environment
-from lakebase_testing.postgres import remove_templates
+from lakebase_testing.majors import other_postgres, upgradable_environment
 
 ROUNDS = 3
 TABLES = 100
@@ -22,7 +17,11 @@ MANY_TABLES = 10_000
 
 def measure() -> Iterator[Row]:
     """Each table has a primary key and a TOAST table, and so four relations."""
-    with _upgradable_17(), pgbench_lakebase(SCALE) as small, pgbench_lakebase(LARGE_SCALE) as large:
+    with (
+        other_postgres(upgradable_environment()),
+        pgbench_lakebase(SCALE) as small,
+        pgbench_lakebase(LARGE_SCALE) as large,
+    ):
         for lakebase in (small, large):
             _add_tables(lakebase, range(TABLES))
         pairs = [(_standstill(large), _standstill(small)) for _ in range(ROUNDS)]
@@ -31,19 +30,6 @@ def measure() -> Iterator[Row]:
         yield compare("U-5GB", "the same for 5 GB ÷ for 0.5 GB", "s", pairs, 1.2, "lower")
         _add_tables(small, range(TABLES, MANY_TABLES))
         yield fact("U-tables", f"the same with {MANY_TABLES:,} tables, one round", "s", _standstill(small))
-
-
-@contextmanager
-def _upgradable_17() -> Generator[None]:
-    """Has every database of the block made by a release that can be upgraded, also the imported ones."""
-    try:
-        with patch.dict(os.environ, upgradable_environment()):
-            environment.cache_clear()
-            remove_templates()
-            yield
-    finally:
-        environment.cache_clear()
-        remove_templates()
 
 
 def _add_tables(lakebase: LocalLakebase, numbers: range) -> None:

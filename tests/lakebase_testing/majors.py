@@ -2,13 +2,18 @@
 
 import os
 import subprocess
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from lakebase_testing.documents import TOP
+from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalLakebase, superuser_dsn
+from lakebase_testing.postgres import remove_templates
 
 _NOT_AVAILABLE = (66, 67)
 """The exit statuses of `scripts/postgresql-minor` if the release cannot be had here."""
@@ -44,6 +49,19 @@ def upgradable() -> Path:
 def upgradable_environment() -> dict[str, str]:
     """The variables that make `up` use `upgradable` for 17."""
     return dict.fromkeys(("LAKEBASE_TEST_PG", "LAKEBASE_PG17"), str(upgradable()))
+
+
+@contextmanager
+def other_postgres(variables: Mapping[str, str]) -> Generator[None]:
+    """Has every database of the block made by the PostgreSQL that these variables name, also the imported ones."""
+    try:
+        with patch.dict(os.environ, variables):
+            environment.cache_clear()
+            remove_templates()
+            yield
+    finally:
+        environment.cache_clear()
+        remove_templates()
 
 
 def amcheck(lakebase: LocalLakebase) -> None:

@@ -152,7 +152,8 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
         waits_for = "waits for the operator" if status is None else _waits_for(status)
         if waited > seconds:
             raise CommandFailed(f"branch {name} is not ready after {seconds:g} s, but stays declared: {waits_for}")
-        person.progress(waits_for)
+        # A condition alone, such as NoPrimary, would read like an outage of the lakebase.
+        person.progress(f"making {name}: {waits_for.removeprefix('branch: ')}")
         person.pause()
 
 
