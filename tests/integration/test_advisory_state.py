@@ -121,7 +121,9 @@ def test_free_space_is_found_although_the_page_server_dies_with_its_disk() -> No
         assert_space_is_used_again(writer, blocks)
 
 
-@pytest.mark.parametrize("disk", [True, False], ids=["with its disk", "without its disk"])
+@pytest.mark.parametrize(
+    "disk", [pytest.param(True, marks=pytest.mark.soak), False], ids=["with its disk", "without its disk"]
+)
 def test_a_setting_survives_when_compute_and_page_servers_die_together(disk: bool) -> None:
     """Configuration files are not in the WAL. Page servers once kept a change in memory until their next layer: when the compute
     and the page server died together, the change was lost, and a removed rule of `pg_hba.conf` was back. The WAL does not grow in
@@ -315,7 +317,9 @@ def test_a_replica_that_is_made_anew_finds_shards_that_have_moved() -> None:
             assert value(reader, "select i from t") == 1
 
 
-@pytest.mark.parametrize("how", ["the postmaster is killed", "a backend is killed"])
+@pytest.mark.parametrize(
+    "how", [pytest.param("the postmaster is killed", marks=pytest.mark.soak), "a backend is killed"]
+)
 def test_postgresql_ends_uncleanly_and_the_agent_starts_it_again(how: str) -> None:
     """The compute keeps no block on its disk: the next attempt reads only from the page servers, and nothing of the previous
     attempt.

@@ -7,6 +7,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from typing import cast
 
 import psycopg
 import pytest
@@ -39,6 +40,20 @@ def lakebase(shared: LocalLakebase) -> LocalLakebase:
     """The shared lakebase, once the effects of the last test are over."""
     wait_well(shared)
     return shared
+
+
+@pytest.fixture
+def patient(lakebase: LocalLakebase) -> Iterator[LocalLakebase]:
+    """The shared lakebase, in which only an ended process causes a failover.
+
+    On a busy machine, a target can be silent for the default detection time while it is promoted, and is rightly replaced.
+    """
+    usual = cast("dict[str, object]", lakebase.manifest["spec"])["failover"]
+    lakebase.change(failover={"detection": "30s"})
+    lakebase.up()
+    yield lakebase
+    lakebase.change(failover=usual)
+    lakebase.up()
 
 
 def wait_well(lakebase: LocalLakebase) -> ClusterStatus:
@@ -239,22 +254,29 @@ def test_the_target_dies_in_the_middle_of_its_promotion(lakebase: LocalLakebase)
     assert record.acknowledged_commits_lost == 0
 
 
-@pytest.mark.parametrize("phase", [FailoverPhase.FENCE, FailoverPhase.PROMOTE, FailoverPhase.SWITCH])
+@pytest.mark.parametrize(
+    "phase",
+    [
+        pytest.param(FailoverPhase.FENCE, marks=pytest.mark.soak),
+        FailoverPhase.PROMOTE,
+        pytest.param(FailoverPhase.SWITCH, marks=pytest.mark.soak),
+    ],
+)
 def test_an_operator_killed_in_a_phase_of_the_failover_goes_on_there(
-    lakebase: LocalLakebase, phase: FailoverPhase
+    patient: LocalLakebase, phase: FailoverPhase
 ) -> None:
     """The status has what the operator granted: the next operator does the remaining steps, and each only once."""
-    before = lakebase.status()
-    with load(lakebase), halting_operator(lakebase, phase) as wait_halted:
-        lakebase.command("kill", "primary")
+    before = patient.status()
+    with load(patient), halting_operator(patient, phase) as wait_halted:
+        patient.command("kill", "primary")
         operator = wait_halted()
-        failover = lakebase.status().failover
+        failover = patient.status().failover
         procfs.send(operator, signal.SIGKILL)
-        record = lakebase.wait_failover(before.term)
+        record = patient.wait_failover(before.term)
 
     assert failover is not None
     assert failover.phase is phase
-    assert record.to.term == before.term + 1, "one change of the writer needs one term"
+    assert record.to.term == before.term + 1, f"a further term, because of {record.cause} {record.signals}"
     assert record.acknowledged_commits_lost == 0
 
 

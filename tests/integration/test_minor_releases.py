@@ -104,6 +104,7 @@ def test_a_release_does_not_pass_by_the_work_of_its_replacement(postgres: Instal
     assert result.returncode == 1
 
 
+@pytest.mark.soak
 def test_rollout_waits_for_a_release_that_passes(postgres: Installation) -> None:
     """The planted record has a known shape: only the comparison of pages finds it, and in the log it would falsify a row."""
     postgres.install("17.12")

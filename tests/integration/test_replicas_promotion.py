@@ -142,7 +142,7 @@ def test_a_demotion_ends_the_primary_and_its_lease_at_once() -> None:
         assert replica.status()["role"] == "primary"
 
 
-@pytest.mark.parametrize("in_the_way", ["snapshot", "lock", "pause"])
+@pytest.mark.parametrize("in_the_way", [pytest.param("snapshot", marks=pytest.mark.soak), "lock", "pause"])
 def test_a_query_on_the_replica_does_not_hold_up_its_promotion(in_the_way: str) -> None:
     """The query conflicts with a record that is already being replayed, and PostgreSQL is configured to wait 5 minutes for it. Or
     a session has paused the replay, which only a promotion ends.
@@ -393,6 +393,7 @@ def test_a_fenced_primary_gives_no_acknowledgement_and_no_row() -> None:
         old.wait_role("replica")
 
 
+@pytest.mark.soak
 def test_a_target_that_dies_in_the_middle_of_its_promotion_starts_as_the_writer() -> None:
     """The target's PostgreSQL is killed, but its agent still has the grant: it starts a new one from the page service, like any
     writer.

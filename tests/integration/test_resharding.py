@@ -274,6 +274,7 @@ def test_a_change_restarts_nothing_and_a_setting_survives_it_and_a_cold_start() 
         assert (sql(lakebase, "show work_mem"), count_rows(lakebase)) == ("7MB", ROWS)
 
 
+@pytest.mark.soak
 def test_a_change_that_is_taken_back_leaves_nothing_behind() -> None:
     """An export reads from the parent meanwhile, and the next change works."""
     with LocalLakebase(shards=1) as lakebase:

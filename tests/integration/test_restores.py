@@ -334,6 +334,7 @@ def is_starting(status: ClusterStatus) -> bool:
     )
 
 
+@pytest.mark.soak
 def test_a_restore_that_fails_leaves_the_database_and_one_that_loses_its_operator_goes_on() -> None:
     """The successor's page server is held back, so that the faults hit the middle of the restore."""
     with LocalLakebase(shards=1, replicas=1) as lakebase:

@@ -224,7 +224,9 @@ def test_a_safekeeper_whose_disk_fails_is_left_behind() -> None:
         cluster.wait_caught_up()
 
 
-@pytest.mark.parametrize("wrapper", [(), without_io_uring()], ids=["io_uring", "polling"])
+@pytest.mark.parametrize(
+    "wrapper", [(), pytest.param(without_io_uring(), marks=pytest.mark.soak)], ids=["io_uring", "polling"]
+)
 def test_a_full_disk_refuses_and_resumes_by_itself(wrapper: list[str]) -> None:
     """One safekeeper gets ENOSPC, and says so in an error; the others continue. When there is space again, it catches up by
     itself.
