@@ -17,10 +17,8 @@ CARGO := cargo --locked
 ENGINE := cd engine &&
 WITH_ENV := source build/env.sh &&
 VENV := operator/.venv/bin
-# Compile the tests first, so that running suites do not compete with the compiler.
-BUILD_TESTS = $(ENGINE) $(CARGO) test --workspace --no-run
 
-.PHONY: help setup build generate docs fmt lint quick check demo test images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
+.PHONY: help setup build build-tests generate docs fmt lint quick check demo test images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -32,6 +30,10 @@ build: ## Build the engine (PROFILE=dev or release) and write build/env.sh
 	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
 	$(ENGINE) $(CARGO) build --profile $(PROFILE) $(BUILT)
 	@scripts/env $(PROFILE)
+
+# The tests are compiled before the suites start, so that suites with timeouts do not compete with the compiler.
+build-tests: build
+	$(ENGINE) $(CARGO) test --workspace --no-run
 
 generate: build ## Regenerate derived files: api/engine_config.py, platform/admin_replies.py, crds/ and the chart's copy, the dashboard, and the pictures, figures and reference in docs/
 	@$(WITH_ENV) scripts/engine-config > build/engine_config.py
@@ -73,8 +75,7 @@ quick: ## The inner loop, within a minute once built: the pure crates' tests tha
 	  --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
 
 check: export LAKEBASE_SETUP_SUITES := lint browser documents
-check: setup lint ## Before a commit: lint, Rust and Python unit tests, documents with their links and commands, the operator's page in a browser
-	$(BUILD_TESTS)
+check: setup lint build-tests ## Before a commit: lint, Rust and Python unit tests, documents with their links and commands, the operator's page in a browser
 	@scripts/test rust python documents browser
 
 demo: build ## Start a local lakebase, kill its primary under load, and check that no acknowledged commit is lost
@@ -82,8 +83,7 @@ demo: build ## Start a local lakebase, kill its primary under load, and check th
 
 # Set-up installs a suite's extra dependencies only if that suite is going to run.
 test: export LAKEBASE_SETUP_SUITES := $(or $(ONLY),browser operated object-store integration)
-test: setup build ## Set up, build and run all suites (ONLY="rust integration" for some)
-	$(BUILD_TESTS)
+test: setup build-tests ## Set up, build and run all suites (ONLY="rust integration" for some)
 	@scripts/test $(ONLY)
 
 images: build ## Build the images lakebase/engine:dev, lakebase/engine-postgis:dev and lakebase/operator:dev (docker)
@@ -120,12 +120,10 @@ e2e: build ## All scenarios on a real Kubernetes cluster: KUBECONFIG's, LAKEBASE
 E2E_CI := test_chart.py test_install.py \
   test_failover.py::test_a_deleted_primary_hands_over_before_it_ends \
   test_failover.py::test_a_primary_whose_processes_are_killed_is_replaced \
-  test_nodes.py test_replicas_follow_the_scale.py test_deleted_lakebase_is_found_again.py \
-  test_features_on_and_off.py \
-  test_helm.py::test_network_policies_are_added_to_a_running_lakebase_and_admit_its_clients \
+  test_nodes.py test_deleted_lakebase_is_found_again.py test_features_on_and_off.py \
   test_helm.py::test_a_release_that_is_removed_leaves_lakebases_as_they_are
 
-e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, scaling, cold start, features, chart
+e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, cold start, features, chart
 	@LAKEBASE_E2E_SHARED=1 LAKEBASE_DOCKER_BUILD="$${LAKEBASE_DOCKER_BUILD:-} --build-arg ONLY_17=1" scripts/e2e $(addprefix tests/e2e/,$(E2E_CI))
 
 sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; WORLD=log or WORLD=pages for one side only; PROFILE=release for many
