@@ -64,7 +64,7 @@ fmt: ## Format Rust and Python
 	$(VENV)/ruff format --quiet operator packaging tests --config operator/pyproject.toml
 
 lint: export LAKEBASE_SETUP_SUITES := lint
-lint: setup build ## Check formatting, clippy, types and import layers, and compile for arm64
+lint: setup build ## Check formatting, clippy, types and import layers, and compile the library for arm64
 	@scripts/lint
 
 # The planner's random walks take minutes, so they are left to `make check`.
