@@ -611,6 +611,21 @@ spec:
                         ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
                         + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
                         * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
+                  storageSleepAfter:
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    type: string
+                    description: 'The page servers are removed, too, after this long without a compute, such as `1h`. Needs `sleepAfter`.
+                      Unset: never.'
+                    x-kubernetes-validations:
+                    - message: write at least 5s, or leave it out for never
+                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
+                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
+                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 5000
                   monitoringRoles:
                     description: Roles whose sessions do not keep the lakebase awake. Their connections still wake it.
                     items:
@@ -627,6 +642,8 @@ spec:
                 - message: 'one query may need more than that at once: write at least cache: {size: 16Mi}'
                   rule: '!has(self.cache) || (type(self.cache.size) == int ? double(self.cache.size) : quantity(self.cache.size).asApproximateFloat())
                     >= double(16777216)'
+                - message: 'storageSleepAfter counts from the sleep of the computes: add sleepAfter, or leave it out'
+                  rule: '!has(self.storageSleepAfter) || has(self.sleepAfter)'
                 default: {}
               pooler:
                 description: PgBouncer in front of the primary. Its clients wait through planned changes of the primary, instead of
@@ -3243,8 +3260,32 @@ spec:
                   commitLsn:
                     description: 'In the phase `asleep`: the last commit before the computes were removed.'
                     type: string
+                  storage:
+                    description: In the phase `asleep`, with `compute.storageSleepAfter`.
+                    properties:
+                      sinceMs:
+                        description: When they were last needed, or were stopped, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      lsn:
+                        description: The position up to which they upload, or have uploaded. Empty while they only run.
+                        type: string
+                      unflushed:
+                        description: The page servers that have not confirmed that upload yet.
+                        items:
+                          type: string
+                        type: array
+                      isStopped:
+                        type: boolean
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              upkeepMs:
+                type: integer
+                description: 'With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and
+                  garbage.'
+                format: int64
               pause:
                 description: The poolers hold new transactions, because the primary is about to change or restart.
                 properties:

@@ -24,6 +24,7 @@ Item = TypeVar("Item")
 
 NAMES = ("a", "b", "c")
 SLEEPY = {"sleepAfter": "5s", "replicas": 1}
+DEEPLY_SLEEPY = {**SLEEPY, "storageSleepAfter": "5s"}
 BACKUP = {"to": {"url": "s3://second/demo"}}
 
 
@@ -120,7 +121,8 @@ def _quiet(world: World, first: int, second: int) -> None:
 def _night(world: World, first: int, _: int) -> None:
     """Nothing happens until the lakebase sleeps, if it soon does."""
     for _ in range(25 if world.cluster.spec.compute.sleep_after else 0):
-        if not world.status.holds("Asleep"):
+        status, is_deep = world.status, world.cluster.spec.compute.storage_sleep_after
+        if not (status.is_storage_asleep if is_deep else status.holds("Asleep")):
             world.rounds(1, first & 1, ticks=20)
 
 
@@ -206,12 +208,16 @@ def _client(world: World, first: int, _: int) -> None:
     _operator(world, first).loop.waiting += 1
 
 
+def _sleepy(world: World) -> dict[str, str | int]:
+    return DEEPLY_SLEEPY if world.cluster.spec.compute.storage_sleep_after else SLEEPY
+
+
 def _declare(world: World, first: int, second: int) -> None:
     """The user changes counts and settings."""
     counts = {"replicas": first % 4, "spares": (first >> 2) % 3 if world.has_spares else 0}
     world.declare(
         safekeepers={"count": 5 if first % 3 == 0 else 3},
-        compute={**(SLEEPY if world.cluster.spec.compute.sleep_after else {}), **counts},
+        compute={**(_sleepy(world) if world.cluster.spec.compute.sleep_after else {}), **counts},
         postgres={"parameters": {"max_connections": f"{100 + second % 3}"}},
     )
 
@@ -220,7 +226,7 @@ def _declare_features(world: World, first: int, second: int) -> None:
     """The user switches sleep, poolers and backups on or off."""
     compute = world.cluster.spec.compute
     world.declare(
-        compute={**(SLEEPY if first % 4 else {}), "replicas": compute.replicas, "spares": compute.spares},
+        compute={**(_sleepy(world) if first % 4 else {}), "replicas": compute.replicas, "spares": compute.spares},
         pooler={"instances": second % 3} if second % 3 else None,
         backup=BACKUP if second % 4 else None,
     )

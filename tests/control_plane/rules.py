@@ -146,12 +146,20 @@ class Rules:
                     granted = [grant.name for state in loop.states.values() for grant in state.computes]
                     if name in granted and decided.status.phase not in ("Expired", "Refused"):
                         raise Violation(f"{name} is removed, but is granted")
+                    if loop.status.is_storage_asleep and name in self.members.page_servers:
+                        self._judge_storage_sleep(loop, self.members.page_servers[name])
                 case PointEndpoints(endpoints):
                     added = set(endpoints.read_only) - {endpoints.read_write, *observed.endpoints.read_only}
                     if spares := added & set(loop.status.spares):
                         raise Violation(f"readers are sent to the spares {spares}")
                 case _:
                     pass
+
+    def _judge_storage_sleep(self, loop: Loop, server: PageServer) -> None:
+        data = self.storage.data[server.branch]
+        last = max(self.acknowledged[server.branch].values(), default=0)
+        if server.branch in loop.states and data.flushed.get(server.shard, 0) < last:
+            raise Violation(f"{server.name} goes to sleep before object storage has all acknowledged commits")
 
     def _judge_start(self, loop: Loop, observed: Observed, step: EnsureMember) -> None:
         manifest, present = step.manifest, observed.members.get(step.manifest.name)
@@ -281,7 +289,8 @@ class Rules:
 
     def _judge_removed_page_server(self, loop: Loop, server: PageServer) -> None:
         """A late step may start a compute with an old map, and a status from a backup may not list every compute."""
-        if server.branch != self.storage.list.main:
+        # `judge_plan` checks the removal for a sleep, which may arrive after the wake.
+        if server.branch != self.storage.list.main or any(status.is_storage_asleep for status in loop.history):
             return
         maps, agents = self.storage.data[server.branch].maps, self.members.agents
         if server.shard in numbers((*maps.newest.serving, *maps.newest.joining)):

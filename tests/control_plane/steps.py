@@ -11,6 +11,7 @@ from lakebase_operator.plan.branch_model import (
     DatabaseReply,
     DeleteLog,
     FindMoment,
+    FlushLayers,
     FoundMoment,
     MakeBranch,
     RemoveBranch,
@@ -34,7 +35,7 @@ from lakebase_operator.plan.model import (
     RenewAuthority,
     SetMembership,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain

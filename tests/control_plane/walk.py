@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from random import Random
 
-from control_plane.acts import ACTS, BACKUP, SLEEPY
+from control_plane.acts import ACTS, BACKUP, DEEPLY_SLEEPY, SLEEPY
 from control_plane.clusters import demo
 from control_plane.violation import Violation
 from control_plane.world import Planner, World
@@ -87,6 +87,11 @@ EVERYTHING = Mix(
         "safekeeper fault": 2,
     },
 )
+STORAGE_SLEEP = Mix(
+    {**EVERYTHING.spec, "compute": DEEPLY_SLEEPY},
+    {**EVERYTHING.always, "night": 16},
+    {**EVERYTHING.sometimes, "reset status": 3, "page server fault": 3},
+)
 SPARES = Mix({"compute": {"replicas": 1, "spares": 1}}, {**_BUSY, "declare": 3, "change primary": 6})
 UPGRADES = Mix(
     {"compute": {"replicas": 1}, "pooler": {}},
@@ -98,6 +103,7 @@ MIXES = {
     "failovers": FAILOVERS,
     "resharding": RESHARDING,
     "sleep": SLEEP,
+    "storage sleep": STORAGE_SLEEP,
     "branches": BRANCHES,
     "everything": EVERYTHING,
     "spares": SPARES,
@@ -146,4 +152,7 @@ def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World
         for loop in world.loops:
             loop.sessions = ()
         world.fall_asleep()
+        # A branch that waits for a parent which is not there keeps the page servers running.
+        if world.cluster.spec.compute.storage_sleep_after and not any(it.status.waiting for it in world.loops):
+            world.stop_storage()
         world.connect()

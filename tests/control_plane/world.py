@@ -222,7 +222,8 @@ class World:
         }
         computes = {name: operator.hear(name, it.report(now), now) for name, it in self.agents.items() if name in seen}
         at_door = loop.waiting if loop.endpoints.door else 0
-        description = self._describe(operator, status, needs_map=not any(last.now for last in servers.values()))
+        needs_map = not any(last.now for last in servers.values()) and not status.is_storage_asleep
+        description = self._describe(operator, status, needs_map=needs_map)
         successor = status.restore.successor if status.restore is not None else None
         starting = successor.identity.branch if successor is not None and successor.identity is not None else None
         is_absent = self.storage.imported is None and STORE not in operator.cut_off
@@ -384,9 +385,14 @@ class World:
         """Runs rounds until the lakebase sleeps, and neither it nor a branch has a compute."""
         self.until("asleep", lambda: self.status.holds("Asleep") and not self.agents, ticks=10)
 
+    def stop_storage(self) -> None:
+        """Runs rounds until neither the lakebase nor a branch has a page server."""
+        self.until("without page servers", lambda: self.status.is_storage_asleep and not self.page_servers, ticks=10)
+
     def connect(self) -> None:
         """Runs rounds until one more client has been served by the lakebase, and by each sleeping branch."""
         loops = [loop for loop in self.loops if loop is self.host or loop.status.is_asleep]
+        loops = [loop for loop in loops if loop.status.phase != "Expired"]
         for loop in loops:
             loop.waiting += 1
         self.until("served", lambda: not any(loop.waiting for loop in loops))

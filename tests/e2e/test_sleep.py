@@ -1,14 +1,17 @@
 """An unused lakebase has no compute. A client wakes it, or is told in bounded time why that failed."""
 
 import json
+import shlex
 import time
 from collections.abc import Callable
 from typing import cast
 
 import pytest
 
+from lakebase import kubernetes
 from lakebase_testing.examples import example_field
 from lakebase_testing.kubernetes import Document, Lakebase, Namespace, run_client, wait_for
+from lakebase_testing.kubernetes_branch import Branch
 from lakebase_testing.kubernetes_operator import without_operator
 
 Client = Callable[[str], str]
@@ -113,4 +116,33 @@ def test_client_is_told_why_no_compute_starts(
         assert word in refusal(client)
     finally:
         lakebase.change(overlay=None)
+    assert client(_READ) == "7"
+
+
+def test_sleeping_storage_leaves_only_safekeepers_and_doors(lakebase: Lakebase, client: Client) -> None:
+    """A branch from Python sleeps in the same way, and its connection string outlives a reset."""
+    kubectl = lakebase.namespace.kubectl
+    lakebase.change(compute={"storageSleepAfter": "5s"})
+
+    def wait_stopped() -> None:
+        def left() -> list[str]:
+            return [it for it in kubectl("get", "pod,pvc", "-o", "name").split() if "-ps-" in it]
+
+        wait_for("the page servers are gone", lambda: not left(), 180, lambda: str(left()))
+
+    with kubernetes("demo", namespace=lakebase.namespace.name).branch("deep") as branch:
+        in_branch = f"psql -qAtX {shlex.quote(branch.dsn)} -c"
+        client(f"{in_branch} 'CREATE TABLE own AS SELECT 8 AS id'")
+        wait_stopped()
+
+        assert sorted(lakebase.pods()) == ["demo-door-0", "demo-sk-0", "demo-sk-1", "demo-sk-2"]
+        assert list(Branch(lakebase, "deep").pods()) == ["deep-door-0"]
+        row, seconds = client(f"TIMEFORMAT=%R; {{ time {in_branch} 'TABLE own'; }} 2>&1").split()
+        print(f"first row after {seconds} s")
+        assert row == "8"
+        assert "+CREATE TABLE public.own (" in branch.diff()
+        branch.reset()
+        assert client(f"{in_branch} \"SELECT id, to_regclass('own') FROM kept\"") == "7|"
+
+    wait_stopped()
     assert client(_READ) == "7"

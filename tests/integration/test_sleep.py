@@ -134,3 +134,30 @@ def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None
     lakebase.change_compute(monitoringRoles=[])
     lakebase.up()
     assert lakebase.command("psql", "--read-only", "-Atc", "table kept").stdout == "before sleep\n"
+
+
+def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase: LocalLakebase) -> None:
+    """They go with their disks, so every row then comes from object storage. Only a client starts a compute."""
+    lakebase.change_compute(storageSleepAfter=f"{SLEEP_SECONDS}s")
+    lakebase.up()
+    with psycopg.connect(lakebase.dsn(), autocommit=True) as connection:
+        connection.execute("create table dropped as select 1")
+        connection.execute("drop table dropped")
+    branch = lakebase.branch("deep")
+    with psycopg.connect(branch.dsn(), autocommit=True) as connection:
+        connection.execute("create table own as select 'of the branch' as note")
+
+    def wait_stopped() -> None:
+        lakebase.wait_status("no page server", lambda it: it.is_storage_asleep and it.members.page_servers == "0/0")
+        wait_for("the end of all page servers", lambda: not list(lakebase.directory.root.glob("volumes/*-ps-*")))
+
+    wait_stopped()
+    before = lakebase.status()
+    assert (before.phase, branch.status().phase, branch.status().is_storage_asleep) == ("Asleep", "Asleep", True)
+    assert "dropped" in lakebase.command("history").stdout
+    with psycopg.connect(branch.dsn()) as connection:
+        assert connection.execute("table own").fetchall() == [("of the branch",)]
+    branch.delete()
+    wait_stopped()
+    assert (lakebase.status().term, lakebase.status().removing, lakebase.status().branches) == (before.term, (), ())
+    assert has_the_row(lakebase.dsn(pooler=True))

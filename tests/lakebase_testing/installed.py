@@ -10,10 +10,10 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lakebase_testing.documents import TOP, commands
-from lakebase_testing.environment import as_ordinary_user, environment, is_root, postgres_owner, scratch
+from lakebase_testing.environment import IS_SOAK, as_ordinary_user, environment, is_root, postgres_owner, scratch
 
 # For a command on a busy machine; `up` itself gives up after 300 s.
-SECONDS_MAX = 400
+SECONDS_MAX = 1000 if IS_SOAK else 400
 
 
 @dataclass(frozen=True)

@@ -2147,8 +2147,32 @@ spec:
                   commitLsn:
                     description: 'In the phase `asleep`: the last commit before the computes were removed.'
                     type: string
+                  storage:
+                    description: In the phase `asleep`, with `compute.storageSleepAfter`.
+                    properties:
+                      sinceMs:
+                        description: When they were last needed, or were stopped, as Unix time in milliseconds.
+                        type: integer
+                        format: int64
+                      lsn:
+                        description: The position up to which they upload, or have uploaded. Empty while they only run.
+                        type: string
+                      unflushed:
+                        description: The page servers that have not confirmed that upload yet.
+                        items:
+                          type: string
+                        type: array
+                      isStopped:
+                        type: boolean
+                    type: object
+                    x-kubernetes-preserve-unknown-fields: true
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
+              upkeepMs:
+                type: integer
+                description: 'With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and
+                  garbage.'
+                format: int64
               pause:
                 description: The poolers hold new transactions, because the primary is about to change or restart.
                 properties:

@@ -82,7 +82,7 @@ def test_words_keep_their_meaning(parse: Parse, line: str, expected: dict[str, o
     [
         ("lakebase restor", 2, "'restore'"),
         ("lakebase status --wtach", 2, "Usage: lakebase status "),
-        ("lakebase branch dev", 2, "write one of create, list, extend, delete"),
+        ("lakebase branch dev", 2, "write one of create, list, extend, reset, diff, delete"),
         ("lakebase branch --nmae dev", 2, "--name"),
         ("lakebase up --dir --ui", 2, "'--dir' requires an argument"),
         ("lakebase down --d", 2, "--d could mean --dir or --delete-data"),

@@ -537,6 +537,20 @@ def play_branch(scene: Scene) -> None:
     scene.write(branches=[{"name": "dev", "branch": "b", "state": "Made", "aloneBytes": 9}])
 
 
+def play_available_branch(scene: Scene) -> None:
+    """Has the branch `dev` exist, and both primaries dump different schemas."""
+    play_branch(scene)
+    available = [{"type": "Available", "status": "True", "reason": "PrimaryServes"}]
+    scene.write(conditions=available, branches=[{"name": "dev", "branch": "b", "state": "Made"}])
+    for program in ("pg_dump", "kubectl"):
+        scene.program(program, 'read -r last < "$0.seen"; echo "CREATE TABLE ${last:-parent};"; echo own > "$0.seen"')
+    for directory in (scene.directory, *all_branches(scene.directory)):
+        file = LocalSite(directory, directory.settings()).socket_of("demo-0")
+        if not file.exists():
+            file.parent.mkdir(parents=True)
+            os.mknod(file, stat.S_IFSOCK | 0o600)
+
+
 def play_log(scene: Scene) -> None:
     """Has a member log a line."""
     scene.directory.member("demo-0").mkdir()
@@ -669,6 +683,8 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "branch create": (Scene.write, "dev", "branch dev is ready"),
     "branch list": (play_branch, "--json", '"atMs": 0, "expiresMs": 0, "aloneBytes": 9'),
     "branch extend": (play_branch, "dev 1d", "branch dev expires at"),
+    "branch reset": (play_available_branch, "dev", "branch dev is reset"),
+    "branch diff": (play_available_branch, "dev", "-CREATE TABLE parent; +CREATE TABLE own;"),
     "branch delete": (play_branch, "dev", "branch dev is deleted"),
     "history": (play_history, "--json", '"atMs": 2000, "lsn": "0/20", "transaction": null, "what": "restore point a"'),
     "restore": (play_restore, "--to 0/30 --yes", "demo is restored to position 0/30"),

@@ -13,6 +13,7 @@ from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.verbs.backup import back_up
+from lakebase_operator.plan.branch_model import FlushLayers
 from lakebase_operator.plan.core.admission import FAILOVER_MS_MAX
 from lakebase_operator.plan.model import (
     Applied,
@@ -40,7 +41,7 @@ from lakebase_operator.plan.operations.backup.runs import (
     START_MS_MAX,
     VANISHED_WARNING_MS,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_testing.scripted_target import scripted

@@ -16,7 +16,20 @@ from hypothesis import strategies as st
 
 from control_plane.acts import ACTS, SLEEPY
 from control_plane.clusters import demo
-from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SLEEP, SPARES, UPGRADES, Act, Mix, run, walk
+from control_plane.walk import (
+    BRANCHES,
+    EVERYTHING,
+    FAILOVERS,
+    RESHARDING,
+    SLEEP,
+    SPARES,
+    STORAGE_SLEEP,
+    UPGRADES,
+    Act,
+    Mix,
+    run,
+    walk,
+)
 from control_plane.world import World
 from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import FailoverCause
@@ -101,6 +114,14 @@ def test_no_walk_through_sleep_loses_a_commit_or_gets_stuck() -> None:
     if WALKS >= 20:
         # One sleep of each walk is after the faults.
         assert sum(sleeps) > len(sleeps)
+
+
+def test_no_walk_through_the_sleep_of_page_servers_loses_a_commit_or_gets_stuck() -> None:
+    """Branches, restores, backups, splits and all faults meet page servers that upload, are gone, or start again."""
+    events = Counter(event.reason for world in walks(STORAGE_SLEEP, WALKS // 5) for event in world.events)
+    if WALKS >= 20:
+        assert events["StorageAsleep"] > WALKS // 2
+        assert events["StorageWaking"] > 0
 
 
 def test_no_walk_with_branches_and_restores_breaks_a_rule() -> None:

@@ -2,6 +2,8 @@
 
 from enum import StrEnum
 
+from pydantic import Field
+
 from lakebase_operator.api.model import OperatorModel
 
 
@@ -18,6 +20,18 @@ class SleepPhase(StrEnum):
     """One compute starts and becomes the primary."""
 
 
+class StorageSleep(OperatorModel):
+    """The page servers of a sleeping lakebase: they run, upload what they have, or are stopped."""
+
+    since_ms: int
+    """When they were last needed, or were stopped, as Unix time in milliseconds."""
+    lsn: str = ""
+    """The position up to which they upload, or have uploaded. Empty while they only run."""
+    unflushed: tuple[str, ...] = ()
+    """The page servers that have not confirmed that upload yet."""
+    is_stopped: bool = False
+
+
 class SleepState(OperatorModel):
     """The sleep of a lakebase."""
 
@@ -26,6 +40,8 @@ class SleepState(OperatorModel):
     """When the phase began, as Unix time in milliseconds."""
     commit_lsn: str = "0/0"
     """In the phase `asleep`: the last commit before the computes were removed."""
+    storage: StorageSleep | None = Field(default=None, exclude_if=lambda value: value is None)
+    """In the phase `asleep`, with `compute.storageSleepAfter`."""
 
 
 class PauseState(OperatorModel):

@@ -59,6 +59,7 @@ TEXTS_MAX = 100
 
 SLEEP_AFTER_MS_MIN = 5000
 _SLEEP_AFTER_ADVICE = "write at least 5s, or leave it out for never"
+_STORAGE_SLEEP_ADVICE = "storageSleepAfter counts from the sleep of the computes: add sleepAfter, or leave it out"
 _REPLACE_AFTER_ADVICE = "each restart of a node would cost a copy of the log: write at least 1min"
 _DETECTION_ADVICE = "below 500ms every hiccup is a failover, above 10min it is none: write a value between them"
 PERIOD_MS_MAX = 3650 * 86_400_000
@@ -365,7 +366,8 @@ class Compute(Model):
             (
                 f"!has(self.cache) || {size_in('self.cache.size')} >= double({COMPUTE_CACHE_BYTES_MIN})",
                 f"one query may need more than that at once: write at least cache: {{size: {COMPUTE_CACHE_BYTES_MIN >> 20}Mi}}",
-            )
+            ),
+            ("!has(self.storageSleepAfter) || has(self.sleepAfter)", _STORAGE_SLEEP_ADVICE),
         )
     )
 
@@ -381,6 +383,12 @@ class Compute(Model):
     """The computes are removed when the database was unused for this long, such as `10min`. The next connection starts one, and
     waits for it. Unset: never.
     """
+    storage_sleep_after: Annotated[DurationMs, within(_SLEEP_AFTER_ADVICE, SLEEP_AFTER_MS_MIN)] | None = Field(
+        default=None,
+        exclude_if=lambda value: value is None,
+        json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE)),
+    )
+    """The page servers are removed, too, after this long without a compute, such as `1h`. Needs `sleepAfter`. Unset: never."""
     monitoring_roles: tuple[Annotated[str, Field(min_length=1, max_length=63)], ...] = Field(
         default=(), max_length=TEXTS_MAX
     )
@@ -397,6 +405,12 @@ class Compute(Model):
     def has_only_spares(self) -> bool:
         """Whether a replaced primary can only come back as a spare."""
         return self.spares > 0 and self.replicas == 0
+
+    @model_validator(mode="after")
+    def _computes_sleep_first(self) -> Self:
+        if self.storage_sleep_after is not None and self.sleep_after is None:
+            raise ValueError(_STORAGE_SLEEP_ADVICE)
+        return self
 
     @field_validator("cache")
     @classmethod

@@ -594,6 +594,8 @@ class ClusterStatus(Grants):
     """The states that an undo can return to, the most recently left first."""
     sleep: SleepState | None = None
     """Absent while the lakebase is awake; the condition `Asleep` then says why."""
+    upkeep_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
+    """With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and garbage."""
     pause: PauseState | None = None
     restarted_term: int = 0
     """The term whose primary the operator is restarting in place; otherwise 0."""
@@ -627,6 +629,16 @@ class ClusterStatus(Grants):
     def is_asleep(self) -> bool:
         """Whether the lakebase has no compute because it is unused. `is_fenced` is true then, too."""
         return self.sleep is not None and self.sleep.phase is SleepPhase.ASLEEP
+
+    @property
+    def is_storage_asleep(self) -> bool:
+        """Whether the lakebase has no page server either."""
+        return self.sleep is not None and self.sleep.storage is not None and self.sleep.storage.is_stopped
+
+    @property
+    def are_pages_on_demand(self) -> bool:
+        """Whether the page servers sleep, or do not serve yet after a sleep."""
+        return any((it.type, it.reason) == ("PageService", "OnDemand") for it in self.conditions)
 
     @property
     def is_waking(self) -> bool:

@@ -281,7 +281,7 @@ def _branch(on: _Platform) -> Verb:
     return verb(
         "branch",
         "verbs.branch:by_options",
-        "Create, list, extend or delete branches",
+        "Create, list, extend, reset, compare or delete branches",
         option("--name", "NAME", "the same as `create NAME`", type=named),
         *making,
         option("--extend lifetime_ms", "DURATION", "with --name: the same as `extend`", type=lifetime),
@@ -301,6 +301,20 @@ def _branch(on: _Platform) -> Verb:
             ),
             verb("list", "verbs.branch:list_branches", "List the branches", _JSON),
             verb("extend", "verbs.branch:extend", "Let a branch expire this long from now, or `never`", name, duration),
+            verb(
+                "reset",
+                "verbs.branch:reset",
+                "Discard a branch's writes, and bring it to its parent's present",
+                name,
+                _TIMEOUT,
+            ),
+            verb(
+                "diff",
+                "verbs.branch_diff:show_diff",
+                "Show how a branch's schema differs from its parent's",
+                name,
+                option("--database", "NAME", "the database to compare (default: the application's)"),
+            ),
             verb("delete", "verbs.branch:delete", "Delete a branch; branches made of it stay", name, _TIMEOUT),
         ],
     )

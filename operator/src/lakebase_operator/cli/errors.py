@@ -13,7 +13,7 @@ from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.scram_verifiers import NoPassword
 from lakebase_operator.platform.user_messages import CommandFailed
 
-_EXPECTED = (
+EXPECTED = (
     CommandFailed,
     NotReady,
     StatusUnreadable,
@@ -30,7 +30,7 @@ def report(program: str, failure: Exception) -> int:
     try:
         with unwrapped():
             raise failure
-    except _EXPECTED as error:
+    except EXPECTED as error:
         print(f"{program}: {error}", file=sys.stderr)
     except BrokenPipeError:
         # The reader (`head`, say) closed the pipe. Redirect stdout, or Python reports the error again at exit.

@@ -14,6 +14,7 @@ LATE_SECONDS = 3.0
 """The operator may have read a request just before it was replaced. Its answer is awaited for this long."""
 _TURN_SECONDS = 10.0
 """How long a request waits for the operator to take up the one before it."""
+_WAKE_SECONDS = 120.0
 
 
 def submit(target: Target, person: Person, request: Request) -> None:
@@ -48,6 +49,34 @@ def follow(target: Target, person: Person, request: Request) -> Iterator[tuple[C
         elif person.seconds() - seen_at > LATE_SECONDS:
             advice = f"look at `{target.command('status')}`, and try again"
             raise CommandFailed(f"another request took the place of this one: {advice}")
+        person.pause()
+
+
+def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> ClusterStatus:
+    """Returns the status; if the page servers sleep or are about to, once they serve again. Raises: CommandFailed.
+
+    prolongs: page servers that are waiting to fall asleep begin that time anew, so that they outlast the command.
+    """
+    deadline, request = person.seconds() + _WAKE_SECONDS, None
+    while True:
+        status = target.read_status()
+        storage = status.sleep.storage if status.sleep is not None else None
+        is_stopping = storage is not None and storage.lsn != ""
+        if is_stopping and request is not None and status.refusal is not None and status.refusal.request == request.id:
+            raise CommandFailed(f"the page servers of {target.name} sleep: {status.refusal.problem}")
+        if is_stopping or (prolongs and storage is not None and request is None):
+            target.check_running()
+            # Another command's request is as good, but any other may have replaced this one.
+            request = target.read_request()
+            if request is None or request.kind is not RequestKind.WAKE_STORAGE or request.id == status.last_request:
+                request = Request(str(uuid.uuid4()), RequestKind.WAKE_STORAGE, asked_ms=person.now_ms())
+                submit(target, person, request)
+        if not is_stopping and not status.are_pages_on_demand:
+            return status
+        if person.seconds() > deadline:
+            why = "; ".join(status.waiting) or "does the operator run?"
+            raise CommandFailed(f"the page servers of {target.name} do not wake: {why}")
+        person.progress(f"waking the page servers of {target.name}")
         person.pause()
 
 
@@ -92,6 +121,6 @@ def _names(status: ClusterStatus, request: Request) -> bool:
 
 def _pending(target: Target, request: Request | None) -> Request | None:
     """Returns the request if it would change something, and the operator has not taken it up."""
-    if request is None or request.mistake or request.kind is RequestKind.PREVIEW:
+    if request is None or request.mistake or request.kind in (RequestKind.PREVIEW, RequestKind.WAKE_STORAGE):
         return None
     return None if request.id == target.read_status().last_request else request

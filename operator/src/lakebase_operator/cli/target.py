@@ -12,6 +12,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.branches import over
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
+from lakebase_operator.platform.login import Login
 from lakebase_operator.platform.orphans import Ask
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.view_model import ENDED_PHASES
@@ -91,6 +92,14 @@ class Branches(Protocol):
         """Deletes the branch's manifest, and returns when its name can be declared again."""
         ...
 
+    def read(self, name: str) -> Branch:
+        """Returns the manifest of a declared branch."""
+        ...
+
+    def replace(self, branch: Branch, seconds: float) -> None:
+        """Deletes the branch of this name, and declares this one with its address and its passwords."""
+        ...
+
     def how_to_connect(self, name: str) -> str:
         """Returns the last lines of the success message."""
         ...
@@ -121,6 +130,10 @@ class Target(Protocol):
         """Returns the stored status. Raises an error for an expired or refused branch."""
         ...
 
+    def login(self) -> Login:
+        """Returns the application user's login at the read-write endpoint."""
+        ...
+
     def declared_spec(self) -> ClusterSpec:
         """Returns the latest spec; for a branch, that of its lakebase with the differences."""
         ...
@@ -146,7 +159,7 @@ class Target(Protocol):
         ...
 
     def page_servers(self) -> AbstractAsyncContextManager[Servers]:
-        """Returns a connection to the page servers."""
+        """Returns a connection to the page servers. Wakes sleeping ones."""
         ...
 
     def superuser(self) -> AbstractContextManager[Ask]:

@@ -164,6 +164,15 @@ class FindMoment:
 
 
 @dataclass(frozen=True)
+class FlushLayers:
+    """`POST /v1/freeze` on one page server: brings all that it has ingested to object storage."""
+
+    member: str
+    key: str
+    """The run of the backup, or the sleep, that waits for the answer."""
+
+
+@dataclass(frozen=True)
 class ShareLayers:
     """`POST /v1/share` on one page server: brings its layers up to a position to object storage, for a branch."""
 

@@ -44,7 +44,7 @@ from lakebase_operator.plan.model import (
     StoreAnswer,
 )
 from lakebase_operator.plan.operations.reshard.status import failed_resharding
-from lakebase_operator.plan.operations.sleep.status import available_in_sleep
+from lakebase_operator.plan.operations.sleep.status import available_in_sleep, page_service_in_sleep
 from lakebase_operator.plan.reports import CallProblem, MemberReport, StorageTrouble
 
 QUICK_ENDS_MAX = 3
@@ -189,6 +189,8 @@ def _page_service(draft: Draft) -> Condition:
     lost = [
         name for name, last in sorted(draft.observed.page_servers.items()) if last.report and last.report.lost_layers
     ]
+    if on_demand := page_service_in_sleep(draft, are_silent=bool(silent)):
+        return on_demand
     if silent:
         text = f"{', '.join(silent)}: reads of pages that are not cached wait"
         return Condition.of("PageService", False, "PageServersSilent", text)
@@ -566,10 +568,11 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
 def _counts(draft: Draft, log: Log, replicas: int) -> MemberCounts:
     stored = draft.stored
     servers = sum(_serves(draft, page_server(draft.name, shard.shard)) for shard in stored.shards)
+    shards = 0 if stored.is_storage_asleep else len(stored.shards) or draft.spec.page_servers.first_shards
     spares, declared = sum(is_spare(draft, name) for name in stored.spares), draft.spec.compute.spares
     return MemberCounts(
         safekeepers=f"{len(log.acceptors)}/{draft.spec.safekeepers.count}",
-        page_servers=f"{servers}/{len(stored.shards) or draft.spec.page_servers.first_shards}",
+        page_servers=f"{servers}/{shards}",
         replicas=f"{replicas}/{0 if stored.is_asleep else draft.spec.compute.replicas}",
         spares=f"{spares}/{0 if stored.is_asleep else declared}" if declared else None,
         poolers=pooler_count(draft),

@@ -28,12 +28,13 @@ from lakebase_operator.plan.branch_model import (
     DatabaseReply,
     DeclaredBranch,
     FirstStart,
+    FlushLayers,
     FoundMoment,
     Host,
     UpgradeJob,
 )
 from lakebase_operator.plan.client_model import ActivityReport, DoorReport, DoorStep
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores
@@ -295,6 +296,8 @@ class RequestKind(StrEnum):
     UPGRADE = "upgrade"
     BACKUP = "backup"
     PROVE = "prove"
+    WAKE_STORAGE = "wake-storage"
+    """Starts sleeping page servers, for a command that asks them itself."""
 
 
 RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO, RequestKind.UPGRADE)

@@ -50,6 +50,7 @@ from lakebase_operator.plan.operations.restore.phases import drive_restore, drop
 from lakebase_operator.plan.operations.restore.status import RESTORE
 from lakebase_operator.plan.operations.sleep.phases import drive_sleep
 from lakebase_operator.plan.operations.sleep.status import SLEEP
+from lakebase_operator.plan.operations.sleep.storage import drive_storage
 
 REPORTERS = (
     BACKUP,
@@ -137,6 +138,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield remove_unwanted_job, Kind.MAIN, None
     yield _plan_successor, Kind.MAIN, None
     yield keep_backups, Kind.WITH_STATUS, Work.FOLLOW_BACKUPS
+    yield drive_storage, Kind.WITH_STATUS, Work.USE_LOG
 
 
 def _follow_recipes(draft: Draft) -> None:

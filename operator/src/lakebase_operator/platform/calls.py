@@ -10,6 +10,7 @@ from lakebase_operator.plan.branch_model import (
     BranchStep,
     DeleteLog,
     FindMoment,
+    FlushLayers,
     MakeBranch,
     RemoveBranch,
     SetDefaultLog,
@@ -17,7 +18,6 @@ from lakebase_operator.plan.branch_model import (
 )
 from lakebase_operator.plan.client_model import DoorStep, PausePooler, ResumePooler, SetRoute
 from lakebase_operator.plan.model import Answer, CreateLog, Fence, Outcome, PushShardMap, Result, SetMembership
-from lakebase_operator.plan.operations.backup.step_types import FlushLayers
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SaveRestores, SetMain

@@ -206,7 +206,7 @@ class MemberPoller:
             began_at,
             is_known=status.identity is not None,
             changed=store_changed,
-            needs_map=not self._has_page_server,
+            needs_map=not self._has_page_server and not status.is_storage_asleep,
         )
         successor = status.restore.successor if status.restore is not None else None
         starting = successor.identity if successor is not None else None

@@ -15,7 +15,7 @@ from typing import Self
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan import pace
-from lakebase_operator.plan.branch_model import BranchStep, UpgradeJob
+from lakebase_operator.plan.branch_model import BranchStep, FlushLayers, UpgradeJob
 from lakebase_operator.plan.client_model import DoorStep, SetRoute
 from lakebase_operator.plan.model import (
     Applied,
@@ -29,7 +29,7 @@ from lakebase_operator.plan.model import (
     Step,
     WriteStatus,
 )
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap
 from lakebase_operator.plan.operations.restore.step_types import SaveRestores

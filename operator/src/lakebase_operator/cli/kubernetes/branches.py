@@ -6,6 +6,7 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.session import Session
@@ -13,9 +14,11 @@ from lakebase_operator.cli.target import FoundBranch
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import read_status
-from lakebase_operator.platform.kubernetes.watch_cache import metadata
+from lakebase_operator.platform.kubernetes.ownership import is_controlled
+from lakebase_operator.platform.kubernetes.watch_cache import annotations, labels, metadata
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object
+from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner, new_object
+from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 
 
 class KubernetesBranches:
@@ -43,6 +46,9 @@ class KubernetesBranches:
         return FoundBranch(host_of(found), created_ms, None if stored is None else stored.status)
 
     def create(self, branch: Branch) -> None:
+        self._create(branch, {})
+
+    def _create(self, branch: Branch, meta: Object) -> Object:
         name = branch.metadata.name
         if (host := self._session.get(LAKEBASE, branch.spec.cluster)) is None or "deletionTimestamp" in metadata(host):
             raise CommandFailed(f"{branch.spec.cluster} is being deleted, and its branches go with it")
@@ -50,7 +56,9 @@ class KubernetesBranches:
             raise CommandFailed(f"{name} is the name of a lakebase in namespace {self._namespace}: choose another name")
         document = branch.model_dump(mode="json", by_alias=True, exclude_unset=True)
         try:
-            self._session.wait(self._api.create({**document, "metadata": {"name": name, "namespace": self._namespace}}))
+            return self._session.wait(
+                self._api.create({**document, "metadata": {**meta, "name": name, "namespace": self._namespace}})
+            )
         except ApiFailed as error:
             if error.is_conflict:
                 raise CommandFailed(f"a branch {name} was made meanwhile: choose another name") from error
@@ -75,6 +83,43 @@ class KubernetesBranches:
                 raise CommandFailed(f"branch {name} is marked for deletion, but is still there: does the operator run?")
             self._person.progress(f"removing the members of {name}")
             self._person.pause()
+
+    def read(self, name: str) -> Branch:
+        found = self._session.get(BRANCH, name)
+        if found is None:
+            raise CommandFailed(f"branch {name} was deleted meanwhile")
+        try:
+            return parse_branch({key: it for key, it in found.items() if key != "status"}, is_checked=True)
+        except ManifestError as error:
+            raise CommandFailed(f"its manifest has a mistake, correct that first: {error}") from error
+
+    def replace(self, branch: Branch, seconds: float) -> None:
+        name, deadline = branch.metadata.name, self._person.seconds() + seconds
+        before = self._session.get(BRANCH, name) or {"metadata": {}}
+        found = (self._session.get("Secret", it(name)) for it in (naming.application, naming.superuser))
+        # A Secret that a user has created has no owner, and stays by itself.
+        logins = [it for it in found if it is not None and is_controlled(it)]
+        if logins:
+            # Finds a missing right while nothing is lost yet.
+            trial = new_object("Secret", {"name": f"{name}-dry-run", "namespace": self._namespace})
+            self._session.wait(self._api.create(trial, dry_run=True))
+        self.delete(name, seconds)
+        while any(self._session.get("Secret", str(metadata(it)["name"])) for it in logins):
+            if self._person.seconds() > deadline:
+                raise CommandFailed(f"branch {name} is deleted, but its Secrets are still there: create it again later")
+            self._person.pause()
+        notes = {key: it for key, it in annotations(before).items() if not key.startswith(f"{naming.API_GROUP}/")}
+        owners = metadata(before).get("ownerReferences", [])
+        made = self._create(branch, {"labels": labels(before), "annotations": notes, "ownerReferences": owners})
+        # The operator reads them only when PostgreSQL runs, seconds later.
+        owner = Owner(name, self._namespace, str(metadata(made)["uid"]), host=branch.spec.cluster)
+        for login in logins:
+            meta = new_metadata(owner, str(metadata(login)["name"]), annotations={naming.ANNOTATION_GENERATED: "true"})
+            data = {"password": cast("dict[str, str]", login["data"])["password"]}
+            try:
+                self._session.wait(self._api.create(new_object("Secret", meta, data=data)))
+            except ApiFailed as error:
+                raise CommandFailed(f"branch {name} is reset, but gets a new password: {error}") from error
 
     def how_to_connect(self, name: str) -> str:
         where = f"Service {naming.read_write(name)}, login in Secret {naming.application(name)}"

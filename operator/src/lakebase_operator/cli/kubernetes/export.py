@@ -6,6 +6,7 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.cli.kubernetes.kubectl import follow
 from lakebase_operator.cli.kubernetes.target import KubernetesTarget
+from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.verbs.history import refuse_left_time
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import owner_of
@@ -43,7 +44,7 @@ def export(lakebase: KubernetesTarget, *, claim: str, size: int | None, at: str)
 
 def _pod(lakebase: KubernetesTarget, claim: str, at: str) -> Object:
     """Returns the export pod's definition. Raises: CommandFailed if the lakebase has no data or no page server to read from."""
-    found, cluster, status = lakebase.find(), lakebase.manifest(), lakebase.read_status()
+    found, cluster, status = lakebase.find(), lakebase.manifest(), wake_storage(lakebase, lakebase.session.person)
     if status.identity is None or not status.shards:
         raise CommandFailed(f"{lakebase.name} has no data yet")
     if at:

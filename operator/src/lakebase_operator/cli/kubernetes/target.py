@@ -22,7 +22,9 @@ from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.history import page_servers
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
+from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import PageServerShell, PrimaryShell, Target, living
+from lakebase_operator.cli.users import find_user
 from lakebase_operator.cli.views.backups import backup_text, backups_json
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.bootstrap_database import shield
@@ -35,7 +37,9 @@ from lakebase_operator.platform.kubernetes.custom_resources import (
     read_status,
 )
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
+from lakebase_operator.platform.login import Login
 from lakebase_operator.platform.orphans import Ask
+from lakebase_operator.platform.scram_verifiers import read_password
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.kubernetes.meta import BRANCH, LAKEBASE, Object, Owner
@@ -124,6 +128,22 @@ class KubernetesTarget(Target):
     def read_status(self) -> ClusterStatus:
         return living(self.name, status_of(self.find()))
 
+    def login(self, *, read_only: bool = False, pooler: bool = False, user: str | None = None) -> Login:
+        """Returns a login for clients inside the cluster, with the password from its Secret. Raises: NoPassword."""
+        self.read_status()
+        name, spec = self.name, self.declared_spec()
+        if pooler and spec.pooler is None:
+            raise CommandFailed(f"{name} has no pooler")
+        found = find_user(spec, user, is_branch=self.is_branch)
+        secret = found.secret or (naming.superuser if found.is_superuser else naming.application)(name)
+        stored = self.session.get("Secret", secret)
+        if stored is None:
+            raise CommandFailed(f"{found.name} has no password yet: there is no Secret {secret}")
+        encoded = cast("dict[str, str]", stored.get("data") or {}).get("password", "")
+        password = read_password(base64.b64decode(encoded), f"`password` in Secret {secret}")
+        service = naming.pooler_service if pooler else naming.read_only if read_only else naming.read_write
+        return Login(f"{service(name)}.{self.namespace}", PORTS[Port.POSTGRES], found.name, password, found.database)
+
     def declared_spec(self) -> ClusterSpec:
         return self.manifest().spec
 
@@ -162,7 +182,7 @@ class KubernetesTarget(Target):
         return True
 
     def page_servers(self) -> AbstractAsyncContextManager[Servers]:
-        return page_servers(self.namespace, self.name, self.read_status())
+        return page_servers(self.namespace, self.name, wake_storage(self, self.session.person))
 
     def superuser(self) -> AbstractContextManager[Ask]:
         primary = self.read_status().primary
@@ -186,11 +206,13 @@ class KubernetesTarget(Target):
 
     def wake(self) -> ClusterStatus:
         """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its door from a page server's pod."""
-        status, deadline = self.read_status(), time.monotonic() + _WAKE_SECONDS
+        status = self.read_status()
         if not status.is_asleep and not status.is_waking:
             if not status.primary:
                 raise CommandFailed("there is no primary")
             return status
+        status = wake_storage(self, self.session.person, prolongs=False)
+        deadline = time.monotonic() + _WAKE_SECONDS
         server = inside(self.namespace, naming.page_server(self.name, status.shards[0].shard), Role.PAGE_SERVER)
         knock = [f"{POSTGRES_BIN}/pg_isready", "--host", naming.read_write(self.name), "--username", "postgres"]
         try:

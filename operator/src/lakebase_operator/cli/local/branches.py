@@ -12,7 +12,7 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import is_deleted
 from lakebase_operator.platform.local.branches import change_branch, create_branch, delete_branch, read_branch
 from lakebase_operator.platform.local.confinement import shortcomings
-from lakebase_operator.platform.local.directory import READ_WRITE, Directory
+from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.passwords import Passwords
@@ -130,6 +130,16 @@ class LocalBranches:
                     f"branch {name} is deleted, but the operator has not removed it yet: {log} says why"
                 )
             self._person.pause()
+
+    def read(self, name: str) -> Branch:
+        return read_branch(self._directory.of_branch(name)).manifest
+
+    def replace(self, branch: Branch, seconds: float) -> None:
+        own = self._directory.of_branch(branch.metadata.name)
+        ports = {own.endpoint_name(it): own.endpoint(it) for it in (READ_WRITE, READ_ONLY)}
+        secrets = {file.name: file.read_text() for file in own.secrets.glob("*.json")}
+        self.delete(branch.metadata.name, seconds)
+        create_branch(self._directory, branch, ports=ports, secrets=secrets)
 
     def how_to_connect(self, name: str) -> str:
         """Returns the command that opens psql, and in the last line the connection string."""

@@ -7,6 +7,7 @@ from lakebase_operator import naming
 from lakebase_operator.addresses import join_address
 from lakebase_operator.cli.local.target import LocalTarget
 from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.verbs.history import find_target, refuse_left_time
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory
@@ -19,7 +20,7 @@ def export(directory: Directory, *, to: Path, at: str | None) -> None:
     target, settings = LocalTarget(directory), directory.settings()
     # Object storage alone may lack the newest commits.
     target.check_running()
-    status = target.read_status()
+    status = wake_storage(target, Person(0.03))
     if status.identity is None or not status.shards:
         raise CommandFailed(f"{target.name} has no data yet")
     words = ["export", f"--to={to}", f"--object-storage={settings.object_storage_url}"]

@@ -24,6 +24,7 @@ from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.cli.local.faults import running
 from lakebase_operator.cli.local.up import declare
 from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import PageServerShell, PrimaryShell, Target, living
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.door.sockets import pinned_directory
@@ -39,6 +40,7 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.manifests import read_branches
 from lakebase_operator.platform.local.members import MARK
 from lakebase_operator.platform.local.supervisor import running_supervisor
+from lakebase_operator.platform.login import Login
 from lakebase_operator.platform.orphans import Ask
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.backup import list_arguments
@@ -89,6 +91,11 @@ class LocalTarget(Target):
     def read_status(self) -> ClusterStatus:
         return living(self.name, state_files.present_status(self._directory))
 
+    def login(self) -> Login:
+        from lakebase_operator.cli.local.logins import declared_login
+
+        return declared_login(self._directory, READ_WRITE, pooler=False, user=None)
+
     def declared_spec(self) -> ClusterSpec:
         return Family(self._directory).manifest(self._directory.branch).spec
 
@@ -116,7 +123,7 @@ class LocalTarget(Target):
     def page_servers(self) -> AbstractAsyncContextManager[Servers]:
         from lakebase_operator.platform.local.history import page_servers
 
-        self.read_status()
+        wake_storage(self, Person(_POLL_SECONDS))
         return page_servers(self._directory)
 
     @contextmanager

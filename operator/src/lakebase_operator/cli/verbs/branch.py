@@ -1,4 +1,4 @@
-"""`branch`: lists, creates, extends and deletes branches."""
+"""`branch`: lists, creates, extends, resets and deletes branches."""
 
 import math
 import time
@@ -129,6 +129,37 @@ def extend(target: Target, person: Person, *, name: str, lifetime_ms: int) -> No
     after_ms = min(math.ceil((age_ms + lifetime_ms) / 1000) * 1000, LIFETIME_MS_MAX)
     host.branches.set_expiry(name, after_ms)
     person.tell(f"branch {name} expires at {time_text(found.created_ms + after_ms)}")
+
+
+def reset(target: Target, person: Person, *, name: str, timeout: float) -> None:
+    """Replaces a branch by one of its parent's present, with the same address, settings and expiry. Raises: CommandFailed."""
+    target.check_running()
+    host = target.named(target.host_name)
+    found, parent = _living(host, name), parent_of(host, name)
+    # The old branch goes first, so nothing that is known now may stand in the way of the new one.
+    if not (status := parent.read_status()).holds("Available"):
+        raise CommandFailed(f"nothing was changed, since {parent.name} is not available: {status.summary}")
+    manifest = host.branches.read(name)
+    spec = manifest.spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, exclude={"at"})
+    if manifest.spec.expires_after is not None:
+        left_ms = found.created_ms + manifest.spec.expires_after - person.now_ms()
+        spec["expiresAfter"] = format_duration(max(1, math.ceil(left_ms / 1000)) * 1000)
+    host.branches.replace(branch_manifest(name, spec), timeout)
+    origin = from_status(name, await_ready(host.branches, person, name, timeout)).origin
+    person.tell(f"branch {name} is reset" if origin is None else f"branch {name} is reset: {origin_text(origin)}")
+    time.sleep(host.branches.settle_seconds)
+
+
+def parent_of(host: Target, name: str) -> Target:
+    """Returns the lakebase or the branch that a branch was made of. Raises: CommandFailed if either is gone."""
+    _living(host, name)
+    spec = host.branches.read(name).spec
+    if spec.id:
+        raise CommandFailed(f"branch {name} was taken up by spec.id, so its parent is unknown: make a new branch")
+    parent = spec.parent
+    if parent and ((found := host.branches.find(parent)) is None or found.is_over):
+        raise CommandFailed(f"the parent of {name}, branch {parent}, is deleted or has expired")
+    return host.named(parent or host.name)
 
 
 def await_ready(branches: Branches, person: Person, name: str, seconds: float) -> ClusterStatus:

@@ -109,7 +109,7 @@ def _safekeepers(draft: Draft) -> list[Manifest]:
 def _page_servers(draft: Draft) -> list[Manifest]:
     stored = draft.stored
     outdated: list[Manifest] = []
-    for shard in stored.owned_shards:
+    for shard in () if stored.is_storage_asleep else stored.owned_shards:
         name = page_server(draft.name, shard.shard)
         members = [grant for grant in stored.safekeepers if grant.disk]
         manifest = page_server_manifest(
@@ -344,7 +344,7 @@ def _first_unhealthy(draft: Draft, log: Log) -> str:
     for grant in stored.safekeepers:
         if grant.disk not in log.acceptors:
             return grant.name
-    for shard in stored.shards:
+    for shard in () if stored.is_storage_asleep else stored.shards:
         name = page_server(draft.name, shard.shard)
         report = draft.page_server(name).now
         if report is None or report.lag_bytes > PAGE_SERVER_LAG_MAX_BYTES:

@@ -12,6 +12,7 @@ import json
 import shutil
 import time
 import uuid
+from collections.abc import Mapping
 from dataclasses import dataclass
 
 from lakebase_operator.api.allowed_changes import check_branch_change
@@ -96,8 +97,16 @@ def read_branch(directory: Directory) -> StoredBranch:
     return StoredBranch(manifest, created_ms)
 
 
-def create_branch(host: Directory, manifest: Branch) -> StoredBranch:
+def create_branch(
+    host: Directory,
+    manifest: Branch,
+    *,
+    ports: Mapping[str, int] | None = None,
+    secrets: Mapping[str, str] | None = None,
+) -> StoredBranch:
     """Declares a new branch, durably and all at once, and wakes the operator and the forwarder.
+
+    ports, secrets: the endpoints and the password files of a deleted branch, which this one takes over.
 
     Raises: NotReady if the name is taken or unusable, or the lakebase has too many branches; OSError.
     """
@@ -128,7 +137,10 @@ def create_branch(host: Directory, manifest: Branch) -> StoredBranch:
         for path in (prepared.status.path.parent, prepared.certificates, prepared.endpoints):
             path.mkdir(mode=0o755)
         prepared.secrets.mkdir(mode=0o700)
+        for file, text in (secrets or {}).items():
+            write_durably(prepared.secrets / file, text, mode=0o600)
         _write(prepared, stored)
+        host.ports.take_over(ports or {})
         host.ports.choose([directory.endpoint_name(READ_WRITE), directory.endpoint_name(READ_ONLY)])
         prepared.home.rename(directory.home)
         sync_directory(host.branches)

@@ -23,7 +23,7 @@ import random
 import re
 import socket
 import weakref
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
@@ -385,6 +385,16 @@ class Ports:
             # Claim known ports too: their members may be about to start.
             self._claim(port)
         return chosen
+
+    def take_over(self, ports: Mapping[str, int]) -> None:
+        """Assigns released ports, on which the forwarder may still listen. Raises: NotReady if one has another purpose."""
+        if not ports:
+            return
+        with self._editing() as known:
+            for what, port in known.items():
+                if port in ports.values() and what not in ports:
+                    raise NotReady(f"port {port} has gone to {what} meanwhile: create the branch again")
+            known.update(ports)
 
     def release(self, member: str) -> None:
         """Gives up the ports of a member that is gone for good."""

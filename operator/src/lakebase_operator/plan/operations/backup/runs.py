@@ -17,6 +17,7 @@ from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.from_backup import reads_backup
+from lakebase_operator.plan.branch_model import FlushLayers
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
@@ -25,7 +26,7 @@ from lakebase_operator.plan.core.requests import pending_request, refuse
 from lakebase_operator.plan.core.storage_costs import PROGRESS_MS
 from lakebase_operator.plan.model import BACKUP_REQUESTS, JobState, ObservedJob, RemoveJob, RequestKind, Result
 from lakebase_operator.plan.operations.backup.due_times import next_part, time_limit_ms, with_times
-from lakebase_operator.plan.operations.backup.step_types import BackupJob, FlushLayers, LookupJob, ProofJob
+from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
 
 FLUSH_MS_MAX = 30_000
@@ -178,7 +179,9 @@ def _begin_due(draft: Draft, log: Log, declared: Backup, state: BackupStatus) ->
     # Recipes that grant take their UUIDs from the front.
     *_, backup_key, proof_key = draft.observed.fresh_ids
     if _is_due(draft, state.backups) and not backup_obstacle(draft):
-        servers = tuple(page_server(draft.name, shard.shard) for shard in draft.stored.serving_shards)
+        # Sleeping page servers have uploaded everything.
+        shards = () if draft.stored.is_storage_asleep else draft.stored.serving_shards
+        servers = tuple(page_server(draft.name, shard.shard) for shard in shards)
         lsn, is_newest = _committed(draft, log)
         lsn_ms = draft.observed.now_ms - draft.observed.took_ms if is_newest and lsn > NO_LSN else 0
         run = Run(key=backup_key, lsn=format_lsn(lsn), lsn_ms=lsn_ms, unflushed=servers, keep_hours=state.keep_hours)

@@ -40,12 +40,3 @@ class ProofJob:
     """Which part of the tables is checked, counted from 1, and of how many."""
     majors: tuple[int, ...] = (POSTGRES_MAJOR,)
     """The majors of PostgreSQL that the backup may have."""
-
-
-@dataclass(frozen=True)
-class FlushLayers:
-    """`POST /v1/freeze` on one page server: brings all that it has ingested to object storage."""
-
-    member: str
-    key: str
-    """The run of the backup that waits for the answer."""

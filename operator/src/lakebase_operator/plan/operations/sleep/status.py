@@ -1,14 +1,18 @@
 """The condition `Asleep`, the pace of sleep, and what sleep changes in the other conditions (`conditions.py`)."""
 
+from lakebase_operator.api.client_status import SleepState
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.sleep.activity import Awake
 from lakebase_operator.plan.operations.sleep.phases import why_awake
+from lakebase_operator.resources.site import Role
 
 WAKING_MS_MAX = 10_000
 """A lakebase that has been waking for longer counts as unavailable."""
+STORAGE_WAKING_MS_MAX = 30_000
+"""Page servers that have been starting for longer count as silent. A pod may have to wait for its volume."""
 
 
 def available_in_sleep(draft: Draft) -> Condition | None:
@@ -24,10 +28,29 @@ def available_in_sleep(draft: Draft) -> Condition | None:
     return Condition.of("Available", True, "OnDemand", "a client that connects gets a primary")
 
 
+def page_service_in_sleep(draft: Draft, *, are_silent: bool) -> Condition | None:
+    """The condition `PageService` while the page servers sleep, or have just been started again; otherwise None."""
+    sleep = draft.stored.sleep
+    if sleep is None:
+        return None
+    is_starting = draft.stored.are_pages_on_demand and are_silent and _is_start_recent(draft, sleep)
+    if draft.stored.is_storage_asleep or is_starting:
+        return Condition.of("PageService", True, "OnDemand", "page servers start when they are needed")
+    return None
+
+
+def _is_start_recent(draft: Draft, sleep: SleepState) -> bool:
+    """The time in the status moves on while the page servers are needed, so the age of their processes counts, too."""
+    members = [it for it in draft.observed.members.values() if it.role is Role.PAGE_SERVER]
+    ages_ms = [draft.since_ms((sleep.storage or sleep).since_ms), *(it.running_ms for it in members)]
+    return max(ages_ms) <= STORAGE_WAKING_MS_MAX and not any(it.quick_ends for it in members)
+
+
 def _asleep(draft: Draft, log: Log) -> Condition:
     status = draft.status
     if status.is_asleep and (draft.stored.holds("Asleep") or log.is_fenced(status.term, NOBODY)):
-        return Condition.of("Asleep", True, "Unused", "the next connection starts a compute")
+        started = "page servers and a compute" if status.is_storage_asleep else "a compute"
+        return Condition.of("Asleep", True, "Unused", f"the next connection starts {started}")
     why = Awake("FallingAsleep", "the database is unused")
     if status.is_waking:
         why = Awake("Waking", "a compute is starting")
