@@ -4,6 +4,7 @@ import json
 import time
 
 import psycopg
+import pytest
 
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.waiting import wait_for
@@ -77,6 +78,7 @@ def test_a_server_that_does_not_start_says_why_and_the_manifest_has_the_last_wor
         assert lakebase.administer(lakebase.status().primary, *asked).stdout.strip() == ""
 
 
+@pytest.mark.soak
 def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
     """`up` once waited for minutes although PostgreSQL could not start with a declared setting. The declared SQL statements could
     not be changed although none of them had run, and `CREATE DATABASE` was refused among them.

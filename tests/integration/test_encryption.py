@@ -48,6 +48,7 @@ def kinds(policy: KmsPolicy, directory: str) -> set[str]:
     return {part for write in policy.written(directory) for part in write.path.split("/")}
 
 
+@pytest.mark.soak
 def test_every_write_names_the_key_of_its_store(policy: KmsPolicy) -> None:
     """Both stores have the usual variables here, so the key of one could leak to the other."""
     own, backups, restored = (f"{name}-{uuid.uuid4()}" for name in ("own", "backups", "restored"))

@@ -130,6 +130,7 @@ def test_a_log_that_ends_below_a_commit_stops_the_failover() -> None:
     assert "EndOfLogBelowCommit" in picture
 
 
+@pytest.mark.soak
 def test_the_most_advanced_replica_takes_over() -> None:
     """A replica that lags far behind is not promoted although it answers. It catches up afterwards without a copy: both replicas
     have every row.

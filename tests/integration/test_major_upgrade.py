@@ -205,6 +205,7 @@ def test_the_rehearsal_refuses_what_would_fail_and_says_the_way_out() -> None:
         assert [entry.name for entry in lakebase.status().branches] == [f"{NAME}-pg18"]
 
 
+@pytest.mark.soak
 def test_the_newest_17_is_upgraded_or_the_rehearsal_names_the_release_that_is_needed() -> None:
     """Stock `pg_upgrade` of 18.6 fails on the catalogs of 17.12, although its `--check` passes."""
     with LocalLakebase(shards=1, major=17) as lakebase:

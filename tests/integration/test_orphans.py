@@ -110,6 +110,7 @@ def test_files_of_a_running_transaction_are_waited_for(server: StockServer) -> N
         assert number(writer, "SELECT count(*) FROM fresh") == 1000
 
 
+@pytest.mark.soak
 def test_a_prepared_transaction_is_named(server: StockServer) -> None:
     """A prepared transaction may stay for days, and its files are not orphaned."""
     with server.connect() as writer:

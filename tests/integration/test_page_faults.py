@@ -504,6 +504,7 @@ def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None
             assert count(cluster.start_writer(_QUIET), "select sum(length(note)) from t") == 512 * _ROWS
 
 
+@pytest.mark.soak
 def test_the_disk_of_a_compute_may_be_smaller_than_the_database() -> None:
     """Without a size limit, the cache grows until the disk is full; then the agent evicts blocks, and no query fails."""
     cluster = LocalCluster(page_service=PageServiceSettings(shards=2))

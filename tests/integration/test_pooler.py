@@ -47,7 +47,7 @@ def test_switchovers_cost_no_error(lakebase: LocalLakebase, count: int) -> None:
     assert lakebase.status().term >= term + count
 
 
-@pytest.mark.parametrize("replicas", [0, pytest.param(1, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("replicas", [0, 1])
 def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, replicas: int) -> None:
     """Without a replica the only compute restarts, and clients wait for its cold start."""
     lakebase.change_compute(replicas=replicas)

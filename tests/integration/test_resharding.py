@@ -248,6 +248,7 @@ def test_splits_and_merges_under_load_and_kills_lose_nothing() -> None:
         assert_blocks_equal(lakebase, standby)
 
 
+@pytest.mark.soak
 def test_a_change_restarts_nothing_and_a_setting_survives_it_and_a_cold_start() -> None:
     """`ALTER SYSTEM` is not in the WAL: the shard with hash 0 keeps its file, and has to hand it on to its heir."""
     with LocalLakebase(replicas=1, shards=1) as lakebase:

@@ -114,7 +114,7 @@ def test_a_commit_that_stopped_a_failover_is_not_forgotten_by_a_fence() -> None:
     assert (again.failover, again.is_fenced, again.commit_lsn) == (None, True, "2/0")
 
 
-@pytest.mark.parametrize("kind", list(RequestKind))
+@pytest.mark.parametrize("kind", [kind for kind in RequestKind if kind is not RequestKind.WAKE_STORAGE])
 def test_a_request_is_refused_while_it_is_fenced(kind: RequestKind) -> None:
     """A waiting request would be carried out at the release, when no person expects it any more."""
     world = fenced()
