@@ -88,7 +88,8 @@ def assert_no_job_ran(copy: LocalLakebase | LocalBranch) -> None:
         assert value(connection, "select bool_and(system <> system_identifier) from runs, pg_control_system()")
 
 
-@pytest.mark.parametrize("indexed", [VECTOR, pytest.param(POSTGIS, marks=pytest.mark.soak)], ids=["vector", "postgis"])
+@pytest.mark.soak
+@pytest.mark.parametrize("indexed", [VECTOR, POSTGIS], ids=["vector", "postgis"])
 def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
     indexed: Indexed, tmp_path: Path
 ) -> None:
