@@ -5,7 +5,7 @@ from psycopg.conninfo import conninfo_to_dict
 
 from lakebase_operator.cli.verbs.migrate.commands import read_source
 from lakebase_operator.cli.verbs.migrate.obstacles import version_obstacle
-from lakebase_operator.cli.verbs.migrate.psql import shown
+from lakebase_operator.cli.verbs.migrate.psql import shown, without_column_versions
 from lakebase_operator.cli.verbs.migrate.roles import Setting, setting_values
 from lakebase_operator.platform.user_messages import CommandFailed
 
@@ -68,3 +68,20 @@ def test_stored_lists_are_split(name: str, stored: str, values: list[str]) -> No
 def test_only_needless_quotes_are_dropped() -> None:
     """A message's name can be pasted into SQL."""
     assert shown('"public"."A ""b"""') == 'public."A ""b"""'
+
+
+@pytest.mark.parametrize(
+    ("options", "left"),
+    [("pg_attver=18303376", ""), ("pg_attver=1, n_distinct=5", "n_distinct=5"), ("n_distinct=-1", "n_distinct=-1")],
+)
+@pytest.mark.parametrize("table", ["TABLE ONLY public.t", 'FOREIGN TABLE ONLY "a ""b"""."c\nd"'])
+def test_a_dump_loses_the_column_versions_of_17_12_and_keeps_the_users_options(
+    table: str, options: str, left: str
+) -> None:
+    """Regression: no database of 17.12 could move into a lakebase of 18.6, which does not know that option."""
+
+    def script(options: str) -> str:
+        statement = f'ALTER {table} ALTER COLUMN "x y" SET ({options});\n' if options else ""
+        return f"SELECT 1;\n{statement}SELECT 2;\n"
+
+    assert without_column_versions(script(options)) == script(left)

@@ -34,6 +34,11 @@ _READ_BYTES = 1 << 16
 _ERROR_BYTES_MAX = 4000
 _DUMP_SECONDS = 3600
 _END_SECONDS = 1
+_NAME = r'(?:\w+|(?:"[^"]*")+)'
+_COLUMN_OPTIONS = re.compile(
+    rf"^(?P<column>ALTER (?:FOREIGN )?TABLE ONLY {_NAME}\.{_NAME} ALTER COLUMN {_NAME}) SET \((?P<options>[^()\n]+)\);\n",
+    re.MULTILINE,
+)
 # The same values give the same text on both sides, and no limit meant for clients ends a copy. Older majors lack some settings.
 SETTINGS = """
 SET client_min_messages = error;
@@ -192,7 +197,20 @@ def dump_schema(shell: PrimaryShell, database: Database) -> str:
             process.kill()
     if process.returncode != 0:
         raise CommandFailed(f"{database.side}: {_reason(errors[-_ERROR_BYTES_MAX:], database.password)}")
-    return script.decode()
+    return without_column_versions(script.decode())
+
+
+def without_column_versions(script: str) -> str:
+    """Drops the option `pg_attver` from a dump, as the `pg_dump` of 17.12 does.
+
+    That release keeps it on every column for itself. An earlier `pg_dump`, such as that of 18.6, dumps it like a user's option.
+    """
+
+    def rest(found: re.Match[str]) -> str:
+        options = [it for it in found["options"].split(", ") if not it.startswith("pg_attver=")]
+        return f"{found['column']} SET ({', '.join(options)});\n" if options else ""
+
+    return _COLUMN_OPTIONS.sub(rest, script)
 
 
 def identifier(name: str) -> str:
