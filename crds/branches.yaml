@@ -2164,6 +2164,10 @@ spec:
                         type: array
                       isStopped:
                         type: boolean
+                      withoutSafekeepers:
+                        description: 'The page servers are gone, and no safekeeper is polled. In a LakebaseCluster: no branch needs
+                          them, so they are stopped.'
+                        type: boolean
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -2173,6 +2177,9 @@ spec:
                 description: 'With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and
                   garbage.'
                 format: int64
+              doorForBranches:
+                type: string
+                description: 'On Kubernetes: the lakebase''s door, if it holds the clients of its branches, too.'
               pause:
                 description: The poolers hold new transactions, because the primary is about to change or restart.
                 properties:

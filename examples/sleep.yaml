@@ -10,7 +10,7 @@ spec:
   compute:
     replicas: 0
     sleepAfter: 10m
-    storageSleepAfter: 1h # then the page servers go, too
+    storageSleepAfter: 1h # then page servers and safekeepers stop, too
     monitoringRoles: [exporter] # its sessions do not keep the lakebase awake
   objectStorage:
     url: s3://lakebase/sleepy

@@ -28,7 +28,7 @@ IDLE_BRANCHES = 50
 COMMIT_ROUNDS = 3
 COMMIT_SECONDS = 10
 # After this time new processes have finished their start, and the operator has its pace for healthy databases.
-_SETTLE_SECONDS = 15
+SETTLE_SECONDS = 15
 
 
 def measure() -> list[Row]:
@@ -77,19 +77,19 @@ def measure_restore() -> list[Row]:
 def measure_idle() -> list[Row]:
     """Memory of idle branches, and their parent's commits: before they are made, with them, and after they are deleted."""
     with pgbench_lakebase(SCALE) as lakebase:
-        _commit_rates(lakebase)  # Fills the compute's cache.
-        before = _commit_rates(lakebase)
-        hold(_SETTLE_SECONDS)
-        alone = _memory_mib(lakebase)
+        commit_rates(lakebase)  # Fills the compute's cache.
+        before = commit_rates(lakebase)
+        hold(SETTLE_SECONDS)
+        alone = memory_mib(lakebase)
         branches = [lakebase.branch(f"idle-{n}") for n in range(IDLE_BRANCHES)]
-        hold(_SETTLE_SECONDS)
-        each = (_memory_mib(lakebase) - alone) / IDLE_BRANCHES
-        during = _commit_rates(lakebase)
+        hold(SETTLE_SECONDS)
+        each = (memory_mib(lakebase) - alone) / IDLE_BRANCHES
+        during = commit_rates(lakebase)
         for branch in branches:
             branch.delete()
         lakebase.wait_status("the branches to be removed", lambda status: not status.branches and not status.removing)
-        hold(_SETTLE_SECONDS)
-        after = _commit_rates(lakebase)
+        hold(SETTLE_SECONDS)
+        after = commit_rates(lakebase)
     print(f"  commits each second: before {before}, with the branches {during}, after {after}")
     pairs = [(ours, (first + last) / 2) for ours, first, last in zip(during, before, after, strict=True)]
     what = f"the parent's TPC-B with {IDLE_BRANCHES} idle branches together ÷ with none"
@@ -148,12 +148,13 @@ def await_rows(inserters: Inserters) -> None:
     wait_for("100 more rows", lambda: inserters.count() >= wanted)
 
 
-def _commit_rates(lakebase: LocalLakebase) -> list[float]:
+def commit_rates(lakebase: LocalLakebase, rounds: int = COMMIT_ROUNDS) -> list[float]:
+    """The parent's transactions of TPC-B each second, in each round."""
     options = ("--no-vacuum", "--protocol=prepared", "--client=4", f"--time={COMMIT_SECONDS}")
-    return [round(pgbench(pgbench_dsn(lakebase), *options).tps) for _ in range(COMMIT_ROUNDS)]
+    return [round(pgbench(pgbench_dsn(lakebase), *options).tps) for _ in range(rounds)]
 
 
-def _memory_mib(lakebase: LocalLakebase) -> float:
+def memory_mib(lakebase: LocalLakebase) -> float:
     """The proportional set size of all processes of the lakebase, the operator included: a shared page counts once."""
     supervisor = running_supervisor(lakebase.directory.supervisor)
     assert supervisor is not None

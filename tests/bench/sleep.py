@@ -26,7 +26,7 @@ def measure() -> list[Row]:
         fact("W-wake-max", "the longest of them", "s", max(seconds), GOAL_SECONDS),
         fact(
             "W-wake-storage",
-            "the same when its page server sleeps, too",
+            "the same when page server and safekeepers sleep, too",
             "s",
             statistics.median(with_storage),
             STORAGE_GOAL_SECONDS,
@@ -44,7 +44,8 @@ def _wakes(*, of_storage: bool) -> list[float]:
         for _ in range(WAKES):
             lakebase.wait_asleep()
             if of_storage:
-                wait_for("the end of the page server", lambda: not list(lakebase.directory.root.glob("volumes/*-ps-*")))
+                state = lakebase.directory.supervisor.state
+                wait_for("the end of the safekeepers", lambda it=state: not any(it(f"demo-sk-{n}") for n in range(3)))
             began_at = time.perf_counter()
             with psycopg.connect(dsn, autocommit=True) as connection:
                 row = connection.execute("select abalance from pgbench_accounts where aid = 1").fetchone()

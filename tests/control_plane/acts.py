@@ -120,9 +120,10 @@ def _quiet(world: World, first: int, second: int) -> None:
 
 def _night(world: World, first: int, _: int) -> None:
     """Nothing happens until the lakebase sleeps, if it soon does."""
-    for _ in range(25 if world.cluster.spec.compute.sleep_after else 0):
+    for _ in range(30 if world.cluster.spec.compute.sleep_after else 0):
         status, is_deep = world.status, world.cluster.spec.compute.storage_sleep_after
-        if not (status.is_storage_asleep if is_deep else status.holds("Asleep")):
+        is_over = status.is_without_safekeepers if first & 6 else status.is_storage_asleep
+        if not (is_over if is_deep else status.holds("Asleep")):
             world.rounds(1, first & 1, ticks=20)
 
 
@@ -370,7 +371,7 @@ def _safekeeper_fault(world: World, first: int, second: int) -> None:
         (chosen.lose_logs if second % 8 == 1 else chosen.lose_disk)()
     elif chosen.running:
         chosen.stop()
-    else:
+    elif not chosen.is_stopped:
         chosen.start(world.now)
 
 

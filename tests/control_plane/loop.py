@@ -1,5 +1,6 @@
 """What a platform has of the lakebase or of one declared branch, and what its two operators remember."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
@@ -102,6 +103,12 @@ class Operator:
         self.stored, self.has_read, self.observed = None, False, None
         self.outcomes, self.said, self.silent_since, self.failures = [], {}, {}, {}
         self.descriptions, self.branch_list, self.asked = {}, None, (0, 0)
+
+    def forget(self, names: Iterable[str]) -> None:
+        """Stops polling these members."""
+        for name in names:
+            for known in (self.said, self.silent_since, self.failures):
+                known.pop(name, None)
 
     def hear(self, name: str, said: Report | None, now: int) -> LastReport[Report]:
         """Polls a member that answers `said`, or with None does not answer."""

@@ -137,6 +137,12 @@ class Members:
                 if starts:
                     self.doors[name] = Door(manifest.role, now)
 
+    def stop(self, name: str) -> None:
+        """Stops a safekeeper, unless its machine is lost."""
+        if (safekeeper := self.safekeepers.get(name)) is not None and not safekeeper.lost:
+            safekeeper.stop()
+            safekeeper.is_stopped = True
+
     def remove(self, name: str, now: int) -> None:
         """Removes a member if it exists. On a lost machine its process goes on."""
         agent, safekeeper = self.agents.pop(name, None), self.safekeepers.pop(name, None)
@@ -240,7 +246,11 @@ class Members:
     def _seen(self, name: str, process: Safekeeper | Agent | PageServer | Door, now: int) -> ObservedMember:
         match process:
             case Safekeeper():
-                role, running, instance = Role.SAFEKEEPER, process.running or process.lost, 1
+                role, running, instance = (
+                    Role.SAFEKEEPER,
+                    process.running or process.lost,
+                    "" if process.is_stopped else 1,
+                )
             case Agent():
                 role, running, instance = Role.COMPUTE, process.running or process.lost, process.instance
             case PageServer():

@@ -23,6 +23,7 @@ from lakebase_operator.plan.model import (
     Plan,
     PointEndpoints,
     RemoveMember,
+    StopMember,
 )
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.site import Role
@@ -148,6 +149,10 @@ class Rules:
                         raise Violation(f"{name} is removed, but is granted")
                     if loop.status.is_storage_asleep and name in self.members.page_servers:
                         self._judge_storage_sleep(loop, self.members.page_servers[name])
+                case StopMember(name) if any(
+                    it.role in (Role.COMPUTE, Role.PAGE_SERVER) for it in observed.members.values()
+                ):
+                    raise Violation(f"{name} is stopped beside a compute or a page server")
                 case PointEndpoints(endpoints):
                     added = set(endpoints.read_only) - {endpoints.read_write, *observed.endpoints.read_only}
                     if spares := added & set(loop.status.spares):

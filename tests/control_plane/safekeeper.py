@@ -17,6 +17,8 @@ class Safekeeper:
     since_ms: int
     """When the process started or ended."""
     running: bool = True
+    is_stopped: bool = False
+    """The platform has no process for it, and starts none until it is told to."""
     lost: bool = False
     """No operator reaches the machine or sees its state; writers may still reach it."""
     is_full: bool = False
@@ -39,7 +41,7 @@ class Safekeeper:
 
     def start(self, now: int) -> None:
         """Starts or restarts the process."""
-        self.running, self.since_ms = True, now
+        self.running, self.is_stopped, self.since_ms = True, False, now
         for acceptor in self.acceptors.values():
             acceptor.restart(now)
 

@@ -19,7 +19,7 @@ from lakebase_operator.plan.branch_model import (
     ShareLayers,
     UpgradeJob,
 )
-from lakebase_operator.plan.client_model import PausePooler, ResumePooler, SetRoute
+from lakebase_operator.plan.client_model import CloseBranchPorts, DoorStep, PausePooler, ResumePooler, SetRoute
 from lakebase_operator.plan.model import (
     CreateLog,
     DeclareDatabase,
@@ -34,6 +34,7 @@ from lakebase_operator.plan.model import (
     RemoveMember,
     RenewAuthority,
     SetMembership,
+    StopMember,
 )
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
@@ -62,6 +63,8 @@ class Steps:
                 if manifest.role is Role.PAGE_SERVER:
                     self.rules.judge_page_server(manifest)
                 self.members.ensure(loop.name, step, now)
+            case StopMember(name):
+                self.members.stop(name)
             case RemoveMember(name):
                 self.rules.judge_removal(loop, name)
                 self.members.remove(name, now)
@@ -70,7 +73,7 @@ class Steps:
                 self.rules.judge_route(loop, endpoints)
             case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob() | RemoveJob():
                 self.jobs.carry_out(step, now)
-            case SetRoute() | PausePooler() | ResumePooler():
+            case SetRoute() | CloseBranchPorts() | PausePooler() | ResumePooler():
                 self._call_door(loop, step, now)
             case CreateLog() | Fence() | SetMembership() | ForgetShard() | DeleteLog() | SetDefaultLog():
                 return self._call_safekeeper(step)
@@ -95,11 +98,16 @@ class Steps:
                 raise Violation(f"the world has no model of {step}")
         return None
 
-    def _call_door(self, loop: Loop, step: SetRoute | PausePooler | ResumePooler, now: int) -> None:
+    def _call_door(self, loop: Loop, step: DoorStep, now: int) -> None:
         door = self.members.doors.get(step.member)
         if door is None:
             raise Refused("unavailable")
         match step:
+            case SetRoute(_, route, branch) if branch:
+                door.route_branch(branch, route)
+                self.rules.judge_route(loop, route)
+            case CloseBranchPorts(_, branch):
+                (door.branches or {}).pop(branch, None)
             case SetRoute(_, route):
                 door.route = route
                 self.rules.judge_route(loop, route)

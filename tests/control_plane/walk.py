@@ -155,4 +155,5 @@ def run(world: World, acts: Sequence[Act], heal: Callable[[World], None] = World
         # A branch that waits for a parent which is not there keeps the page servers running.
         if world.cluster.spec.compute.storage_sleep_after and not any(it.status.waiting for it in world.loops):
             world.stop_storage()
+            world.stop_safekeepers()
         world.connect()

@@ -8,7 +8,7 @@ One limit: no call and no observation outlasts a whole restore *and* the beginni
 again by then, so such a call could reach another state.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 
 from pydantic.alias_generators import to_camel
 
@@ -29,8 +29,9 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.branch.endpoints import shared_door
 from lakebase_operator.plan.branch_model import Host
-from lakebase_operator.plan.client_model import ActivityReport, RecentUse
+from lakebase_operator.plan.client_model import ActivityReport, DoorReport, RecentUse
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.core.quorum import is_majority
 from lakebase_operator.plan.model import (
@@ -221,7 +222,6 @@ class World:
             name: operator.hear(name, members.page_server_said(name), now) for name in self.page_servers if name in seen
         }
         computes = {name: operator.hear(name, it.report(now), now) for name, it in self.agents.items() if name in seen}
-        at_door = loop.waiting if loop.endpoints.door else 0
         needs_map = not any(last.now for last in servers.values()) and not status.is_storage_asleep
         description = self._describe(operator, status, needs_map=needs_map)
         successor = status.restore.successor if status.restore is not None else None
@@ -237,11 +237,7 @@ class World:
             safekeepers=self._ask_safekeepers(operator, status),
             page_servers=servers,
             computes=computes,
-            doors={
-                name: operator.hear(name, it.report(now, at_door), now)
-                for name, it in self.doors.items()
-                if name in seen
-            },
+            doors=self._ask_doors(operator, seen),
             waiting_clients=loop.waiting if self.site.forwarder else 0,
             activities=self._activities(loop, status, computes),
             jobs=dict(self.jobs.by_name) if host is None else {},
@@ -337,7 +333,22 @@ class World:
         only = host.declared.branch if host else ""
         said = {name: it.report(self.storage.cluster, only, self.now) for name, it in self.safekeepers.items()}
         names = sorted({grant.name for grant in (*host.status.safekeepers, *status.safekeepers)}) if host else said
+        if status.is_without_safekeepers:
+            operator.forget(names)
+            return {}
         return {name: operator.hear(name, said.get(name), self.now) for name in names}
+
+    def _ask_doors(self, operator: Operator, seen: Container[str]) -> dict[str, LastReport[DoorReport]]:
+        loop, led = operator.loop, operator.loop.endpoints
+        said: dict[str, DoorReport | None] = {
+            name: it.report(self.now, loop.waiting if led.door == name else 0)
+            for name, it in self.doors.items()
+            if name in seen
+        }
+        if shared := shared_door(self.cluster.spec, operator.host):
+            door, port = self.doors.get(shared), led.door_port if led.door == shared else 0
+            said[shared] = door and door.report_branch(loop.declared.branch, port, loop.waiting)
+        return {name: operator.hear(name, it, self.now) for name, it in said.items()}
 
     def _activities(
         self, loop: Loop, status: ClusterStatus, computes: Mapping[str, LastReport[ComputeReport]]
@@ -389,6 +400,11 @@ class World:
         """Runs rounds until neither the lakebase nor a branch has a page server."""
         self.until("without page servers", lambda: self.status.is_storage_asleep and not self.page_servers, ticks=10)
 
+    def stop_safekeepers(self) -> None:
+        """Runs rounds until the lakebase's safekeepers are stopped."""
+        granted = [self.safekeepers[grant.name] for grant in self.status.safekeepers]
+        self.until("without safekeepers", lambda: all(it.is_stopped for it in granted), ticks=10)
+
     def connect(self) -> None:
         """Runs rounds until one more client has been served by the lakebase, and by each sleeping branch."""
         loops = [loop for loop in self.loops if loop is self.host or loop.status.is_asleep]
@@ -411,7 +427,7 @@ class World:
                 agent.kill(self.now)
         for safekeeper in self.safekeepers.values():
             safekeeper.lost = safekeeper.is_full = False
-            if safekeeper.disk and not safekeeper.running:
+            if safekeeper.disk and not safekeeper.running and not safekeeper.is_stopped:
                 safekeeper.start(self.now)
 
     def heal_barely(self) -> None:

@@ -119,30 +119,39 @@ def test_client_is_told_why_no_compute_starts(
     assert client(_READ) == "7"
 
 
-def test_sleeping_storage_leaves_only_safekeepers_and_doors(lakebase: Lakebase, client: Client) -> None:
+def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Client) -> None:
     """A branch from Python sleeps in the same way, and its connection string outlives a reset."""
     kubectl = lakebase.namespace.kubectl
     lakebase.change(compute={"storageSleepAfter": "5s"})
 
     def wait_stopped() -> None:
         def left() -> list[str]:
-            return [it for it in kubectl("get", "pod,pvc", "-o", "name").split() if "-ps-" in it]
+            found = kubectl("get", "pod,pvc", "-o", "name").split()
+            return [it for it in found if "-ps-" in it or it.startswith("pod/demo-sk-")]
 
-        wait_for("the page servers are gone", lambda: not left(), 180, lambda: str(left()))
+        wait_for("page servers and safekeepers are gone", lambda: not left(), 180, lambda: str(left()))
+
+    def is_led_to_door(service: str) -> bool:
+        uid = kubectl("get", "pod", "demo-door-0", "--ignore-not-found", "-o", "jsonpath={.metadata.uid}")
+        return uid != "" and uid in kubectl("get", "endpointslice", service, "-o", "json")
 
     with kubernetes("demo", namespace=lakebase.namespace.name).branch("deep") as branch:
         in_branch = f"psql -qAtX {shlex.quote(branch.dsn)} -c"
         client(f"{in_branch} 'CREATE TABLE own AS SELECT 8 AS id'")
         wait_stopped()
 
-        assert sorted(lakebase.pods()) == ["demo-door-0", "demo-sk-0", "demo-sk-1", "demo-sk-2"]
-        assert list(Branch(lakebase, "deep").pods()) == ["deep-door-0"]
+        assert (list(lakebase.pods()), list(Branch(lakebase, "deep").pods())) == (["demo-door-0"], [])
+        assert kubectl("get", "pvc", "-o", "name").split() == [f"persistentvolumeclaim/demo-sk-{n}" for n in range(3)]
+        kubectl("delete", "pod", "demo-door-0")
+        wait_for("the branch follows the new door", lambda: is_led_to_door("deep-rw"), 120)
         row, seconds = client(f"TIMEFORMAT=%R; {{ time {in_branch} 'TABLE own'; }} 2>&1").split()
         print(f"first row after {seconds} s")
-        assert row == "8"
+        assert (row, lakebase.pods("compute")) == ("8", {})
         assert "+CREATE TABLE public.own (" in branch.diff()
         branch.reset()
         assert client(f"{in_branch} \"SELECT id, to_regclass('own') FROM kept\"") == "7|"
 
     wait_stopped()
-    assert client(_READ) == "7"
+    row, seconds = client(f"TIMEFORMAT=%R; {{ time {_READ}; }} 2>&1").split()
+    print(f"first row after {seconds} s")
+    assert row == "7"

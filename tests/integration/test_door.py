@@ -11,12 +11,13 @@ import uuid
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import asdict
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from lakebase_operator.api.door import DoorReport, PoolerState, Route
+from lakebase_operator.api.door import BranchRoute, DoorReport, PoolerState, Route
 from lakebase_operator.api.pooler import PARAMETERS
 from lakebase_operator.door import console
 from lakebase_operator.door.config import read_config
@@ -473,3 +474,27 @@ def test_a_hung_pgbouncer_is_replaced_and_the_last_pause_holds(scene: Scene, mon
             running.cancel()
 
     asyncio.run(story())
+
+
+def test_branches_wait_at_ports_of_their_own_which_outlast_a_restart(scene: Scene) -> None:
+    """A client of one branch is counted for that branch alone, and a deleted branch's ports are not the next ones."""
+    first, second, third = (f"/v1/branches/{uuid.uuid4()}" for _ in range(3))
+    asleep, awake = asdict(BranchRoute("pr-1", Route(is_asleep=True))), asdict(BranchRoute("pr-1", scene.route))
+    door = Member(scene, "demo-door-7", Role.DOOR)
+    with door.running():
+        assert door.call("GET", first) == DoorReport()
+        port, other = (door.call("PUT", path, asleep).port for path in (first, second))
+    with door.running(), ThreadPoolExecutor() as threads:
+        answer = threads.submit(door.ask, options=f"port={port}")
+        door.call("GET", "/v1/branches?wait_ms=60000")
+        assert [door.call("GET", path).waiting for path in (first, second, "/v1/status")] == [1, 0, 0]
+        door.call("PUT", first, awake)
+        assert answer.result() == 1
+
+        door.call("DELETE", second)
+        with pytest.raises(psycopg.OperationalError, match="refused"):
+            door.ask(options=f"port={other}")
+        assert door.call("PUT", third, asleep).port not in (port, other)
+        assert len(door.status().branches or ()) == 2
+        with pytest.raises(OSError, match="400"):
+            door.call("PUT", "/v1/branches/pr-1", asleep)

@@ -118,6 +118,7 @@ class Member:
         self._scene, self._name, self._role, self._wait_seconds = scene, name, role, wait_seconds
         self.inner_door_port = free_port()
         self.ports = scene.place(name, role).ports
+        self._first_branch_port = free_port()
         self.directory = scene.root / name
         self.directory.mkdir()
         self.declare()
@@ -131,6 +132,7 @@ class Member:
         render = rendering.pooler if self._role is Role.POOLER else rendering.door
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(rendering, "INNER_DOOR", f"127.0.0.1:{self.inner_door_port}")
+            patch.setattr(rendering, "BRANCH_PORTS", [self._first_branch_port])
             patch.setattr(rendering, "_WAIT_SECONDS", self._wait_seconds)
             for name, text in render(declared(**parameters), IDENTITY, self._name, self._scene).files.items():
                 (self.directory / "new").write_text(text)

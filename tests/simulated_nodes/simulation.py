@@ -21,8 +21,8 @@ from aiohttp import web
 
 from control_plane.acceptor import Refused
 from lakebase_operator.addresses import IpFamily
+from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.kubernetes.kubeconfig import find_access
-from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
 from lakebase_operator.resources.site import Port
 from lakebase_testing.environment import scratch

@@ -618,8 +618,8 @@ spec:
                       ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
                       ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
-                    description: 'The page servers are removed, too, after this long without a compute, such as `1h`. Needs `sleepAfter`.
-                      Unset: never.'
+                    description: 'The page servers are removed, too, after this long without a compute, such as `1h`; with the last
+                      of them, the safekeepers stop. Needs `sleepAfter`. Unset: never.'
                     x-kubernetes-validations:
                     - message: write at least 5s, or leave it out for never
                       rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
@@ -3277,6 +3277,10 @@ spec:
                         type: array
                       isStopped:
                         type: boolean
+                      withoutSafekeepers:
+                        description: 'The page servers are gone, and no safekeeper is polled. In a LakebaseCluster: no branch needs
+                          them, so they are stopped.'
+                        type: boolean
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -3286,6 +3290,9 @@ spec:
                 description: 'With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and
                   garbage.'
                 format: int64
+              doorForBranches:
+                type: string
+                description: 'On Kubernetes: the lakebase''s door, if it holds the clients of its branches, too.'
               pause:
                 description: The poolers hold new transactions, because the primary is about to change or restart.
                 properties:

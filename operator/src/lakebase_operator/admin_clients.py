@@ -330,6 +330,23 @@ class Door(AdminClient):
         """`PUT /v1/route`. Raises: CallFailed."""
         await self._call("PUT", "/v1/route", Reply, asdict(route))
 
+    async def branch_status(self, branch: str) -> wire.DoorReport:
+        """`GET /v1/branches/{uuid}`. Raises: CallFailed."""
+        return (await self._call("GET", f"/v1/branches/{branch}", _DoorStatus)).parsed()
+
+    async def set_branch_route(self, branch: str, route: wire.BranchRoute) -> None:
+        """`PUT /v1/branches/{uuid}`. Raises: CallFailed."""
+        await self._call("PUT", f"/v1/branches/{branch}", Reply, asdict(route))
+
+    async def close_branch(self, branch: str) -> None:
+        """`DELETE /v1/branches/{uuid}`. Raises: CallFailed."""
+        await self._call("DELETE", f"/v1/branches/{branch}", Reply)
+
+    async def waiting_branches(self, wait_ms: int) -> tuple[str, ...]:
+        """`GET /v1/branches`: the names of the branches whose clients wait. wait_ms: as for `status`. Raises: CallFailed."""
+        path = f"/v1/branches?wait_ms={wait_ms}"
+        return tuple((await self._call("GET", path, _WaitingBranches, seconds=CALL_SECONDS + wait_ms / 1000)).names)
+
     async def pause(self, key: str) -> None:
         """`POST /v1/pause`; the next status says whether all transactions have ended. Raises: CallFailed."""
         await self._call("POST", "/v1/pause", Reply, asdict(wire.Pause(key)), _SLOW_CALL_SECONDS)
@@ -533,6 +550,16 @@ class _DoorStatus(Reply):
     waiting: int
     connections: int
     pooler: wire.PoolerReport | None
+    port: int = 0
+    branches: list[str] | None = None
+    is_used_by_branches: bool = False
 
     def parsed(self) -> wire.DoorReport:
-        return wire.DoorReport(self.route and self.route.parsed(), self.waiting, self.connections, self.pooler)
+        route, branches = self.route and self.route.parsed(), None if self.branches is None else tuple(self.branches)
+        return wire.DoorReport(
+            route, self.waiting, self.connections, self.pooler, self.port, branches, self.is_used_by_branches
+        )
+
+
+class _WaitingBranches(Reply):
+    names: list[str]

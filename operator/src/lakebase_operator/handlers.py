@@ -22,6 +22,7 @@ from lakebase_operator import naming
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.cluster import DeletionPolicy
 from lakebase_operator.metrics import MetricsServer
+from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
@@ -37,7 +38,6 @@ from lakebase_operator.platform.kubernetes.settings import Settings, read_settin
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
-from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import TimeShare
 from lakebase_operator.platform.top_statements import statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed

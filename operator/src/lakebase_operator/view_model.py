@@ -22,6 +22,7 @@ from lakebase_operator.api.status import (
 from lakebase_operator.api.status import Condition as StoredCondition
 from lakebase_operator.plan.client_model import DoorReport
 from lakebase_operator.plan.core.computes import cannot_start
+from lakebase_operator.plan.core.quorum import are_safekeepers_on_demand
 from lakebase_operator.plan.model import Observed, ObservedMember
 from lakebase_operator.plan.reports import (
     ComputeReport,
@@ -57,6 +58,8 @@ _ASLEEP = "Asleep"
 _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 """The steps of a failover, in order."""
 _STANDINGS: Mapping[Standing | None, str] = {Standing.JOINING: "joins", Standing.LEAVING: "leaves"}
+ASLEEP = "asleep"
+"""The state of a safekeeper that was stopped because no branch is awake."""
 _ORDER = {Role.COMPUTE: 0, Role.SAFEKEEPER: 1, Role.PAGE_SERVER: 2, Role.POOLER: 3, Role.DOOR: 4}
 
 
@@ -502,6 +505,9 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
     if state := _other_state(status, member):
         return _of_other_state(observed, member, state)
     row = Member(name, member.role, role="", note=member.start_problem)
+    is_stopped = status.is_without_safekeepers or (not member.instance and are_safekeepers_on_demand(observed))
+    if member.role is Role.SAFEKEEPER and is_stopped:
+        return replace(row, role="safekeeper", state=ASLEEP)
     if not member.running:
         row = replace(row, end=member.exit or "ended")
     match member.role:

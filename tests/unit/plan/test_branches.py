@@ -273,6 +273,19 @@ def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytes
     assert "at most 3 branches" in declared[-1].status.summary
 
 
+def test_children_of_different_parents_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: each parent counted only the branches that it knew to have begun."""
+    monkeypatch.setattr("lakebase_operator.plan.cluster.branch_lifecycle.BRANCHES_MAX", 4)
+    world = serving()
+    world.declare_branch("a")
+    world.declare_branch("b")
+    world.converge()
+    for name, parent in (("c", ""), ("d", "a"), ("e", "b")):
+        world.declare_branch(name, parent=parent)
+    world.converge()
+    assert 2 < sum(bool(listed.name) for listed in world.storage.list.branches) <= 4
+
+
 def test_a_new_log_does_not_wait_for_a_safekeeper_whose_disk_is_broken() -> None:
     """Regression: the safekeeper answered, so the branch waited for it for ever, and kept it from being removed."""
     world = serving()

@@ -14,6 +14,7 @@ from control_plane.clusters import demo
 from control_plane.site import SimulatedSite
 from lakebase_operator.api.engine_config import KEYS
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant, ShardGrant
+from lakebase_operator.resources import wal_limits
 from lakebase_operator.resources.compute import compute
 from lakebase_operator.resources.member_manifest import Manifest, table
 from lakebase_operator.resources.pageserver import page_server
@@ -198,3 +199,14 @@ def test_texts_are_written_so_that_toml_reads_them_back() -> None:
     strange = {"a": 'say "hi" \\ bye', "search path": "größe", "n": 7, "b": True, "controls": "\t\x01\x7f"}
 
     assert tomllib.loads(table(strange)) == strange
+
+
+@pytest.mark.parametrize(
+    ("size_gib", "declared", "expected"),
+    [(1, "256MB", "128MB"), (2, "256MB", "207MB"), (3, "256MB", None), (1, "1GB", None)],
+)
+def test_a_branch_makes_its_checkpoint_within_its_share_of_the_disks(
+    size_gib: int, declared: str, expected: str | None
+) -> None:
+    """Safekeepers keep all WAL since the last checkpoint, and a branch that they have stopped cannot write the next one."""
+    assert wal_limits.settings_of_branch(size_gib << 30, {"max_wal_size": declared}).get("max_wal_size") == expected

@@ -535,6 +535,9 @@ impl LogRunner {
                 }
             }
             LogCommand::TakeSegment { op, start, zeroed } => self.operate(op, async move |this| {
+                if this.is_branch_without_room() {
+                    return OpResult::NoSpace(None);
+                }
                 let destination = this.files.segment_path(start);
                 match this.process.spares.take(&destination, start, zeroed).await {
                     Ok(()) => OpResult::Done,
@@ -616,6 +619,17 @@ impl LogRunner {
         }
         self.report_failure(what, error);
         OpResult::Failed
+    }
+
+    /// Whether this log belongs to a branch, and a further segment would take room that the lakebase's own log may need.
+    fn is_branch_without_room(&self) -> bool {
+        let is_branch = self.process.data_dir.default_log().is_some_and(|default| default != self.id);
+        let segments = self.machine.borrow().status().segments;
+        let lacks_room = is_branch && !self.process.spares.has_room_for_branch(segments);
+        if lacks_room && self.process.notices.is_new(&format!("share of {}", self.id), driver::now()) {
+            tracing::warn!(log = %self.id, segments, "a branch has used its share of the data disk: its appends wait");
+        }
+        lacks_room
     }
 
     fn report_failure(&self, what: &str, error: &io::Error) {

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -41,6 +41,11 @@ const SURPLUS_MAX: usize = 64;
 /// The surplus is removed when no log has taken a segment for this long.
 const SURPLUS_IDLE: Duration = Duration::from_secs(600);
 
+/// A branch's log grows only while the room that is left is this many times its size. One branch thus takes a third of the room at
+/// most, and two take half, which is all that the lakebase's own log leaves them between two checkpoints. Small logs, such as that
+/// of a restore, still grow beside a large one.
+const ROOM_PER_BRANCH_BYTE: u64 = 2;
+
 /// Why there is no segment for a log.
 #[derive(Debug, thiserror::Error)]
 pub enum TakeError {
@@ -60,6 +65,8 @@ pub struct Spares {
     /// Rung when a spare segment may be needed.
     wanted: EventFd,
     full: AtomicBool,
+    /// Free bytes beyond the headroom, with the spare files, as the keeper task last saw them.
+    room: AtomicU64,
     metrics: Metrics,
 }
 
@@ -133,6 +140,7 @@ impl Spares {
             state: Mutex::new(state),
             wanted: EventFd::new()?,
             full: AtomicBool::new(false),
+            room: AtomicU64::new(u64::MAX),
             metrics,
         }))
     }
@@ -140,6 +148,11 @@ impl Spares {
     /// Whether logs get no new segments because the disk is full.
     pub fn is_full(&self) -> bool {
         self.full.load(Ordering::Acquire)
+    }
+
+    /// Whether the log of a branch may have this many segments.
+    pub fn has_room_for_branch(&self, segments: usize) -> bool {
+        segments as u64 * SEGMENT_FILE_BYTES * ROOM_PER_BRANCH_BYTE <= self.room.load(Ordering::Relaxed)
     }
 
     /// Moves a spare file to `destination`, durably. It becomes the segment that begins at `start`. `zeroed`: a used file will not do.
@@ -238,7 +251,10 @@ impl Spares {
                     continue;
                 }
             };
-            let surplus = self.lock().ready.len().saturating_sub(self.target);
+            let ready = self.lock().ready.len();
+            let surplus = ready.saturating_sub(self.target);
+            self.room
+                .store((free + ready as u64 * SEGMENT_FILE_BYTES).saturating_sub(self.headroom), Ordering::Relaxed);
             self.metrics.disk_free_bytes.set(free + surplus as u64 * SEGMENT_FILE_BYTES);
             let room = free >= self.headroom.saturating_add(SEGMENT_FILE_BYTES);
             // The surplus counts as free space: the disk is not full while there is some.

@@ -30,6 +30,8 @@ class StorageSleep(OperatorModel):
     unflushed: tuple[str, ...] = ()
     """The page servers that have not confirmed that upload yet."""
     is_stopped: bool = False
+    without_safekeepers: bool = False
+    """The page servers are gone, and no safekeeper is polled. In a LakebaseCluster: no branch needs them, so they are stopped."""
 
 
 class SleepState(OperatorModel):

@@ -388,7 +388,8 @@ class Compute(Model):
         exclude_if=lambda value: value is None,
         json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE)),
     )
-    """The page servers are removed, too, after this long without a compute, such as `1h`. Needs `sleepAfter`. Unset: never."""
+    """The page servers are removed, too, after this long without a compute, such as `1h`; with the last of them, the
+    safekeepers stop. Needs `sleepAfter`. Unset: never."""
     monitoring_roles: tuple[Annotated[str, Field(min_length=1, max_length=63)], ...] = Field(
         default=(), max_length=TEXTS_MAX
     )

@@ -11,6 +11,8 @@ PAUSE_LEASE_MS = 10_000
 """A pause ends this long after its last request, so that a frozen operator does not stop the clients."""
 STATUS_WAIT_MS_MAX = 60_000
 """A longer `wait_ms` of `GET /v1/status` is cut to this."""
+BRANCH_PORTS = range(10_000, 12_000)
+"""Where a lakebase's door takes the clients of its branches: two ports for each, five times as many as there can be branches."""
 
 
 @dataclass(frozen=True)
@@ -38,6 +40,21 @@ class Route:
     """
     why: str = ""
     """Why there is no primary. Clients that have not logged in get to read it."""
+
+
+@dataclass(frozen=True)
+class BranchRoute:
+    """The body of `PUT /v1/branches/{uuid}`. The first one opens the branch's ports."""
+
+    name: str
+    route: Route
+
+
+@dataclass(frozen=True)
+class WaitingBranches:
+    """The answer to `GET /v1/branches`, which `wait_ms` holds back while it is empty."""
+
+    names: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -74,7 +91,7 @@ class PoolerReport:
 
 @dataclass(frozen=True)
 class DoorReport:
-    """The answer to every request."""
+    """The answer to every other request: about the lakebase, or below `/v1/branches/` about that branch."""
 
     route: Route | None = None
     """None until the operator has set a route, and for a pooler on one machine, which needs none."""
@@ -83,3 +100,9 @@ class DoorReport:
     connections: int = 0
     """Connections that are relayed or handed over, or about to be."""
     pooler: PoolerReport | None = None
+    port: int = 0
+    """Of a branch: the port for its writers, followed by that for its readers; 0 until it has a route."""
+    branches: tuple[str, ...] | None = None
+    """The UUIDs of the branches that have ports; None if this member serves no branches."""
+    is_used_by_branches: bool = False
+    """One of them sleeps, or has a client here."""

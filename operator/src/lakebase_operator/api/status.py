@@ -596,6 +596,8 @@ class ClusterStatus(Grants):
     """Absent while the lakebase is awake; the condition `Asleep` then says why."""
     upkeep_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
     """With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and garbage."""
+    door_for_branches: str | None = None
+    """On Kubernetes: the lakebase's door, if it holds the clients of its branches, too."""
     pause: PauseState | None = None
     restarted_term: int = 0
     """The term whose primary the operator is restarting in place; otherwise 0."""
@@ -634,6 +636,11 @@ class ClusterStatus(Grants):
     def is_storage_asleep(self) -> bool:
         """Whether the lakebase has no page server either."""
         return self.sleep is not None and self.sleep.storage is not None and self.sleep.storage.is_stopped
+
+    @property
+    def is_without_safekeepers(self) -> bool:
+        """Whether a branch needs no safekeeper, or those of a lakebase are stopped."""
+        return self.sleep is not None and self.sleep.storage is not None and self.sleep.storage.without_safekeepers
 
     @property
     def are_pages_on_demand(self) -> bool:

@@ -49,7 +49,7 @@ def run_door(config: Path, *, reconnects: bool = False) -> None:
     from lakebase_operator.door.config import ConfigInvalid, read_config
     from lakebase_operator.door.console import ConsoleError, reconnect
     from lakebase_operator.door.find_pgbouncer import PgBouncerMissing
-    from lakebase_operator.platform.open_files import raise_open_files_limit
+    from lakebase_operator.open_files import raise_open_files_limit
 
     raise_open_files_limit()
     try:

@@ -3,19 +3,24 @@
 import contextlib
 import ssl
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from dataclasses import asdict
 from http import HTTPStatus
 from typing import Protocol
+from uuid import UUID
 
 from aiohttp import web
 from pydantic import TypeAdapter
 
-from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, DoorReport, Pause, Route
+from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, BranchRoute, DoorReport, Pause, Route, WaitingBranches
 from lakebase_operator.door import tcp
+from lakebase_operator.door.branch_doors import BranchDoors
 from lakebase_operator.door.config import Config
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
 from lakebase_operator.listening import bound_socket
 
 _REPORT, _ROUTE, _PAUSE = TypeAdapter(DoorReport), TypeAdapter(Route), TypeAdapter(Pause)
+_BRANCH_ROUTE = TypeAdapter(BranchRoute)
+_BRANCHES = "/v1/branches"
 # Requests that are open at the end are only waits for a client.
 _SHUTDOWN_SECONDS = 0.05
 
@@ -24,6 +29,7 @@ class Member(Protocol):
     """What the admin port controls."""
 
     pooler: PgBouncer | None
+    branches: BranchDoors | None
     admin_tls: ssl.SSLContext
 
     def report(self) -> DoorReport: ...
@@ -62,9 +68,13 @@ async def serving_admin(config: Config, member: Member) -> AsyncGenerator[None]:
 
 
 async def _answer(request: web.BaseRequest, member: Member) -> web.Response:
+    if member.branches is not None and request.path.startswith(f"{_BRANCHES}/"):
+        return await _answer_for_branch(request, member.branches, str(UUID(request.path.removeprefix(f"{_BRANCHES}/"))))
     match request.method, request.path:
         case "GET", "/v1/status":
-            await member.wait_for_client(max(0, min(int(request.query.get("wait_ms", 0)), STATUS_WAIT_MS_MAX)) / 1000)
+            await member.wait_for_client(_wait_seconds(request))
+        case "GET", "/v1/branches" if member.branches is not None:
+            return web.json_response(asdict(WaitingBranches(await member.branches.waiting(_wait_seconds(request)))))
         case "PUT", "/v1/route":
             member.set_route(_ROUTE.validate_json(await request.read()))
         case "POST", "/v1/pause" if member.pooler is not None:
@@ -76,6 +86,24 @@ async def _answer(request: web.BaseRequest, member: Member) -> web.Response:
         case _:
             return _error(404, "this member has no such call")
     return web.Response(body=_REPORT.dump_json(member.report()), content_type="application/json")
+
+
+async def _answer_for_branch(request: web.BaseRequest, branches: BranchDoors, uuid: str) -> web.Response:
+    if request.method == "PUT":
+        routed = _BRANCH_ROUTE.validate_json(await request.read())
+        try:
+            branches.route(uuid, routed)
+        except OSError as error:
+            return _error(503, str(error))
+    elif request.method == "DELETE":
+        branches.remove(uuid)
+    elif request.method != "GET":
+        return _error(404, "this member has no such call")
+    return web.Response(body=_REPORT.dump_json(branches.report(uuid)), content_type="application/json")
+
+
+def _wait_seconds(request: web.BaseRequest) -> float:
+    return max(0, min(int(request.query.get("wait_ms", 0)), STATUS_WAIT_MS_MAX)) / 1000
 
 
 def _is_operator(request: web.BaseRequest, cluster: str) -> bool:

@@ -6,6 +6,7 @@ A door member is a `Door` that relays. A pooler is PgBouncer, and in a pod also 
 import asyncio
 import logging
 import signal
+import ssl
 from collections.abc import Callable
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler
@@ -17,6 +18,7 @@ from lakebase_operator.api.door import DoorReport, PoolerState, Route
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
 from lakebase_operator.door import tcp
 from lakebase_operator.door.admin import serving_admin
+from lakebase_operator.door.branch_doors import BranchDoors
 from lakebase_operator.door.byte_copy import Relays
 from lakebase_operator.door.config import read_config
 from lakebase_operator.door.console import Console
@@ -24,6 +26,7 @@ from lakebase_operator.door.metrics import door_metrics, pooler_metrics
 from lakebase_operator.door.pgbouncer_handover import PgBouncerHandover
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
 from lakebase_operator.door.proxy import Door, Port
+from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.tasks import wait_until
 
 _log = logging.getLogger("lakebase.door")
@@ -59,7 +62,9 @@ class Agent:
         address = config.listen.read_write
         self._relays = Relays(PgBouncerHandover(address[1]) if address and config.pooler else None)
         self._door = Door(config.title, self._relays.open, config.wait_seconds, self._on_waiting)
-        self._door.tls = config.tls.context(is_mutual=False)
+        first, saved = config.listen.branches, config.data_dir / "branches.json"
+        self.branches = first and BranchDoors(first, saved, self._relays.open, config.wait_seconds)
+        self._use_tls(config.tls.context(is_mutual=False))
         self._has_door = address is not None
         self._route: Route | None = None
         # Lets a restarted container serve without the operator.
@@ -80,6 +85,9 @@ class Agent:
         for port, address in ((Port.READ_WRITE, listen.read_write), (Port.READ_ONLY, listen.read_only)):
             if address is not None:
                 self._door.listen(port, *address)
+        if self.branches is not None:
+            raise_open_files_limit()
+            self.branches.restore()
         # Pages are made in the event loop, so the liveness probe fails if that hangs.
         _serve_pages(
             listen.metrics, lambda path: asyncio.run_coroutine_threadsafe(self._page(path), loop).result(IDLE_SECONDS)
@@ -92,13 +100,18 @@ class Agent:
             for task in (*tasks, trying):
                 task.cancel()
         self._door.close()
+        if self.branches is not None:
+            self.branches.close()
 
     def report(self) -> DoorReport:
         """Returns the state for the operator."""
         pooler = self.pooler.report() if self.pooler else None
         if pooler is not None and pooler.state is PoolerState.SERVING and self._login_problem:
             pooler = replace(pooler, state=PoolerState.STARTING, problem=self._login_problem)
-        return DoorReport(self._route, self._door.waiting, self._door.connections, pooler)
+        own = DoorReport(self._route, self._door.waiting, self._door.connections, pooler)
+        if self.branches is None:
+            return own
+        return replace(own, branches=self.branches.uuids, is_used_by_branches=self.branches.is_used)
 
     def set_route(self, route: Route) -> None:
         """Sets where clients go."""
@@ -112,6 +125,16 @@ class Agent:
     async def wait_for_client(self, seconds: float) -> None:
         """Returns as soon as a client waits for a target, or when the time is over."""
         await wait_until(self._client_waits, seconds)
+
+    def _use_tls(self, context: ssl.SSLContext) -> None:
+        self._door.tls = context
+        if self.branches is not None:
+            self.branches.use_tls(context)
+
+    def _clients(self) -> int:
+        if self.pooler is not None:
+            return self.pooler.report().clients
+        return self._door.connections + self._door.waiting + (self.branches.clients if self.branches else 0)
 
     def _on_waiting(self) -> None:
         if self._door.waiting:
@@ -145,7 +168,8 @@ class Agent:
             await asyncio.sleep(_POLL_SECONDS)
             try:
                 if (fresh := tls.contents()) != self._certificates:
-                    self.admin_tls, self._door.tls = tls.context(is_mutual=True), tls.context(is_mutual=False)
+                    self.admin_tls, for_clients = tls.context(is_mutual=True), tls.context(is_mutual=False)
+                    self._use_tls(for_clients)
                     self._certificates, problem = fresh, ""
             except OSError as error:
                 if str(error) != problem:
@@ -158,7 +182,7 @@ class Agent:
         if self._has_door:
             await asyncio.sleep(_LINGER_SECONDS)
             for _ in range(round(_DRAIN_SECONDS / _POLL_SECONDS)):
-                if not (self.pooler.report().clients if self.pooler else self._door.connections + self._door.waiting):
+                if not self._clients():
                     break
                 await asyncio.sleep(_POLL_SECONDS)
         if self.pooler is not None:

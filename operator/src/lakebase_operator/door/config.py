@@ -27,12 +27,14 @@ Address = Annotated[tuple[str, int], BeforeValidator(_split)]
 
 @dataclass(frozen=True)
 class Listen:
-    """The agent's ports. A pooler on one machine has no door of its own, and so neither of the last two."""
+    """The agent's ports. A pooler on one machine has no door of its own, and so none of the last three."""
 
     admin: Address
     metrics: Address
     read_write: Address | None = None
     read_only: Address | None = None
+    branches: Address | None = None
+    """For a lakebase's door: the first of the ports that it opens for branches."""
 
 
 @dataclass(frozen=True)

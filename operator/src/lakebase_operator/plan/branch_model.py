@@ -19,6 +19,8 @@ from lakebase_operator.plan.operations.restore.step_types import SetMain
 from lakebase_operator.plan.reports import ShardRange
 from lakebase_operator.resources.upgrade import Conversion
 
+_ENDED_PHASES = (BranchState.EXPIRED.value, BranchState.REFUSED.value)
+
 # ---- facts ----
 
 
@@ -48,6 +50,8 @@ class DeclaredBranch:
     """Why the branch was refused, from its own status. So the host learns what a parent has decided."""
     created_ms: int = 0
     """When the manifest was first stored, as Unix time in milliseconds; 0 if it is unknown."""
+    needs_safekeepers: bool = True
+    """False once the branch sleeps without page servers, or has ended."""
 
     @staticmethod
     def of(branch: Branch, created_ms: int) -> "DeclaredBranch":
@@ -55,8 +59,9 @@ class DeclaredBranch:
 
         The UUID is `spec.id`, or else that in the stored status, or else `metadata.uid`, which must be a UUID.
         """
-        spec, identity = branch.spec, branch.status.identity if branch.status else None
-        refused = branch.status.reason(BranchState.REFUSED.value) if branch.status and identity is None else None
+        spec, status = branch.spec, branch.status
+        identity = status.identity if status else None
+        refused = status.reason(BranchState.REFUSED.value) if status and identity is None else None
         return DeclaredBranch(
             name=branch.metadata.name,
             branch=spec.id or (identity.branch if identity else branch.metadata.uid),
@@ -70,6 +75,7 @@ class DeclaredBranch:
             uid=branch.metadata.uid,
             refusal=refused.message if refused is not None else "",
             created_ms=created_ms,
+            needs_safekeepers=not (status and (status.is_without_safekeepers or status.phase in _ENDED_PHASES)),
         )
 
 

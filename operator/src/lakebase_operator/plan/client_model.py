@@ -29,6 +29,10 @@ class DoorReport:
     connections: int = 0
     """Connections that are being relayed."""
     pooler: PoolerReport | None = None
+    port: int = 0
+    branches: tuple[str, ...] | None = None
+    is_used_by_branches: bool = False
+    """These three are as in `api/door.py`."""
 
 
 @dataclass(frozen=True)
@@ -74,6 +78,17 @@ class SetRoute:
 
     member: str
     route: Route
+    branch: str = ""
+    name: str = ""
+    """These two: UUID and name of a branch that uses the door of its lakebase."""
+
+
+@dataclass(frozen=True)
+class CloseBranchPorts:
+    """`DELETE /v1/branches/{uuid}` on the lakebase's door."""
+
+    member: str
+    branch: str
 
 
 @dataclass(frozen=True)
@@ -91,4 +106,4 @@ class ResumePooler:
     member: str
 
 
-DoorStep = SetRoute | PausePooler | ResumePooler
+DoorStep = SetRoute | CloseBranchPorts | PausePooler | ResumePooler

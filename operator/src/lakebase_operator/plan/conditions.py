@@ -30,7 +30,7 @@ from lakebase_operator.plan.core.computes import (
 )
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.postgres_check import failure
-from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, observe_log
+from lakebase_operator.plan.core.quorum import NOBODY, Log, all_members, are_safekeepers_on_demand, observe_log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import (
     NAME_TAKEN,
@@ -164,6 +164,8 @@ def _is_writer_heard(log: Log, term: int) -> bool:
 
 
 def _write_quorum(draft: Draft, log: Log) -> Condition:
+    if are_safekeepers_on_demand(draft.observed):
+        return Condition.of("WriteQuorum", True, "OnDemand", "safekeepers start when they are needed")
     if log.configuration is None:
         # Safekeepers that exist before the identity are those of a status that was lost.
         if draft.stored.bootstrap.log_created or (
@@ -335,6 +337,11 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     yield from _sort_order(draft)
     if full := sorted(name for name, last in observed.safekeepers.items() if last.now and last.now.disk_full):
         yield "DiskFull", f"{', '.join(full)}: make space; appends resume by themselves"
+    elif draft.kind is Kind.NAMED and any(acceptor.log.disk_full for acceptor in log.acceptors.values()):
+        text = (
+            "its WAL has used its share of the safekeepers' disks, so commits wait: enlarge them, or delete the branch"
+        )
+        yield "DiskShareUsed", text
     if failed := sorted(name for name in observed.safekeepers if has_failed(draft, name)):
         text = f"{', '.join(failed)}: a disk operation failed; it is restarted, and replaced if that does not help"
         yield "DiskFailed", text
@@ -344,7 +351,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if storage.status == "False" and storage.reason != "NotAsked":
         yield "ObjectStorageFails", storage.message
     voters = all_members(log.configuration)
-    if stored.bootstrap.log_created and len(log.acceptors) < len(voters):
+    if stored.bootstrap.log_created and len(log.acceptors) < len(voters) and not are_safekeepers_on_demand(observed):
         absent = {member.member for member in voters} - {acceptor.member for acceptor in log.acceptors.values()}
         missing = [_with_node(draft, grant.name) for grant in stored.safekeepers if grant.member in absent]
         if not absent <= {grant.member for grant in stored.safekeepers if grant.name in optional}:
@@ -571,7 +578,7 @@ def _counts(draft: Draft, log: Log, replicas: int) -> MemberCounts:
     shards = 0 if stored.is_storage_asleep else len(stored.shards) or draft.spec.page_servers.first_shards
     spares, declared = sum(is_spare(draft, name) for name in stored.spares), draft.spec.compute.spares
     return MemberCounts(
-        safekeepers=f"{len(log.acceptors)}/{draft.spec.safekeepers.count}",
+        safekeepers=f"{len(log.acceptors)}/{0 if stored.is_without_safekeepers else draft.spec.safekeepers.count}",
         page_servers=f"{servers}/{shards}",
         replicas=f"{replicas}/{0 if stored.is_asleep else draft.spec.compute.replicas}",
         spares=f"{spares}/{0 if stored.is_asleep else declared}" if declared else None,

@@ -249,6 +249,8 @@ class Endpoints:
     """
     door: str = ""
     """The door that all endpoints without a compute lead to. Set only while `read_write` is empty, and never with a forwarder."""
+    door_port: int = 0
+    """In a branch whose `door` is the lakebase's: the port for its writers. That for its readers is the next one."""
     is_asleep: bool = False
     why: str = ""
     """Both only with a forwarder, and as in a `Route`."""
@@ -456,6 +458,13 @@ class ResizeMember:
 
 
 @dataclass(frozen=True)
+class StopMember:
+    """Ends a member's process until the next EnsureMember. Its volume, its files and its address stay."""
+
+    name: str
+
+
+@dataclass(frozen=True)
 class RemoveMember:
     """Stops a member for good, and with `volume` deletes its volume. Succeeds if the member does not exist."""
 
@@ -574,6 +583,7 @@ Step = (
     WriteStatus
     | EnsureMember
     | ResizeMember
+    | StopMember
     | RemoveMember
     | ImportJob
     | BackupJob

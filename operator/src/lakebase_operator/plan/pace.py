@@ -30,6 +30,11 @@ CALM_ROUNDS_PER_SECOND = 20
 CALM_SECONDS_MIN = 1.0
 CALM_SECONDS_MAX = 30.0
 """The bounds of the mean pause for a healthy lakebase. With more than 600 lakebases, CALM_ROUNDS_PER_SECOND is exceeded."""
+DORMANT_SECONDS = 5.0
+DORMANT_BRANCH_SECONDS = 300.0
+"""The least mean pause for a lakebase whose safekeepers sleep, and for a branch that needs none. Clients and changes start a
+round at once. Only the lakebase has work that is due to the minute: backups, and the expiry of branches.
+"""
 GLANCES_PER_SECOND = 600
 """Glances for all lakebases together: half of one operator's capacity."""
 GLANCE_SECONDS_MAX = 1.0
@@ -79,7 +84,8 @@ def round_seconds(
         return max(usual_seconds, GLANCE_SECONDS_MAX)
     silences = _silences(observed)
     if plan.status.phase in ("Ready", "Asleep") and _is_complete(plan.status.members) and not silences:
-        return max(usual_seconds, calm)
+        dormant = DORMANT_SECONDS if host is None else DORMANT_BRANCH_SECONDS
+        return max(usual_seconds, calm, dormant * (0.5 + chance) if status.is_without_safekeepers else 0)
     return max(usual_seconds, min(calm, min([still_seconds, *silences]) / _RAMP))
 
 

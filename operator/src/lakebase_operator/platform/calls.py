@@ -16,7 +16,7 @@ from lakebase_operator.plan.branch_model import (
     SetDefaultLog,
     ShareLayers,
 )
-from lakebase_operator.plan.client_model import DoorStep, PausePooler, ResumePooler, SetRoute
+from lakebase_operator.plan.client_model import CloseBranchPorts, DoorStep, PausePooler, ResumePooler, SetRoute
 from lakebase_operator.plan.model import Answer, CreateLog, Fence, Outcome, PushShardMap, Result, SetMembership
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
@@ -86,8 +86,10 @@ async def call(clients: Clients, step: Call) -> Answer:
             return await clients.page_server(member).remove_branch(branch)
         case SetMain(member):
             return await clients.page_server(member).set_main(step)
-        case SetRoute(member, route):
-            await set_route(clients, member, route)
+        case SetRoute():
+            await set_route(clients, step)
+        case CloseBranchPorts(member, branch):
+            await clients.door(member).close_branch(branch)
         case PausePooler(member, key):
             await clients.door(member).pause(key)
         case ResumePooler(member):

@@ -49,7 +49,7 @@ class Clients:
     """The admin clients of one lakebase."""
 
     def __init__(self, address_book: AddressBook, shared: "Clients | None" = None) -> None:
-        """shared: has the clients of the safekeepers, if those are another owner's."""
+        """shared: has the clients of the safekeepers and the door, if those are another owner's."""
         self._shared = shared
         self.address_book = address_book
         self._certificate_mtime_ns: int | None = None
@@ -72,6 +72,10 @@ class Clients:
         """Returns the client of a door or a pooler. Raises: CallFailed while there is no certificate."""
         # Both have the same admin port.
         return self._client(name, Role.POOLER, Door)
+
+    def shared_door(self, name: str) -> Door:
+        """Returns the client of the lakebase's door, for a branch. Raises: CallFailed while there is no certificate."""
+        return (self._shared or self).door(name)
 
     def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door:
         """Returns the client of any member. Raises: CallFailed while there is no certificate."""

@@ -6,30 +6,48 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 
 from lakebase_operator.api import door as wire
-from lakebase_operator.plan.client_model import DoorReport, Route
+from lakebase_operator.plan.client_model import DoorReport, Route, SetRoute
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
+from lakebase_operator.tasks import Background
 
 # How long a door holds back its answer while no client waits. A request that the network has lost is noticed after this time.
 KNOCK_WAIT_MS = 10_000
 # The least time from one such request to the next, for a door that fails or answers at once.
 _KNOCK_SECONDS_MIN = 0.5
+# The same for branches. While one of them wakes, the client of another is heard this late at most.
+_BRANCH_KNOCK_SECONDS_MIN = 0.25
 
 
-async def door_report(clients: Clients, name: str, wait_ms: int = 0) -> DoorReport:
-    """Asks a door or a pooler for its status. wait_ms: how long it may wait for a client first. Raises: CallFailed."""
-    status = await clients.door(name).status(wait_ms)
-    return DoorReport(status.route and _named(clients, status.route), status.waiting, status.connections, status.pooler)
+async def door_report(clients: Clients, name: str, wait_ms: int = 0, *, branch: str = "") -> DoorReport:
+    """Asks a door or a pooler for its status. Raises: CallFailed.
+
+    wait_ms: how long it may wait for a client first. branch: the UUID of a branch that uses the door of its lakebase.
+    """
+    status = await (clients.shared_door(name).branch_status(branch) if branch else clients.door(name).status(wait_ms))
+    return DoorReport(
+        route=status.route and _named(clients, status.route),
+        waiting=status.waiting,
+        connections=status.connections,
+        pooler=status.pooler,
+        port=status.port,
+        branches=status.branches,
+        is_used_by_branches=status.is_used_by_branches,
+    )
 
 
-async def set_route(clients: Clients, name: str, route: Route) -> None:
+async def set_route(clients: Clients, step: SetRoute) -> None:
     """Gives a door or a pooler its route.
 
     Raises: CallFailed, also if a compute has no address. The rest is set then: a lost replica must not hold up a new primary.
     """
+    name, route = step.member, step.route
     addressed = _addressed(clients, route)
-    await clients.door(name).set_route(addressed)
+    if step.branch:
+        await clients.shared_door(name).set_branch_route(step.branch, wire.BranchRoute(step.name, addressed))
+    else:
+        await clients.door(name).set_route(addressed)
     if _named(clients, addressed) != route:
         raise CallFailed(CallProblem.OTHER, f"{name}: a compute of its route has no address")
 
@@ -65,6 +83,30 @@ class Knocks:
                     self._on_knock()
                     return
             await asyncio.sleep(asked_at + _KNOCK_SECONDS_MIN - time.monotonic())
+
+
+class BranchKnocks(Background):
+    """Keeps one request open at the lakebase's door for all its branches, and names each branch whose client waits."""
+
+    def __init__(self, ask: Callable[[str], Awaitable[Iterable[str]]]) -> None:
+        self._ask = ask
+        self._door: str | None = None
+        self.on_knock: Callable[[str], None] = lambda _: None
+
+    def watch(self, door: str | None) -> None:
+        """Watches this door; with None, the open request is the last one."""
+        self._door = door
+        if door is not None and not self.is_busy:
+            self.spawn(self._watch())
+
+    async def _watch(self) -> None:
+        while self._door is not None:
+            asked_at = time.monotonic()
+            # Each observation polls the door too, and reports its failures.
+            with suppress(CallFailed):
+                for name in await self._ask(self._door):
+                    self.on_knock(name)
+            await asyncio.sleep(asked_at + _BRANCH_KNOCK_SECONDS_MIN - time.monotonic())
 
 
 def _addressed(clients: Clients, route: Route) -> wire.Route:

@@ -14,6 +14,7 @@ from typing import Generic, TypeVar
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.branch.endpoints import shared_door
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.model import ClusterDescription, Observed, ShardLoad, StoreAnswer, Stored
@@ -23,7 +24,7 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTro
 from lakebase_operator.platform.activity_poll import ActivityPoll
 from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.doors import KNOCK_WAIT_MS, Knocks, door_report
+from lakebase_operator.platform.doors import KNOCK_WAIT_MS, BranchKnocks, Knocks, door_report
 from lakebase_operator.platform.poll import Poll
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.resources.site import DOOR_ROLES, Role, Site
@@ -150,7 +151,12 @@ class MemberPoller:
         self._safekeepers = _RolePolls(lambda name: clients.safekeeper(name).status(self._only_log))
         self._page_servers = _RolePolls(lambda name: clients.page_server(name).status())
         self._computes = _RolePolls(lambda name: clients.compute(name).status())
-        self._doors = _RolePolls(lambda name: door_report(clients, name))
+        self._doors = _RolePolls(
+            lambda name: door_report(clients, name, branch=self._only_log if name == self._shared_door else "")
+        )
+        # In a branch, the name of the lakebase's door if that holds its clients.
+        self._shared_door = ""
+        self.branch_knocks = BranchKnocks(lambda name: clients.door(name).waiting_branches(KNOCK_WAIT_MS))
         self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
         self.on_knock: Callable[[], None] = lambda: None
         """Called when a client begins to wait at a door or a pooler of a sleeping lakebase."""
@@ -188,13 +194,19 @@ class MemberPoller:
         declared: see `Observed`; the host's safekeepers are polled in addition to `roles`.
         """
         elapsed_ms = round((began_at - self._began_at) * 1000)
-        status = stored.status if stored is not None else ClusterStatus()
+        status, own = stored.status if stored is not None else ClusterStatus(), roles
         if host is not None:
             self._only_log = host.declared.branch
             roles = {
                 **roles,
                 **{grant.name: Role.SAFEKEEPER for grant in (*host.status.safekeepers, *status.safekeepers)},
             }
+        if status.is_without_safekeepers:
+            # Their polls begin anew at the wake, and so does their silence.
+            roles = {name: role for name, role in roles.items() if role is not Role.SAFEKEEPER}
+        self._shared_door = shared_door(cluster.spec, host)
+        if self._shared_door:
+            roles = {**roles, self._shared_door: Role.DOOR}
         self._clients.keep_only(roles)
         if status.reopening is not None:
             self._probed_at = 0.0  # The last probe may have reached the primary of the state that was left.
@@ -224,7 +236,9 @@ class MemberPoller:
         doors = self._doors.last_report(began_at)
         # A forwarder wakes the operator itself. A door where a client waits already would answer at once, round after round.
         is_watched = status.sleep is not None and not status.is_waking and not site.forwarder
-        self._knocks.watch(name for name, last in doors.items() if is_watched and not (last.now and last.now.waiting))
+        quiet = [name for name, last in doors.items() if name in own and not (last.now and last.now.waiting)]
+        self._knocks.watch(quiet if is_watched else ())
+        self.branch_knocks.watch(status.door_for_branches)
         computes = self._computes.last_report(began_at)
         return Observed(
             doors=doors,
@@ -273,8 +287,10 @@ class MemberPoller:
             self._sort_order,
         ):
             await poll.close()
-        for poll in (self._store, self._successor_store, self._branch_list, self._activities, self._knocks):
+        for poll in (self._store, self._successor_store, self._branch_list, self._activities):
             await poll.close()
+        for knocks in (self._knocks, self.branch_knocks):
+            await knocks.close()
 
     def _begin(self, roles: Mapping[str, Role], began_at: float) -> None:
         """Polls the members of the engine, and probes the endpoint if that is due."""

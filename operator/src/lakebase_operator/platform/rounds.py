@@ -140,7 +140,9 @@ class Rounds:
         elif not await self._glance():
             self._round_at = 0.0
         glance_seconds = pace.glance_seconds(self._round_seconds, self._share.lakebases())
-        await wait_until(self._woken, min(glance_seconds, self._round_at - time.monotonic()))
+        left_seconds = self._round_at - time.monotonic()
+        is_dormant = self._observed is not None and self._observed.status.is_without_safekeepers
+        await wait_until(self._woken, left_seconds if is_dormant else min(glance_seconds, left_seconds))
         if self._woken.is_set():
             self._woken.clear()
             self._round_at = 0.0

@@ -14,7 +14,7 @@ from lakebase_operator.resources.postgres_metrics import metrics_files
 from lakebase_operator.resources.preloads import CRON, LIBRARIES, libraries_of, preload_settings
 from lakebase_operator.resources.shard_map import ShardMap
 from lakebase_operator.resources.site import Port, Role, Site
-from lakebase_operator.resources.wal_limits import backpressure, settings
+from lakebase_operator.resources.wal_limits import backpressure, settings, settings_of_branch
 
 NO_HAND_OVER = "no-hand-over"
 """A file among those of a compute whose pod may stop at once: no other compute would take over, and no pooler has to pause."""
@@ -34,6 +34,7 @@ def compute(
     site: Site,
     *,
     major: int = POSTGRES_MAJOR,
+    is_branch: bool = False,
     lacks_operator: bool = False,
     is_sealed: bool = False,
     holds_jobs: bool = False,
@@ -82,6 +83,8 @@ def compute(
         parameters = {name: value for name, value in parameters.items() if name.lower() not in _SEALED} | _SEALED
     chosen = {name.lower() for name in parameters}
     derived = {name: value for name, value in settings(disk_size).items() if name not in chosen}
+    if is_branch:
+        derived |= settings_of_branch(disk_size, parameters)
     fixed = {name: value for name, value in parameters.items() if needs_restart(name)}
     reloadable = reloadable_settings(spec, site)
     at_start = _parameters(fixed)

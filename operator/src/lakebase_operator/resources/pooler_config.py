@@ -3,8 +3,9 @@
 from collections.abc import Mapping
 
 from lakebase_operator import naming
-from lakebase_operator.addresses import split_address
+from lakebase_operator.addresses import join_address, split_address
 from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.door import BRANCH_PORTS
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.pooler import (
     AT_START,
@@ -59,6 +60,8 @@ def door(cluster: Declared, identity: Identity, name: str, site: Site, kind: str
     """Returns the manifest of a door. kind: what messages call the database."""
     place = site.place(name, Role.DOOR)
     listen = {"read_write": place.listen(Port.POSTGRES), "read_only": place.listen(Port.READ_ONLY)}
+    if kind == "lakebase":
+        listen["branches"] = join_address(split_address(listen["read_write"])[0], BRANCH_PORTS[0])
     files = {"door.toml": _agent(f"{kind} {cluster.metadata.name}", identity, place, listen)}
     return _manifest(name, Role.DOOR, identity, place, files)
 

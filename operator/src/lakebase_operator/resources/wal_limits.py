@@ -4,6 +4,9 @@ A safekeeper keeps the WAL that a shard has not written to object storage, and a
 replicas start (`docs/reference/safekeeper.md`). The engine's default limits suit disks of 18 GiB and more.
 """
 
+from collections.abc import Mapping
+
+from lakebase_operator.api.branch import SMALL_SETTINGS
 from lakebase_operator.api.engine_config import (
     DURABLE_LAG_BYTES_DEFAULT,
     LAG_LIMITS_IN_WAL_ROOM,
@@ -44,3 +47,14 @@ def settings(disk_size: int | None) -> dict[str, str]:
     """
     limit = max(_MAX_WAL_SIZE_MIN, wal_room(disk_size) // 2)
     return {"max_wal_size": f"{limit >> 20}MB"} if limit < DURABLE_LAG_BYTES_DEFAULT else {}
+
+
+def settings_of_branch(disk_size: int | None, parameters: Mapping[str, str]) -> dict[str, str]:
+    """Returns a `max_wal_size` of an eighth of the room, if the branch has the usual one and that is more.
+
+    Safekeepers stop a branch at a third of what the other logs leave (`safekeeper/src/spares.rs`), and then it cannot write the
+    checkpoint that would release its WAL.
+    """
+    usual, limit_mib = SMALL_SETTINGS["max_wal_size"], max(_MAX_WAL_SIZE_MIN, wal_room(disk_size) // 8) >> 20
+    is_too_large = parameters.get("max_wal_size") == usual and limit_mib < int(usual.removesuffix("MB"))
+    return {"max_wal_size": f"{limit_mib}MB"} if is_too_large else {}

@@ -305,3 +305,7 @@ spec:
       port: 5432
     - protocol: TCP
       port: 5433
+  - ports:
+    - protocol: TCP
+      port: 10000
+      endPort: 11999

@@ -18,7 +18,7 @@ from lakebase_operator.api.survival import FAULT_TOLERANT
 from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
 from lakebase_operator.platform.user_messages import size_text
-from lakebase_operator.view_model import Change, Member, Moment
+from lakebase_operator.view_model import ASLEEP, Change, Member, Moment
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
 _WAITING_MAX = 8
@@ -109,6 +109,8 @@ def _members(members: tuple[Member, ...], ports: Mapping[str, int]) -> Table:
         process = Text(member.end.partition(":")[0], style=_BAD) if member.end else Text("runs", style=_GOOD)
         if member.of_state:
             process = Text(f"{member.of_state} state", style="dim")
+        elif member.state == ASLEEP:
+            process = Text("stopped", style="dim")
         port = [str(ports.get(member.name, ""))] if ports else []
         lag = "" if member.lag_bytes is None else size_text(member.lag_bytes) if member.lag_bytes else "0"
         role = Text(member.role, style="bold" if member.role == "primary" else "")

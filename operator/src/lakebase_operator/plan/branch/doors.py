@@ -8,13 +8,14 @@ from collections.abc import Collection
 from lakebase_operator import naming
 from lakebase_operator.api.door import PoolerState
 from lakebase_operator.api.status import Condition
-from lakebase_operator.plan.branch.endpoints import is_closed_for_sleep, why_no_primary
+from lakebase_operator.plan.branch.endpoints import door_name, is_closed_for_sleep, shared_door, why_no_primary
 from lakebase_operator.plan.branch.pooler_pause import keep_pause
 from lakebase_operator.plan.branch.roles import has_pooler_role
 from lakebase_operator.plan.branch.rollout import confined, keep_member
-from lakebase_operator.plan.client_model import DoorReport, Route, SetRoute
+from lakebase_operator.plan.client_model import CloseBranchPorts, DoorReport, Route, SetRoute
+from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.core.admission import Work, held_by
-from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
+from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import EnsureMember, PointEndpoints, RemoveMember
@@ -23,6 +24,9 @@ from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pooler_config import door, pooler
 from lakebase_operator.resources.site import DOOR_ROLES, Role
 
+_CLOSED_AT_ONCE = 8
+"""The ports of further deleted branches are closed in the next rounds, so that these steps do not crowd out a failover."""
+
 
 def keep_doors(draft: Draft, _log: Log) -> None:
     """Plans poolers and doors. Call it after the recipes that point the endpoints or ask for a pause."""
@@ -30,7 +34,8 @@ def keep_doors(draft: Draft, _log: Log) -> None:
     manifests = [
         pooler(draft.cluster, identity, name, draft.site, draft.stored.postgres_major) for name in pooler_names(draft)
     ]
-    if draft.spec.compute.sleep_after is not None and not draft.site.forwarder:
+    shared = shared_door(draft.spec, draft.observed.host)
+    if draft.spec.compute.sleep_after is not None and not draft.site.forwarder and not shared:
         kind = "lakebase" if draft.observed.host is None else "branch"
         manifests.append(confined(draft, door(draft.cluster, identity, naming.door(draft.name), draft.site, kind=kind)))
     removed = _remove(draft, {manifest.name for manifest in manifests})
@@ -38,7 +43,9 @@ def keep_doors(draft: Draft, _log: Log) -> None:
         kept = [it for it in manifests if it.name not in removed and not _lacks_role(draft, it)]
         _restart_one(draft, [outdated for manifest in kept for outdated in keep_member(draft, manifest)])
     if not draft.site.forwarder:
-        _route(draft)
+        _route(draft, shared)
+    if not draft.site.forwarder and draft.kind is Kind.MAIN:
+        _share_door(draft)
     keep_pause(draft)
 
 
@@ -115,14 +122,31 @@ def _is_calm(draft: Draft) -> bool:
 def _is_unused(draft: Draft, name: str) -> bool:
     """Whether no client is at the door, and none is sent there."""
     last = _last(draft, name)
-    if draft.stored.sleep is not None or draft.observed.endpoints.door:
+    if draft.observed.endpoints.door == name or (draft.stored.sleep is not None and name == door_name(draft)):
         return False
     if last.now is None:
         return not draft.observed.members[name].running or last.silent_ms >= draft.spec.failover.detection
-    return last.now.waiting == last.now.connections == 0
+    return last.now.waiting == last.now.connections == 0 and not last.now.is_used_by_branches
 
 
-def _route(draft: Draft) -> None:
+def _share_door(draft: Draft) -> None:
+    """Tells the branches whether the lakebase's door serves them, and closes the ports of those that are gone."""
+    name, declared = naming.door(draft.name), draft.observed.declared_branches
+    report = _last(draft, name).now
+    if report is None:
+        # The branches wait for a door that is being replaced, instead of starting one each.
+        if draft.spec.compute.sleep_after is None and name not in draft.observed.members:
+            draft.note(door_for_branches=None)
+        return
+    draft.note(door_for_branches=None if report.branches is None else name)
+    if declared is not None and report.branches:
+        ended = {entry.branch for entry in draft.stored.branches if entry.state in ENDED}
+        living = {it.branch for it in declared} - ended
+        for branch in sorted(set(report.branches) - living)[:_CLOSED_AT_ONCE]:
+            draft.do(CloseBranchPorts(name, branch))
+
+
+def _route(draft: Draft, shared: str) -> None:
     if not draft.observed.doors:
         return
     pointed = (step.endpoints for step in draft.steps if isinstance(step, PointEndpoints))
@@ -136,7 +160,8 @@ def _route(draft: Draft) -> None:
     )
     for name, last in sorted(draft.observed.doors.items()):
         if last.report is not None and last.report.route != route and not last.failures:
-            draft.do(SetRoute(name, route))
+            is_shared = name == shared
+            draft.do(SetRoute(name, route, draft.identity.branch, draft.name) if is_shared else SetRoute(name, route))
 
 
 def _last(draft: Draft, name: str) -> LastReport[DoorReport]:

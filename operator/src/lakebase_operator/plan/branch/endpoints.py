@@ -1,7 +1,10 @@
 """Decides where clients are sent: the read-write endpoint leads to the primary, the read-only endpoint to replicas."""
 
 from lakebase_operator import naming
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_lsn
+from lakebase_operator.plan.branch_model import Host
+from lakebase_operator.plan.client_model import DoorReport
 from lakebase_operator.plan.core.computes import has_ended, is_near_the_end, is_replica
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
@@ -39,10 +42,14 @@ def endpoints_for(draft: Draft, read_write: str = "", read_only: tuple[str, ...]
         return Endpoints(read_write, read_only)
     if draft.site.forwarder:
         return Endpoints("", read_only, is_asleep=is_closed_for_sleep(draft), why=why_no_primary(draft))
+    present, name = draft.observed.endpoints, door_name(draft)
+    if (report := usable_door(draft)) is not None:
+        return Endpoints("", read_only, door=name, door_port=report.port)
     # A door that does not answer the operator can still tell its clients so.
-    present = draft.observed.endpoints
-    is_kept = present.door in draft.observed.members and not present.is_stale
-    return Endpoints("", read_only, door=present.door if is_kept else usable_door(draft))
+    exists = present.door in (*draft.observed.members, shared_door(draft.spec, draft.observed.host))
+    if exists and not present.is_stale:
+        return Endpoints("", read_only, door=present.door, door_port=present.door_port)
+    return Endpoints("", read_only)
 
 
 def is_closed_for_sleep(draft: Draft) -> bool:
@@ -50,11 +57,27 @@ def is_closed_for_sleep(draft: Draft) -> bool:
     return draft.stored.sleep is not None and not draft.stored.is_waking
 
 
-def usable_door(draft: Draft) -> str:
-    """The name of the door if it has just answered and is not about to stop; otherwise empty."""
-    name = naming.door(draft.name)
-    member, last = draft.observed.members.get(name), draft.observed.doors.get(name)
-    return name if member is not None and not member.leaving and last is not None and last.now is not None else ""
+def shared_door(spec: ClusterSpec, host: Host | None) -> str:
+    """The name of the lakebase's door, if this is a branch that uses it; otherwise empty.
+
+    A branch has a door of its own while that of the lakebase is of an earlier release. So does one with dual-stack Services: the
+    lakebase's door may listen on one family only.
+    """
+    return "" if host is None or spec.services.is_dual_stack else host.status.door_for_branches or ""
+
+
+def door_name(draft: Draft) -> str:
+    """The door at which clients wait while there is no primary."""
+    return shared_door(draft.spec, draft.observed.host) or naming.door(draft.name)
+
+
+def usable_door(draft: Draft) -> DoorReport | None:
+    """The door's report if it has just answered, has ports for these clients, and is not about to stop."""
+    name = door_name(draft)
+    member, report = draft.observed.members.get(name), draft.observed.doors.get(name, LastReport[DoorReport]()).now
+    if shared_door(draft.spec, draft.observed.host):
+        return report if report is not None and report.port else None
+    return report if member is not None and not member.leaving else None
 
 
 def why_no_primary(draft: Draft) -> str:

@@ -100,7 +100,9 @@ def _is_other_writer(draft: Draft, manifest: Manifest) -> bool:
 
 
 def _safekeepers(draft: Draft) -> list[Manifest]:
-    grants = [] if draft.borrows else [grant for grant in draft.stored.safekeepers if not is_disk_lost(draft, grant)]
+    if draft.borrows or draft.stored.is_without_safekeepers:
+        return []
+    grants = [grant for grant in draft.stored.safekeepers if not is_disk_lost(draft, grant)]
     kms_key = draft.spec.object_storage.kms_key
     manifests = [safekeeper(draft.name, draft.identity, grant, draft.site, kms_key) for grant in grants]
     return [outdated for manifest in manifests for outdated in keep_member(draft, manifest)]
@@ -154,6 +156,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             places,
             draft.site,
             major=stored.postgres_major,
+            is_branch=draft.kind is Kind.NAMED,
             lacks_operator=lacks_operator(draft),
             is_sealed=is_sealed(draft),
             holds_jobs=holds_jobs(draft),

@@ -223,6 +223,8 @@ def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...])
     # The host lists the children of a branch as waiting until they are made.
     known = (*draft.lender.branches, *draft.status.branches)
     begun = {entry.branch for entry in known if entry.state not in (*ENDED, BranchState.WAITING)}
+    # Another parent may have begun any of its waiting children since this observation, so those count towards the limit.
+    begun |= {it.branch for it in known if it.state is BranchState.WAITING and it.parent not in ("", own)}
     is_finding = is_making = False
     for entry in draft.status.branches:
         branch = children.get(entry.branch)

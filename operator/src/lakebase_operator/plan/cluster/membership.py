@@ -38,7 +38,7 @@ CATCH_UP_LAG_MAX_BYTES = 16 << 20
 def reconcile_membership(draft: Draft, log: Log) -> None:
     """Takes the next step of the membership change under way, or begins a change that is needed."""
     stored = draft.stored
-    if stored.membership is None or not stored.bootstrap.log_created:
+    if stored.membership is None or not stored.bootstrap.log_created or stored.is_without_safekeepers:
         return
     # A majority of the old set is enough: a joint configuration must be reversible when the joining member's disk is lost.
     if log.configuration is None or not log.majority_of(_old_set(log.configuration), lambda _: True):

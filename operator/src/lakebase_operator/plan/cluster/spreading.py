@@ -23,7 +23,7 @@ from lakebase_operator.plan.cluster.survival import (
 )
 from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, REASON_CHARACTERS, Draft
-from lakebase_operator.plan.core.quorum import Log
+from lakebase_operator.plan.core.quorum import Log, are_safekeepers_on_demand
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.resources.site import Role
 
@@ -243,6 +243,9 @@ def _report(draft: Draft, log: Log) -> list[Condition]:
     """Notes `status.survives`, and returns the condition. A branch has neither: its safekeepers are its lakebase's."""
     if draft.borrows:
         return []
+    if are_safekeepers_on_demand(draft.observed):
+        # Their disks are where they were.
+        return [it for it in draft.stored.conditions if it.type == FAULT_TOLERANT]
     survives = survived(draft, log)
     condition = _condition(draft, log, survives)
     draft.note(survives=survives)

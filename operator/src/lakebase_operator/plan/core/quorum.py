@@ -14,6 +14,8 @@ from lakebase_operator.resources.site import Role
 
 NOBODY = "00000000-0000-0000-0000-000000000000"
 """The writer UUID of a log that was never fenced, or that is fenced to keep every writer out (`fence.py`)."""
+STORAGE_WAKING_MS_MAX = 30_000
+"""Safekeepers and page servers count as silent this long after their sleep. A pod may have to wait for its volume."""
 
 
 @dataclass(frozen=True)
@@ -99,6 +101,14 @@ def observe_log(
         newest,
         {answer.disk: answer for answer in answers if answer.log.serving and (answer.member, answer.disk) in members},
     )
+
+
+def are_safekeepers_on_demand(observed: Observed) -> bool:
+    """Whether the safekeepers sleep, or are still starting after their sleep. Their silence is no fault then."""
+    status = observed.status
+    have_slept = any((it.type, it.reason) == ("WriteQuorum", "OnDemand") for it in status.conditions)
+    silences = [last.silent_ms for last in observed.safekeepers.values() if last.now is None]
+    return status.is_without_safekeepers or (have_slept and bool(silences) and max(silences) <= STORAGE_WAKING_MS_MAX)
 
 
 def registered_generations(log: Log) -> dict[int, int]:

@@ -25,6 +25,7 @@ from lakebase_operator.plan.model import (
     RenewAuthority,
     ResizeMember,
     Step,
+    StopMember,
     WriteStatus,
 )
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
@@ -93,6 +94,8 @@ class Applier:
                 await self._ensure(found, cluster, step)
             case ResizeMember():
                 await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
+            case StopMember(name):
+                await self._members.stop(name)
             case RemoveMember():
                 # Before the member: once the last pooler is gone, no step would be repeated.
                 for kind, name in undeclared(self._owner, cluster.spec):

@@ -1,4 +1,4 @@
-"""Carries out EnsureMember and RemoveMember: the pod of one member, and the objects that the pod needs.
+"""Carries out EnsureMember, StopMember and RemoveMember: the pod of one member, and the objects that the pod needs.
 
 The step says whether a running pod is stopped and whether its volume is abandoned. This module checks how far the step has got,
 and makes the next requests.
@@ -74,6 +74,11 @@ class MemberApplier:
         elif has_new_files:
             # A node refreshes a pod's files about once a minute, but at once when the pod changes.
             await self._api.annotate("Pod", owner.namespace, name, {naming.ANNOTATION_DIGEST: manifest.digest})
+
+    async def stop(self, name: str) -> None:
+        """Deletes the pod, and nothing else."""
+        if (present := self._pod(name)) is not None:
+            await self._writer.delete_pod(present)
 
     async def remove(self, step: RemoveMember) -> None:
         """Deletes the pod; a repeated step deletes the other objects, which keep the member visible until the pod is gone."""

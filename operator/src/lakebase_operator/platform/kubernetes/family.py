@@ -52,9 +52,9 @@ class Family:
         """
         self._objects = objects
         self._owner = owner_of(found)
-        self._wake = wake
+        self.wake = wake
         self._is_lakebase = is_lakebase
-        self._deleted = DeletedBranches(api, self._owner, self._wake_all)
+        self._deleted = DeletedBranches(api, self._owner, self.wake_all)
         self._generation: object = None
         self._status: ClusterStatus | None = None
         self._branches: dict[str, _Branch] = {}
@@ -80,7 +80,7 @@ class Family:
         before_inputs, self._inputs = self._inputs, self._all_inputs()
         for name, inputs in self._inputs.items():
             if before_inputs.get(name) != inputs:
-                self._wake(name)
+                self.wake(name)
 
     def declared(self) -> tuple[DeclaredBranch, ...] | None:
         """Returns `Observed.declared_branches`: None while Branches cannot be watched, or one has vanished without proof."""
@@ -115,6 +115,11 @@ class Family:
         if self._status is None or branch is None:
             return Obstacle("LakebaseNotReady", f"LakebaseCluster {self._owner.name} has no readable status yet")
         return self._conflict(branch)
+
+    def wake_all(self) -> None:
+        """Starts a round of the lakebase and of each branch."""
+        for name in self._inputs:
+            self.wake(name)
 
     async def close(self) -> None:
         """Cancels the requests in flight."""
@@ -157,12 +162,14 @@ class Family:
         children: dict[str, list[object]] = {}
         for name, branch in self._branches.items():
             children.setdefault(branch.declared.parent, []).append(own[name])
-        shared = status and (self._generation, status.identity, status.safekeepers, status.membership)
+        shared = status and (
+            self._generation,
+            status.identity,
+            status.safekeepers,
+            status.membership,
+            status.door_for_branches,
+        )
         return {"": own, **{name: (shared, own[name], children.get(name)) for name in own}}
-
-    def _wake_all(self) -> None:
-        for name in self._inputs:
-            self._wake(name)
 
 
 def _read(found: Object) -> _Branch:

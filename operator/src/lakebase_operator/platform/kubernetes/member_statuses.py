@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from lakebase_operator import naming
 from lakebase_operator.api.members import MemberStatus
+from lakebase_operator.plan.core.quorum import STORAGE_WAKING_MS_MAX
 from lakebase_operator.plan.model import Event, Observed
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
@@ -16,11 +17,12 @@ from lakebase_operator.resources.kubernetes.member import KIND_OF
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.site import Role
 from lakebase_operator.tasks import Background
-from lakebase_operator.view_model import Member, from_observed
+from lakebase_operator.view_model import ASLEEP, Member, from_observed
 
 _log = logging.getLogger("lakebase.operator")
 
 RUNS = "runs"
+_WELL = (RUNS, ASLEEP)
 _SILENT_MS = 5_000
 """A member is shown as silent only after this long: one or two unanswered calls mean little."""
 _LAG_BYTES_MIN = 16 << 20
@@ -86,11 +88,11 @@ class MemberStatusWriter(Background):
             # Items of a list response lack `apiVersion`.
             version = f"{naming.API_GROUP}/{naming.API_VERSION}"
             self._objects.put(await self._api.replace({**document, "apiVersion": version, "status": status}, "status"))
-        if current.state and (current.state == RUNS) != (found.state == RUNS):
+        if current.state and (current.state in _WELL) != (found.state in _WELL):
             why = f": {found.message}" if found.message else ""
             where = f" on {found.node}" if found.node else ""
-            reason = "MemberRuns" if found.state == RUNS else "MemberTrouble"
-            self._record(Event(reason, f"{name}{where} {found.state}{why}", warning=found.state != RUNS), document)
+            reason = "MemberRuns" if found.state in _WELL else "MemberTrouble"
+            self._record(Event(reason, f"{name}{where} {found.state}{why}", warning=found.state not in _WELL), document)
         if self._lacks_label(name, found.role):
             changes: Object = {"metadata": {"labels": {naming.LABEL_POSTGRES: found.role}}}
             self._objects.put(await self._api.merge("Pod", self._namespace, name, changes))
@@ -131,7 +133,7 @@ def _state(observed: Observed, member: Member, current: MemberStatus) -> tuple[s
     if member.end:
         return "ended", note or member.end[:_MESSAGE_CHARACTERS]
     last = {**observed.safekeepers, **observed.page_servers, **observed.computes}.get(member.name)
-    if last is not None and last.silent_ms >= _SILENT_MS:
+    if last is not None and last.silent_ms >= (STORAGE_WAKING_MS_MAX if current.state == ASLEEP else _SILENT_MS):
         why = f" ({last.problem.value})" if last.problem is not CallProblem.NONE else ""
         return "silent", note or f"no answer to the operator{why}"
     if member.silence:

@@ -21,10 +21,11 @@ from lakebase_operator.platform.kubernetes.kubernetes_platform import Kubernetes
 from lakebase_operator.platform.kubernetes.member_statuses import MemberStatusWriter
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.settings import Settings
-from lakebase_operator.platform.kubernetes.watch_cache import Objects, metadata
+from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.platform.rounds import Rounds, TimeShare
 from lakebase_operator.platform.top_statements import running_primary
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.site import Role
 from lakebase_operator.view_model import Snapshot
 
 _log = logging.getLogger("lakebase.operator")
@@ -65,6 +66,7 @@ class ClusterReconciler:
         self._manifest: tuple[Object, Declared] | None = None
         self._rounds = Rounds(self._platform, plan, metrics, self._record, _ROUND_SECONDS, share)
         self._platform.observer.poller.on_knock = self._rounds.wake
+        self._platform.observer.poller.branch_knocks.on_knock = family.wake
         self._member_statuses = MemberStatusWriter(self._api, objects, self._owner.namespace, self._record)
         self._posting: set[asyncio.Task[None]] = set()
 
@@ -108,6 +110,9 @@ class ClusterReconciler:
         if is_gone:
             self._platform.gone(found)
         self._rounds.wake()
+        if not self._owner.host and found["kind"] == "Pod" and labels(found).get(naming.LABEL_ROLE) == Role.DOOR:
+            # The Services of sleeping branches lead to this pod, and their next round may be minutes away.
+            self.family.wake_all()
 
     async def run(self, goes_on: Callable[[], bool] = lambda: True) -> None:
         """Runs rounds until cancelled, or until `goes_on` returns False."""

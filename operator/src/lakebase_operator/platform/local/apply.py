@@ -27,6 +27,7 @@ from lakebase_operator.plan.model import (
     RenewAuthority,
     ResizeMember,
     Step,
+    StopMember,
     WriteStatus,
 )
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
@@ -75,6 +76,8 @@ class Applier:
                 await asyncio.to_thread(write_status, self._directory, expected, status)
             case EnsureMember():
                 await self._ensure(cluster, step)
+            case StopMember(name):
+                await asyncio.to_thread(self._directory.supervisor.unwant, name)
             case RemoveMember(name, volume):
                 await asyncio.to_thread(self._remove, name, volume)
             case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob():

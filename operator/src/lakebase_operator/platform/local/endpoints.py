@@ -4,11 +4,11 @@ import asyncio
 import logging
 import signal
 
+from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.local.branch_homes import branch_names, forwarder_wake, is_deleted
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.forwarder import Forwarder, Port
 from lakebase_operator.platform.local.waking import wait_for, waking
-from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.tasks import cancel
 
 _log = logging.getLogger("lakebase.forwarder")

@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry, start_http_server
 
 from lakebase_operator.door.tcp import naming
 from lakebase_operator.metrics import Metrics
+from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.plan.model import Event
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
@@ -29,7 +30,6 @@ from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
-from lakebase_operator.platform.open_files import raise_open_files_limit
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
 from lakebase_operator.platform.top_statements import running_primary, statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed

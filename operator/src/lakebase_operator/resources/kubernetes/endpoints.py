@@ -79,7 +79,11 @@ def slice_name(service: str, family: IpFamily) -> str:
 
 
 def targets(
-    name: str, owner: Owner, leads_to: Sequence[Target], port: Port = Port.POSTGRES, family: IpFamily = IpFamily.IPV4
+    name: str,
+    owner: Owner,
+    leads_to: Sequence[Target],
+    port: int = PORTS[Port.POSTGRES],
+    family: IpFamily = IpFamily.IPV4,
 ) -> Object:
     """Returns an EndpointSlice of an endpoint. Without targets, connections are refused. port: that of the targets.
 
@@ -92,7 +96,7 @@ def targets(
         "EndpointSlice",
         {**meta, "labels": {**labels, **own}},
         addressType=family.value,
-        ports=[{**_PORT, "port": PORTS[port]}],
+        ports=[{**_PORT, "port": port}],
         endpoints=[
             {
                 "addresses": [address],

@@ -216,6 +216,8 @@ def _committed(draft: Draft, log: Log) -> tuple[Lsn, bool]:
     if report is not None and is_primary(report, draft.stored.term):
         return max(report.commit_lsn, log.commit_lsn), True
     sleep = draft.stored.sleep
+    if sleep is not None and sleep.storage is not None and sleep.storage.without_safekeepers:
+        return parse_lsn(sleep.storage.lsn), True
     if sleep is not None and (draft.stored.is_waking or log.commit_lsn < parse_lsn(sleep.commit_lsn)):
         # Safekeepers that restarted during the sleep may have forgotten the last commits, until a writer confirms them.
         return NO_LSN, False

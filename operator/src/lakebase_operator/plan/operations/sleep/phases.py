@@ -6,12 +6,11 @@ connection, but cannot lose a commit. `endpoints.py` sends clients to the door m
 
 from collections.abc import Iterator
 
-from lakebase_operator import naming
 from lakebase_operator.api.client_status import SleepPhase, SleepState
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.naming import POOLER_ROLE
-from lakebase_operator.plan.branch.endpoints import SETTLE_MS, endpoints_for, usable_door
+from lakebase_operator.plan.branch.endpoints import SETTLE_MS, door_name, endpoints_for, usable_door
 from lakebase_operator.plan.branch.fence import fence_to_nobody
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.terms import is_known_as_main, is_term_taken, known_term, record
@@ -114,7 +113,7 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
     if not log.majority_answers() or not has_primary(draft):
         yield Awake("Unavailable", "the primary or a majority of the safekeepers does not answer")
     if not draft.site.forwarder and not usable_door(draft):
-        yield Awake("NoDoor", f"{naming.door(draft.name)} does not answer, so no client could wake the lakebase")
+        yield Awake("NoDoor", f"{door_name(draft)} does not answer, so no client could wake the lakebase")
     for name, door in sorted(draft.observed.doors.items()):
         if door.report is not None and door.failures and not draft.site.forwarder:
             yield Awake("NoDoor", f"{name} does not answer, so its clients cannot be held")
@@ -124,12 +123,13 @@ def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]
     yield from (need.message for need in _needs(draft))
     if is_term_taken(draft, log):
         yield "the safekeepers have given the term to a writer"
-    if log.is_fenced(draft.stored.term, NOBODY) and log.commit_lsn < parse_lsn(sleep.commit_lsn):
+    has_forgotten = log.is_fenced(draft.stored.term, NOBODY) and log.commit_lsn < parse_lsn(sleep.commit_lsn)
+    if has_forgotten and not draft.stored.is_storage_asleep:
         # Page servers, and so branches and backups, get only what a safekeeper knows to be committed.
         yield "the safekeepers need a writer to confirm the last commits"
-    door = draft.observed.doors.get(naming.door(draft.name))
+    door = draft.observed.doors.get(door_name(draft))
     if door is not None and door.silent_ms >= DOOR_SILENT_MS_MAX:
-        yield f"{naming.door(draft.name)} does not answer"
+        yield f"{door_name(draft)} does not answer"
 
 
 def _close(draft: Draft, log: Log, sleep: SleepState) -> None:

@@ -3,7 +3,7 @@
 from lakebase_operator.api.client_status import SleepState
 from lakebase_operator.api.status import Condition
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
-from lakebase_operator.plan.core.quorum import NOBODY, Log
+from lakebase_operator.plan.core.quorum import NOBODY, STORAGE_WAKING_MS_MAX, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.sleep.activity import Awake
 from lakebase_operator.plan.operations.sleep.phases import why_awake
@@ -11,8 +11,6 @@ from lakebase_operator.resources.site import Role
 
 WAKING_MS_MAX = 10_000
 """A lakebase that has been waking for longer counts as unavailable."""
-STORAGE_WAKING_MS_MAX = 30_000
-"""Page servers that have been starting for longer count as silent. A pod may have to wait for its volume."""
 
 
 def available_in_sleep(draft: Draft) -> Condition | None:
@@ -49,7 +47,7 @@ def _is_start_recent(draft: Draft, sleep: SleepState) -> bool:
 def _asleep(draft: Draft, log: Log) -> Condition:
     status = draft.status
     if status.is_asleep and (draft.stored.holds("Asleep") or log.is_fenced(status.term, NOBODY)):
-        started = "page servers and a compute" if status.is_storage_asleep else "a compute"
+        started = "storage and a compute" if status.is_storage_asleep else "a compute"
         return Condition.of("Asleep", True, "Unused", f"the next connection starts {started}")
     why = Awake("FallingAsleep", "the database is unused")
     if status.is_waking:

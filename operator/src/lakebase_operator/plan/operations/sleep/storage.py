@@ -2,6 +2,7 @@
 
 Object storage has everything before they go, so backups need none of them. A wrong decision costs time and no commit: the
 safekeepers keep the WAL that a shard lacks. A compute's wake (`phases.py`) drops this state, which starts the page servers, too.
+Once they are gone, `safekeepers.py` takes over.
 """
 
 from collections.abc import Iterator
@@ -18,6 +19,7 @@ from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import NOBODY, Log
 from lakebase_operator.plan.core.requests import pending_request
 from lakebase_operator.plan.model import RemoveMember, RequestKind
+from lakebase_operator.plan.operations.sleep.safekeepers import keep_safekeepers_stopped, release_safekeepers
 from lakebase_operator.resources.site import Role
 
 UPKEEP_EVERY_MS = 7 * 86_400_000
@@ -43,12 +45,15 @@ def drive_storage(draft: Draft, log: Log) -> None:
             _store(draft, sleep, StorageSleep(since_ms=draft.observed.now_ms))
         if storage.is_stopped:
             draft.event("StorageWaking", why)
+    elif storage.without_safekeepers:
+        keep_safekeepers_stopped(draft, sleep, storage)
     elif _members(draft, Role.COMPUTE) or not log.is_fenced(draft.stored.term, NOBODY):
         # Only a majority shows that this status is not from a backup, while the page servers serve a later term.
         return
     elif storage.is_stopped:
         for name in _members(draft, Role.PAGE_SERVER):
             draft.do(RemoveMember(name, volume=True))
+        release_safekeepers(draft, log, sleep, storage)
     elif storage.lsn:
         _flush(draft, sleep, storage)
     elif not all(draft.page_server(name).now for name in _servers(draft)):
