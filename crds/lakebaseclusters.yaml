@@ -1568,6 +1568,12 @@ spec:
                           type: array
                       type: object
                       x-kubernetes-preserve-unknown-fields: true
+                    sleptOn:
+                      type: string
+                      description: The safekeeper's node when it was last stopped for a sleep.
+                    hasPortableDisk:
+                      description: It has run on two nodes with the same disk, so a drain of its node need not end a sleep.
+                      type: boolean
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
@@ -2713,6 +2719,12 @@ spec:
                                   type: array
                               type: object
                               x-kubernetes-preserve-unknown-fields: true
+                            sleptOn:
+                              type: string
+                              description: The safekeeper's node when it was last stopped for a sleep.
+                            hasPortableDisk:
+                              description: It has run on two nodes with the same disk, so a drain of its node need not end a sleep.
+                              type: boolean
                           type: object
                           x-kubernetes-preserve-unknown-fields: true
                         type: array

@@ -17,7 +17,7 @@ from bench.branches import LARGE_SCALE, SCALE, SETTLE_SECONDS, commit_rates, mem
 from bench.databases import QUIET, pgbench_database
 from bench.report import Row, compare, fact
 from bench.servers import ending
-from lakebase.pytest_plugin import _Supply
+from lakebase.pytest_plugin import _Supply  # pyright: ignore[reportPrivateUsage]  # The fixture needs a running pytest.
 from lakebase_operator.api.branch import BRANCHES_MAX
 from lakebase_operator.platform.branch_list_poll import calm_seconds
 from lakebase_testing.local import LocalLakebase

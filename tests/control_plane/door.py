@@ -23,7 +23,7 @@ class Door:
     opened: int = 0
 
     def route_branch(self, branch: str, route: Route) -> None:
-        """Sets a branch's route. Each process gives out other ports."""
+        """Sets a branch's route. Each process gives out other ports, as the real one does for a few branches."""
         assert self.branches is not None
         self.opened += branch not in self.branches
         port, _ = self.branches.get(branch, (2 * (self.since_ms % 100_000 + self.opened), route))

@@ -265,7 +265,9 @@ class Members:
             sighted=agent is None or not agent.lost,
             lost=agent is not None and agent.lost,
             leaving=agent is not None and agent.leaves_at_ms is not None,
-            cordoned=agent is not None and agent.is_cordoned,
+            cordoned=agent.is_cordoned
+            if agent is not None
+            else role is Role.SAFEKEEPER and self.nodes.is_cordoned(name),
             machine=self.nodes.location(name).node,
             zone=self.nodes.location(name).zone,
             instance=str(instance),

@@ -63,6 +63,10 @@ class Nodes:
         self._placed.pop(member, None)
         self.pending.pop(member, None)
 
+    def is_cordoned(self, member: str) -> bool:
+        """Whether the member's node is."""
+        return member in self._placed and self.by_name[self._placed[member][1]].is_cordoned
+
     def location(self, member: str) -> Location:
         """A member's place as the operator sees it."""
         _, node = self._placed.get(member, (None, ""))

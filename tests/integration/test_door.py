@@ -478,7 +478,8 @@ def test_a_hung_pgbouncer_is_replaced_and_the_last_pause_holds(scene: Scene, mon
 
 def test_branches_wait_at_ports_of_their_own_which_outlast_a_restart(scene: Scene) -> None:
     """A client of one branch is counted for that branch alone, and a deleted branch's ports are not the next ones."""
-    first, second, third = (f"/v1/branches/{uuid.uuid4()}" for _ in range(3))
+    # All three prefer the first pair of ports.
+    first, second, third = (f"/v1/branches/{uuid.UUID(int=n)}" for n in (0, 1000, 2000))
     asleep, awake = asdict(BranchRoute("pr-1", Route(is_asleep=True))), asdict(BranchRoute("pr-1", scene.route))
     door = Member(scene, "demo-door-7", Role.DOOR)
     with door.running():

@@ -23,7 +23,9 @@ def lakebase() -> Iterator[LocalLakebase]:
     made.change_compute(sleepAfter="5s", storageSleepAfter="5s")
     with made:
         with made.connect() as connection:
-            connection.execute(f"create table notes as select n, 'first' as note from generate_series(1, {ROWS}) n")
+            connection.execute(
+                f"create table notes as select n, 'first' as note from generate_series(1, {ROWS}) n".encode()
+            )
         yield made
 
 
@@ -32,7 +34,7 @@ def branches(lakebase: LocalLakebase) -> dict[str, LocalBranch]:
     """By what `_SUM` gives: one with only its parent's pages, and one that has changed half of the rows."""
     untouched, changed = lakebase.branch("untouched"), lakebase.branch("changed")
     with changed.connect() as connection:
-        connection.execute(f"update notes set note = 'own' where n > {ROWS // 2}")
+        connection.execute("update notes set note = 'own' where n > %s", [ROWS // 2])
     return {f"{ROWS} first first": untouched, f"{ROWS} first own": changed}
 
 

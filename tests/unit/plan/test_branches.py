@@ -283,7 +283,7 @@ def test_children_of_different_parents_keep_to_the_limit(monkeypatch: pytest.Mon
     for name, parent in (("c", ""), ("d", "a"), ("e", "b")):
         world.declare_branch(name, parent=parent)
     world.converge()
-    assert 2 < sum(bool(listed.name) for listed in world.storage.list.branches) <= 4
+    assert [branch.status.phase for branch in world.branches.values()] == [*["Ready"] * 4, "Refused"]
 
 
 def test_a_new_log_does_not_wait_for_a_safekeeper_whose_disk_is_broken() -> None:

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from control_plane.acts import BACKUP, DEEPLY_SLEEPY
+from control_plane.clusters import demo
 from control_plane.loop import Loop
 from control_plane.scenes import acts, look, serving
 from control_plane.world import HOUR_MS, World
@@ -153,3 +154,52 @@ def test_a_branch_expires_in_sleep() -> None:
     world.stop_safekeepers()
 
     assert (branch.status.phase, world.doors["demo-door-0"].branches) == ("Expired", {})
+
+
+def on_nodes() -> World:
+    """A lakebase with one safekeeper in each of three zones."""
+    world = World(demo(compute=DEEPLY_SLEEPY))
+    world.members.nodes.add("a1", "b1", "c1")
+    world.converge()
+    return world
+
+
+@pytest.mark.parametrize("has_moved", [False, True])
+def test_a_cordon_starts_safekeepers_whose_disks_may_be_local(has_moved: bool) -> None:
+    """Without pods, no disruption budget keeps a rolling replacement of nodes from taking all three disks.
+
+    A disk that has moved before needs no such care, and an autoscaler that removes empty nodes would end every sleep.
+    """
+    world = on_nodes()
+    if has_moved:
+        grants = tuple(grant.but(slept_on="earlier") for grant in world.status.safekeepers)
+        world.reset_status(world.host, world.status.but(safekeepers=grants))
+    world.stop_safekeepers()
+
+    world.members.nodes.add("a1", are_cordoned=True)
+    world.rounds(10, ticks=100)
+
+    assert running(world) == {"demo-door-0", *(() if has_moved else world.safekeepers)}
+
+
+def test_safekeepers_do_not_stop_while_the_operator_cannot_see_a_drain() -> None:
+    """It may lack the right to read nodes."""
+    world = on_nodes()
+    world.members.nodes.are_readable = False
+
+    world.stop_storage()
+    world.rounds(10, ticks=100)
+
+    assert running(world) == {"demo-door-0", *world.safekeepers}
+
+
+def test_a_silent_door_is_reported_by_the_branches_and_wakes_none_of_them() -> None:
+    """The lakebase itself wakes."""
+    world, branch = dormant()
+
+    for loop in world.loops:
+        loop.operators[0].cut_off.add("demo-door-0")
+    world.rounds(40, ticks=20)
+
+    assert (world.status.sleep, branch.status.is_without_safekeepers) == (None, True)
+    assert branch.status.reason("CannotWake")

@@ -203,7 +203,7 @@ def test_texts_are_written_so_that_toml_reads_them_back() -> None:
 
 @pytest.mark.parametrize(
     ("size_gib", "declared", "expected"),
-    [(1, "256MB", "128MB"), (2, "256MB", "207MB"), (3, "256MB", None), (1, "1GB", None)],
+    [(1, "256MB", "128MB"), (2, "256MB", "207MB"), (3, "256MB", None), (4, "2GB", "450MB"), (4, "451", "450MB")],
 )
 def test_a_branch_makes_its_checkpoint_within_its_share_of_the_disks(
     size_gib: int, declared: str, expected: str | None

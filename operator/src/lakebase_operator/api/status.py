@@ -67,6 +67,10 @@ class SafekeeperGrant(OperatorModel):
     """The safekeeper takes the place of a healthy one that shares its node or zone with too many others."""
     apart: Apart | None = None
     """Applies until the safekeeper has a disk."""
+    slept_on: str | None = None
+    """The safekeeper's node when it was last stopped for a sleep."""
+    has_portable_disk: bool = False
+    """It has run on two nodes with the same disk, so a drain of its node need not end a sleep."""
 
 
 class ConfigurationMember(OperatorModel):

@@ -6,8 +6,10 @@ The operator opens one by setting its route, and points the branch's Services at
 import asyncio
 import logging
 import ssl
+from collections import deque
 from dataclasses import dataclass
 from pathlib import Path
+from uuid import UUID
 
 from pydantic import TypeAdapter
 
@@ -18,18 +20,10 @@ from lakebase_operator.tasks import wait_until
 _log = logging.getLogger("lakebase.door")
 
 _PAIRS = len(BRANCH_PORTS) // 2
-
-
-@dataclass(frozen=True)
-class _Saved:
-    """What lets a restarted container serve without the operator."""
-
-    next_pair: int
-    branches: dict[str, tuple[int, BranchRoute]]
-    """By UUID: the first port, and the route."""
-
-
-_SAVED = TypeAdapter(_Saved)
+_FREED_MAX = 100
+"""The ports of this many deleted branches are not given out: nodes may still send their clients there."""
+_SAVED = TypeAdapter(dict[str, tuple[int, BranchRoute]])
+"""First port and route by UUID, which let a restarted container serve without the operator."""
 
 
 @dataclass
@@ -49,8 +43,7 @@ class BranchDoors:
         self._open_passage = open_passage
         self._wait_seconds = wait_seconds
         self._branches: dict[str, _Branch] = {}
-        # Ports are given out in turn: nodes may still send the clients of a deleted branch to its ports.
-        self._next_pair = 0
+        self._freed = deque[int](maxlen=_FREED_MAX)
         self._client_waits = asyncio.Event()
         self._tls: ssl.SSLContext | None = None
 
@@ -89,7 +82,7 @@ class BranchDoors:
 
     def route(self, uuid: str, routed: BranchRoute) -> None:
         """Sets where a branch's clients go. Raises: OSError if it is new, and no ports can be opened."""
-        found = self._branches.get(uuid) or self._open_next(uuid, routed)
+        found = self._branches.get(uuid) or self._open_free(uuid, routed)
         found.routed = routed
         found.door.route(routed.route)
         self._save()
@@ -98,6 +91,7 @@ class BranchDoors:
         """Closes a branch's ports and connections, if it has any."""
         if (found := self._branches.pop(uuid, None)) is not None:
             found.door.close()
+            self._freed.append(found.port)
             self._on_waiting()
             self._save()
 
@@ -105,9 +99,7 @@ class BranchDoors:
         """Opens the ports of the container's last run."""
         try:
             if self._file.exists():
-                saved = _SAVED.validate_json(self._file.read_bytes())
-                self._next_pair = saved.next_pair
-                for uuid, (port, routed) in saved.branches.items():
+                for uuid, (port, routed) in _SAVED.validate_json(self._file.read_bytes()).items():
                     self._open(uuid, port, routed).door.route(routed.route)
         except (ValueError, OSError) as error:
             _log.warning("%s: branches wait for their routes from the operator: %s", self._file, error)
@@ -117,11 +109,12 @@ class BranchDoors:
         for branch in self._branches.values():
             branch.door.close()
 
-    def _open_next(self, uuid: str, routed: BranchRoute) -> _Branch:
+    def _open_free(self, uuid: str, routed: BranchRoute) -> _Branch:
+        """The search begins at a pair that the UUID gives, so the next pod, which may get this address, gives the same one."""
         problem = OSError("all ports for branches are in use")
-        taken = {it.port for it in self._branches.values()}
-        for _ in range(_PAIRS):
-            port, self._next_pair = self._first_port + 2 * self._next_pair, (self._next_pair + 1) % _PAIRS
+        taken = {*self._freed, *(it.port for it in self._branches.values())}
+        for step in range(_PAIRS):
+            port = self._first_port + 2 * ((UUID(uuid).int + step) % _PAIRS)
             try:
                 if port not in taken:
                     return self._open(uuid, port, routed)
@@ -149,7 +142,7 @@ class BranchDoors:
             self._client_waits.clear()
 
     def _save(self) -> None:
-        saved = _Saved(self._next_pair, {uuid: (it.port, it.routed) for uuid, it in self._branches.items()})
+        saved = {uuid: (it.port, it.routed) for uuid, it in self._branches.items()}
         try:
             new = self._file.with_suffix(".new")
             new.write_bytes(_SAVED.dump_json(saved))

@@ -101,7 +101,7 @@ class ObservedMember:
     leaving: bool = False
     """The process was told to stop, for example by an eviction, and has a moment left to hand over."""
     cordoned: bool = False
-    """The member's node is cordoned, and may be drained soon."""
+    """The member's node is cordoned, and may be drained soon. For a safekeeper that sleeps: its last node is, or is gone."""
     machine: str = ""
     """The member's node; empty if unknown, or on the operator's own machine."""
     zone: str = ""

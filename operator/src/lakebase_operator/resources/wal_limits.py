@@ -4,9 +4,9 @@ A safekeeper keeps the WAL that a shard has not written to object storage, and a
 replicas start (`docs/reference/safekeeper.md`). The engine's default limits suit disks of 18 GiB and more.
 """
 
+import re
 from collections.abc import Mapping
 
-from lakebase_operator.api.branch import SMALL_SETTINGS
 from lakebase_operator.api.engine_config import (
     DURABLE_LAG_BYTES_DEFAULT,
     LAG_LIMITS_IN_WAL_ROOM,
@@ -50,11 +50,17 @@ def settings(disk_size: int | None) -> dict[str, str]:
 
 
 def settings_of_branch(disk_size: int | None, parameters: Mapping[str, str]) -> dict[str, str]:
-    """Returns a `max_wal_size` of an eighth of the room, if the branch has the usual one and that is more.
+    """Returns a `max_wal_size` of an eighth of the room, if the branch's parameters have a larger one.
 
     Safekeepers stop a branch at a third of what the other logs leave (`safekeeper/src/spares.rs`), and then it cannot write the
     checkpoint that would release its WAL.
     """
-    usual, limit_mib = SMALL_SETTINGS["max_wal_size"], max(_MAX_WAL_SIZE_MIN, wal_room(disk_size) // 8) >> 20
-    is_too_large = parameters.get("max_wal_size") == usual and limit_mib < int(usual.removesuffix("MB"))
-    return {"max_wal_size": f"{limit_mib}MB"} if is_too_large else {}
+    limit = max(_MAX_WAL_SIZE_MIN, wal_room(disk_size) // 8)
+    sizes = {name: _bytes_of(value) for name, value in parameters.items() if name.lower() == "max_wal_size"}
+    return {name: f"{limit >> 20}MB" for name, size in sizes.items() if disk_size is not None and size > limit}
+
+
+def _bytes_of(setting: str) -> float:
+    """Reads a size whose default unit is the megabyte, as PostgreSQL does; 0 for a text that PostgreSQL will refuse."""
+    found = re.fullmatch(r"\s*([0-9]+\.?[0-9]*)\s*(B|kB|MB|GB|TB)?\s*", setting)
+    return float(found[1]) * 1024 ** ("B", "kB", "MB", "GB", "TB").index(found[2] or "MB") if found else 0

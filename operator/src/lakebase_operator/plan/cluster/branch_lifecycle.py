@@ -49,7 +49,7 @@ def keep_branches(draft: Draft, log: Log) -> None:
     if draft.granted or declared is None:
         return
     is_host = draft.kind is Kind.MAIN
-    entries = _of_host(draft, declared) if is_host else _of_parent(draft, declared)
+    entries = _within_limit(draft, _of_host(draft, declared), declared) if is_host else _of_parent(draft, declared)
     _store(draft, entries)
     if not draft.granted:
         _store(draft, _make_children(draft, log, declared))
@@ -133,6 +133,19 @@ def _of_host(draft: Draft, declared: tuple[DeclaredBranch, ...]) -> Iterator[Bra
             state, parent_name = BranchState.UNCLAIMED, parent.name if parent else ""
             new = BranchEntry(name=listed.name, branch=listed.branch, state=state, parent=parent_name)
             yield _as_listed(entry or new, listed)
+
+
+def _within_limit(
+    draft: Draft, found: Iterable[BranchEntry], declared: tuple[DeclaredBranch, ...]
+) -> Iterator[BranchEntry]:
+    """Refuses the new entries that are too many. No parent begins a branch before the host lists it, so one status decides."""
+    entries = list(found)
+    known = {*(it.branch for it in draft.stored.branches), *(it.branch for it in declared if it.exists)}
+    new = [it for it in entries if it.state is BranchState.WAITING and it.branch not in known]
+    room = BRANCHES_MAX - (sum(it.state not in ENDED for it in entries) - len(new))
+    refused = {it.branch for it in new[max(0, room) :]}
+    why = f"a lakebase has at most {BRANCHES_MAX} branches: delete one, and try again"
+    return (_ended(it, BranchState.REFUSED, why) if it.branch in refused else it for it in entries)
 
 
 def _declared_entry(
@@ -220,20 +233,12 @@ def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...])
     """The entries after one step of each child. Page servers get one branch at a time to look up, and one to make."""
     own = "" if draft.kind is Kind.MAIN else draft.name
     children = {it.branch: it for it in declared if it.parent == own and not it.mistake and not it.exists}
-    # The host lists the children of a branch as waiting until they are made.
-    known = (*draft.lender.branches, *draft.status.branches)
-    begun = {entry.branch for entry in known if entry.state not in (*ENDED, BranchState.WAITING)}
-    # Another parent may have begun any of its waiting children since this observation, so those count towards the limit.
-    begun |= {it.branch for it in known if it.state is BranchState.WAITING and it.parent not in ("", own)}
     is_finding = is_making = False
     for entry in draft.status.branches:
         branch = children.get(entry.branch)
         if branch is not None and entry.state is BranchState.WAITING and not (branch.at and is_finding):
             is_finding = is_finding or bool(branch.at)
-            chosen = _choose_position(draft, log, branch, entry, len(begun))
-            if chosen.state is BranchState.MAKING:
-                begun.add(chosen.branch)
-            yield chosen
+            yield _choose_position(draft, log, branch, entry)
         elif branch is not None and entry.state is BranchState.MAKING and (branch.major or not is_making):
             # Branches with a major wait for their job, and must not hold up the others.
             is_making = is_making or not branch.major
@@ -242,16 +247,14 @@ def _make_children(draft: Draft, log: Log, declared: tuple[DeclaredBranch, ...])
             yield entry
 
 
-def _choose_position(
-    draft: Draft, log: Log, branch: DeclaredBranch, entry: BranchEntry, begun_count: int
-) -> BranchEntry:
+def _choose_position(draft: Draft, log: Log, branch: DeclaredBranch, entry: BranchEntry) -> BranchEntry:
     # Now and a position mean other commits in another state. A time does not: `find_moment` refuses one that a restore cut out.
     if entry.parent_branch in _upgraded_states(draft):
         entry = entry.but(parent_branch=draft.identity.branch)
     is_time = bool(branch.at) and isinstance(parse_moment(branch.at), Time)
     if not is_time and (_is_of_left_state(draft, entry) or _was_declared_in_left_state(draft, branch)):
         return _refused_after_restore(draft, entry)
-    result = _major_refusal(draft, branch) or _host_obstacle(draft, branch, begun_count) or obstacle(draft, log)
+    result = _major_refusal(draft, branch) or _host_obstacle(draft, branch) or obstacle(draft, log)
     result = result or (None if is_time else _unknown_restores(draft, branch)) or _position(draft, log, branch)
     if isinstance(result, Impossible | NotYet):
         return _held_up(entry, result)
@@ -273,7 +276,7 @@ def _major_refusal(draft: Draft, branch: DeclaredBranch) -> Impossible | None:
     return None
 
 
-def _host_obstacle(draft: Draft, branch: DeclaredBranch, begun_count: int) -> Impossible | NotYet | None:
+def _host_obstacle(draft: Draft, branch: DeclaredBranch) -> Impossible | NotYet | None:
     host = draft.lender
     others = [entry for entry in host.branches if entry.branch != branch.branch]
     for other in others:
@@ -282,8 +285,6 @@ def _host_obstacle(draft: Draft, branch: DeclaredBranch, begun_count: int) -> Im
                 f"object storage has an unclaimed branch {branch.name}: choose another name, or take it up with "
                 f"spec.id: {other.branch}"
             )
-    if begun_count >= BRANCHES_MAX:
-        return Impossible(f"a lakebase has at most {BRANCHES_MAX} branches: delete one, and try again")
     return NotYet(why) if (why := held_by(draft, Work.MAKE_NAMED_BRANCH)) else None
 
 

@@ -60,6 +60,10 @@ class Nodes:
             return ""
         return self._all[name].zone
 
+    def is_leaving(self, name: str) -> bool:
+        """Returns whether a node is cordoned, or was missing in the last list."""
+        return name in self.cordoned or (self._all is not None and name not in self._all)
+
     def room(self, overlay: Overlay) -> dict[Role, tuple[Location, ...]] | None:
         """Returns `Observed.room` for a lakebase with these overlays."""
         if self._all is None:

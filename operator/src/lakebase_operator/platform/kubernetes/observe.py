@@ -80,6 +80,8 @@ class Observer:
         self._budget = hashed(safekeeper_budget(owner, 0))
         # Whether owner references and the removal note match the deletion policy, in the current observation.
         self._is_owned = False
+        # The last node of each safekeeper that is stopped, in the current observation.
+        self._asleep: dict[str, str | None] = {}
 
     async def observe(
         self, found: Object, cluster: Declared, host: Host | None, declared: tuple[DeclaredBranch, ...] | None
@@ -92,6 +94,8 @@ class Observer:
         began_at = time.monotonic()
         status = stored.status if stored is not None else None
         self._budget = hashed(safekeeper_budget(self._owner, cluster.spec.safekeepers.count, status))
+        stopped = status.safekeepers if status is not None and status.is_without_safekeepers else ()
+        self._asleep = {grant.name: grant.slept_on for grant in stopped}
         try:
             await self._parts.authority.load(cluster.spec.certificate_authority, self._parts.branch)
             members = await self._members(cluster)
@@ -130,7 +134,10 @@ class Observer:
         return {name: await self._member(name, role, cluster) for name, role in sorted(found.items())}
 
     async def _member(self, name: str, role: Role, cluster: Declared) -> ObservedMember:
-        pod, now = await self._get_confirmed("Pod", name), self._api.now()
+        # No proof rests on the absence of a sleeping safekeeper's pod, and each confirmation would be a request.
+        is_asleep, slept_on = name in self._asleep, self._asleep.get(name)
+        pod = own(self._objects, self._owner, "Pod", name) if is_asleep else await self._get_confirmed("Pod", name)
+        now = self._api.now()
         if pod is not None:
             pod = self.clocks.corrected(pod, now)
             # Even if its creation got no answer, the pod exists: only its exit can prove that the compute is not running.
@@ -160,7 +167,9 @@ class Observer:
             sighted=not is_lost,
             lost=is_lost,
             leaving=process is not None and process.leaving,
-            cordoned=pod is not None and node_of(pod) in self._nodes.cordoned,
+            cordoned=self._nodes.is_leaving(slept_on)
+            if slept_on
+            else pod is not None and node_of(pod) in self._nodes.cordoned,
             machine=node_of(pod) if pod is not None else "",
             zone=self._nodes.zone_of(node_of(pod)) if pod is not None else "",
             instance=process.instance if process is not None else "",

@@ -10,7 +10,7 @@ from lakebase_operator.api.client_status import SleepPhase, SleepState
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.naming import POOLER_ROLE
-from lakebase_operator.plan.branch.endpoints import SETTLE_MS, door_name, endpoints_for, usable_door
+from lakebase_operator.plan.branch.endpoints import SETTLE_MS, door_name, endpoints_for, shared_door, usable_door
 from lakebase_operator.plan.branch.fence import fence_to_nobody
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.terms import is_known_as_main, is_term_taken, known_term, record
@@ -77,6 +77,12 @@ def why_awake(draft: Draft, log: Log) -> Awake | None:
     return next(_reasons_to_stay(draft, log), None)
 
 
+def is_door_silent(draft: Draft) -> bool:
+    """Whether the door has not answered for longer than the replacement of its pod takes."""
+    door = draft.observed.doors.get(door_name(draft))
+    return door is not None and door.silent_ms >= DOOR_SILENT_MS_MAX
+
+
 def _needs(draft: Draft) -> Iterator[Awake]:
     """Yields what needs a primary. Each of these both wakes a lakebase and keeps it awake."""
     observed = draft.observed
@@ -127,8 +133,9 @@ def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]
     if has_forgotten and not draft.stored.is_storage_asleep:
         # Page servers, and so branches and backups, get only what a safekeeper knows to be committed.
         yield "the safekeepers need a writer to confirm the last commits"
-    door = draft.observed.doors.get(door_name(draft))
-    if door is not None and door.silent_ms >= DOOR_SILENT_MS_MAX:
+    # Two hundred branches that all started would keep the door's next pod from finding a node.
+    stays = draft.stored.is_storage_asleep and shared_door(draft.spec, draft.observed.host)
+    if is_door_silent(draft) and not stays:
         yield f"{door_name(draft)} does not answer"
 
 

@@ -5,6 +5,7 @@ A branch only says that it needs no safekeeper; the lakebase's plan stops them.
 """
 
 from lakebase_operator.api.client_status import SleepState, StorageSleep
+from lakebase_operator.api.status import SafekeeperGrant
 from lakebase_operator.plan.core.draft import Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import StopMember
@@ -16,7 +17,8 @@ def release_safekeepers(draft: Draft, log: Log, sleep: SleepState, storage: Stor
     # A silent safekeeper has to return or be replaced first: in sleep nobody would notice that it stays away.
     are_well = len(log.acceptors) == len(draft.stored.safekeepers)
     if are_well and not draft.steps and not draft.waiting and not _need(draft):
-        draft.grant(sleep=sleep.but(storage=storage.but(without_safekeepers=True)))
+        grants = tuple(_with_node(draft, grant) for grant in draft.stored.safekeepers)
+        draft.grant(sleep=sleep.but(storage=storage.but(without_safekeepers=True)), safekeepers=grants)
         if draft.kind is Kind.MAIN:
             draft.event("SafekeepersAsleep", "no branch is awake: the safekeepers stop, and keep their disks")
 
@@ -41,7 +43,23 @@ def _need(draft: Draft) -> str:
         return f"{users[0]} exists"
     if draft.kind is not Kind.MAIN:
         return ""
+    for grant in draft.stored.safekeepers:
+        member = draft.observed.members.get(grant.name)
+        if member is None or _with_node(draft, grant).has_portable_disk:
+            continue
+        # Only pods make the disruption budget hold up a rolling replacement of nodes, which would take all local disks in turn.
+        if member.cordoned or (member.machine and draft.observed.room is None):
+            return f"the node of {grant.name} may be going away"
     declared = draft.observed.declared_branches
     if declared is None:
         return "the branches are unknown"
     return next((f"the branch {it.name} needs them" for it in declared if it.needs_safekeepers), "")
+
+
+def _with_node(draft: Draft, grant: SafekeeperGrant) -> SafekeeperGrant:
+    """The grant, with what the safekeeper's present node shows."""
+    member = draft.observed.members.get(grant.name)
+    if member is None or not member.machine:
+        return grant
+    has_moved = grant.slept_on not in (None, member.machine)
+    return grant.but(slept_on=member.machine, has_portable_disk=grant.has_portable_disk or has_moved)

@@ -6,7 +6,7 @@ from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, STORAGE_WAKING_MS_MAX, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.sleep.activity import Awake
-from lakebase_operator.plan.operations.sleep.phases import why_awake
+from lakebase_operator.plan.operations.sleep.phases import is_door_silent, why_awake
 from lakebase_operator.resources.site import Role
 
 WAKING_MS_MAX = 10_000
@@ -23,6 +23,8 @@ def available_in_sleep(draft: Draft) -> Condition | None:
         return Condition.of("Available", False, "CannotWake", text)
     if draft.stored.is_waking and draft.since_ms(sleep.since_ms) > WAKING_MS_MAX:
         return Condition.of("Available", False, "CannotWake", "no compute serves yet")
+    if draft.status.is_asleep and is_door_silent(draft):
+        return Condition.of("Available", False, "CannotWake", "the proxy that holds clients does not answer")
     return Condition.of("Available", True, "OnDemand", "a client that connects gets a primary")
 
 
