@@ -10,9 +10,11 @@ from control_plane.loop import Loop
 from control_plane.scenes import acts, look, serving
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.plan.core.quorum import STORAGE_WAKING_MS_MAX
-from lakebase_operator.plan.model import RequestKind, StopMember
+from lakebase_operator.plan.model import Plan, RequestKind, StopMember
 from lakebase_operator.plan.operations.sleep.storage import UPKEEP_EVERY_MS
+from lakebase_operator.plan.pace import DORMANT_BRANCH_SECONDS, round_seconds
 from lakebase_operator.plan.planner import plan
+from lakebase_operator.plan.reports import LastReport
 
 
 def dormant(backup: object = None, **spec_of_branch: object) -> tuple[World, Loop]:
@@ -203,3 +205,17 @@ def test_a_silent_door_is_reported_by_the_branches_and_wakes_none_of_them() -> N
 
     assert (world.status.sleep, branch.status.is_without_safekeepers) == (None, True)
     assert branch.status.reason("CannotWake")
+
+
+def test_a_sleeping_branch_has_a_round_only_every_few_minutes() -> None:
+    """Regression: the endpoint's probe counted as a silent member, and 200 branches took half a processor."""
+    world, branch = dormant()
+    operator = branch.operators[0]
+    world.read_status(operator)
+    world.read_facts(operator)
+    assert operator.observed is not None
+    observed = replace(operator.observed, read_write_probe=LastReport(silent_ms=9000, failures=9))
+
+    seconds = round_seconds(observed, Plan(branch.status), still_seconds=1, usual_seconds=0.15, lakebases=1, chance=0.5)
+
+    assert seconds == DORMANT_BRANCH_SECONDS

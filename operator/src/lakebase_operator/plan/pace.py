@@ -30,6 +30,8 @@ CALM_ROUNDS_PER_SECOND = 20
 CALM_SECONDS_MIN = 1.0
 CALM_SECONDS_MAX = 30.0
 """The bounds of the mean pause for a healthy lakebase. With more than 600 lakebases, CALM_ROUNDS_PER_SECOND is exceeded."""
+CALM_BRANCHES_PER_SECOND = 25
+"""A round of a lakebase reads the logs and entries of all its branches, so with 200 of them a healthy one has one in 8 s."""
 DORMANT_SECONDS = 5.0
 DORMANT_BRANCH_SECONDS = 300.0
 """The least mean pause for a lakebase whose safekeepers sleep, and for a branch that needs none. Clients and changes start a
@@ -64,7 +66,8 @@ def round_seconds(
     if plan.steps and still_seconds == 0:
         return STEP_SECONDS
     status, host = plan.status, observed.host
-    calm = min(max(CALM_SECONDS_MIN, lakebases / CALM_ROUNDS_PER_SECOND), CALM_SECONDS_MAX) * (0.5 + chance)
+    pauses = (CALM_SECONDS_MIN, lakebases / CALM_ROUNDS_PER_SECOND, len(status.branches) / CALM_BRANCHES_PER_SECOND)
+    calm = min(max(pauses), CALM_SECONDS_MAX) * (0.5 + chance)
     if (
         host is not None
         and status.identity is None
@@ -114,7 +117,8 @@ def _silences(observed: Observed) -> list[float]:
         *observed.page_servers.values(),
         *observed.computes.values(),
         *observed.doors.values(),
-        observed.read_write_probe,
+        # During sleep the endpoint leads to no PostgreSQL.
+        *(() if observed.status.is_asleep else (observed.read_write_probe,)),
     ]
     return [each.silent_ms / 1000 for each in reports if each.failures]
 

@@ -15,6 +15,8 @@ _log = logging.getLogger("lakebase.forwarder")
 
 # How often the branches are listed without a wake-up, and a port that another program has is tried again.
 _POLL_SECONDS = 1.0
+# With many branches, so many are listed in a second without a wake-up.
+_LISTED_PER_SECOND = 10
 _PORTS = {Port.READ_WRITE: READ_WRITE, Port.READ_ONLY: READ_ONLY}
 
 
@@ -52,7 +54,7 @@ class BranchEndpoints:
             with waking(forwarder_wake(self._directory), woken.set):
                 while True:
                     await self._follow()
-                    await wait_for(woken, _POLL_SECONDS)
+                    await wait_for(woken, max(_POLL_SECONDS, len(self._tasks) / _LISTED_PER_SECOND))
         finally:
             await self._stop(set(self._tasks))
 

@@ -6,6 +6,7 @@ The files are read once for all of them, so the cost of a round does not grow wi
 import asyncio
 import logging
 import uuid
+from collections.abc import Collection
 from dataclasses import dataclass
 from functools import partial
 
@@ -75,6 +76,18 @@ class Family:
         else:
             self.declared, self._problem = tuple(known.declared for known in self.branches.values()), ""
 
+    def refresh_only(self, names: Collection[str]) -> None:
+        """Reads the files of these branches again, whose statuses this process has written."""
+        if self.declared is None:
+            self.refresh()
+            return
+        try:
+            self.branches |= {name: self._read(self._files[name]) for name in names if name in self._files}
+        except StatusUnreadable:
+            self.refresh()
+        else:
+            self.declared = tuple(known.declared for known in self.branches.values())
+
     def manifest(self, branch: str = "") -> Declared:
         """Returns the manifest that the planner takes for a branch, or for the lakebase. Raises: ValueError, OSError."""
         if not branch:
@@ -139,7 +152,11 @@ class Family:
         except (ValueError, OSError) as error:
             declared = DeclaredBranch(directory.branch, self._uuid(directory.branch, status), mistake=str(error))
             return KnownBranch(directory, declared, None, status, is_deleted(directory))
-        declared = DeclaredBranch.of(stored.manifest.model_copy(update={"status": status}), stored.created_ms)
+        last = self.branches.get(directory.branch)
+        if last is not None and last.stored is stored and last.status is status:
+            declared = last.declared
+        else:
+            declared = DeclaredBranch.of(stored.manifest.model_copy(update={"status": status}), stored.created_ms)
         return KnownBranch(directory, declared, stored, status, is_deleted(directory))
 
     def _uuid(self, name: str, status: ClusterStatus | None) -> str:

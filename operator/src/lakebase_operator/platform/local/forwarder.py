@@ -19,8 +19,9 @@ from lakebase_operator.platform.local.waking import wait_for, waking
 
 _log = logging.getLogger("lakebase.forwarder")
 
-# How often the targets file is reread without a wake-up.
+# How often the targets file is reread without a wake-up; less often during sleep, which may be that of 200 branches.
 _POLL_SECONDS = 1.0
+_ASLEEP_POLL_SECONDS = 30.0
 # How long a client waits for a target. Below 15 s, after which PgBouncer gives up a login and backs off for as long again.
 _WAIT_SECONDS = 10.0
 
@@ -121,7 +122,8 @@ class Forwarder(Door):
                 while True:
                     self._reload_targets()
                     self._report()
-                    await wait_for(self._changed, _POLL_SECONDS)
+                    is_quiet = self._targets.is_asleep and not self.waiting
+                    await wait_for(self._changed, _ASLEEP_POLL_SECONDS if is_quiet else _POLL_SECONDS)
         finally:
             self.close()
 

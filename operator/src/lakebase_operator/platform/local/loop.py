@@ -41,6 +41,8 @@ _log = logging.getLogger("lakebase.operator")
 
 # How often the branches are read without a wake-up, and how often while the members of a deleted one end.
 _LOOK_SECONDS = 2.0
+# With many branches, the files of so many are read in a second without a wake-up.
+_LOOKS_PER_SECOND = 10
 _TEARDOWN_SECONDS = 0.02
 # The pause after the rounds of a branch have failed.
 _RETRY_SECONDS = 5.0
@@ -62,7 +64,7 @@ class Operator:
         self._family = Family(directory)
         self._registry = CollectorRegistry()
         self._branches = _Branches(directory, self._family, planner, lambda: self._rounds.wake())
-        self._platform = LocalPlatform(directory, self._family, self._branches.wake)
+        self._platform = LocalPlatform(directory, self._family, lambda: self._branches.status_written(""))
         # A share of its own: no number of branches delays the lakebase's failover.
         self._rounds = Rounds(self._platform, planner, Metrics(self._registry), lambda event: _record(directory, event))
         self._ending = asyncio.Event()
@@ -149,6 +151,9 @@ class _Branches:
         self._wake_host = wake_host
         self._share = TimeShare()
         self._woken = asyncio.Event()
+        # The branches whose statuses were written since the last look, and when the files of all are read next (monotonic).
+        self._written: set[str] = set()
+        self._read_all_at = 0.0
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._rounds: dict[str, Rounds] = {}
         # By branch, and under "" for the lakebase: what its last wake-up was about.
@@ -164,6 +169,12 @@ class _Branches:
 
     def wake(self) -> None:
         """Has the files of the branches read again."""
+        self._read_all_at = 0.0
+        self._woken.set()
+
+    def status_written(self, name: str) -> None:
+        """Has the others told of a branch's new status; with an empty name, of the lakebase's."""
+        self._written.add(name)
         self._woken.set()
 
     async def run(self) -> None:
@@ -172,13 +183,19 @@ class _Branches:
             with waking(operator_wake(self._directory), self.wake):
                 while True:
                     await self._look()
-                    await wait_for(self._woken, _LOOK_SECONDS)
+                    await wait_for(self._woken, self._read_all_at - time.monotonic())
         finally:
             for task in (*self._tasks.values(), *([self._removal] if self._removal else ())):
                 await cancel(task)
 
     async def _look(self) -> None:
-        self._family.refresh()
+        written, self._written = self._written, set()
+        pause_seconds = max(_LOOK_SECONDS, len(self._tasks) / _LOOKS_PER_SECOND)
+        if time.monotonic() >= self._read_all_at:
+            self._read_all_at = time.monotonic() + pause_seconds
+            self._family.refresh()
+        else:
+            self._family.refresh_only(written)
         known = self._family.branches
         for name in [name for name in self._tasks if name not in known or known[name].is_deleted]:
             await cancel(self._tasks.pop(name))
@@ -187,7 +204,7 @@ class _Branches:
                 self._tasks[name] = asyncio.create_task(self._tend(branch.directory), context=about(f"branch {name}"))
         deleted = [branch.directory for branch in known.values() if branch.is_deleted]
         if (self._removal is None or self._removal.done()) and (deleted or time.monotonic() >= self._strays_at):
-            self._strays_at = time.monotonic() + _LOOK_SECONDS
+            self._strays_at = time.monotonic() + pause_seconds
             self._removal = asyncio.ensure_future(self._remove(deleted))
         self._wake_concerned()
 
@@ -227,7 +244,7 @@ class _Branches:
 
     async def _make_rounds(self, directory: Directory) -> None:
         name = directory.branch
-        platform = LocalPlatform(directory, self._family, self.wake)
+        platform = LocalPlatform(directory, self._family, lambda: self.status_written(name))
         share = self._share.paced_as(lambda: self._weight(name))
         # The operator's metrics have no label for a branch, and stay those of the lakebase.
         metrics = Metrics(CollectorRegistry())
@@ -246,7 +263,9 @@ class _Branches:
         known = self._family.branches.get(name)
         status = known.status if known is not None else None
         is_calm = status is not None and status.phase in _CALM_PHASES and not status.waiting
-        return len(self._tasks) * (_READY_WEIGHT if is_calm else 1)
+        # Branches that need no safekeepers have a round only every few minutes.
+        active = sum(it.needs_safekeepers for it in self._family.declared or ())
+        return max(1, active) * (_READY_WEIGHT if is_calm else 1)
 
 
 def _record(directory: Directory, event: Event) -> None:
