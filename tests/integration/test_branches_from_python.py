@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
+from datetime import timedelta
 from pathlib import Path
 
 import psycopg
@@ -81,3 +82,5 @@ def test_mistakes_are_named(running: LocalLakebase, tmp_path: Path) -> None:
         host.branch("../Feature_1")
     with pytest.raises(lakebase.Error, match=r"^expires_after: "):
         host.branch(expires_after="soon")
+    with pytest.raises(lakebase.Error, match="not a timedelta"):
+        host.branch(expires_after=timedelta(hours=1))  # pyright: ignore[reportArgumentType]  # The mistake under test.

@@ -135,7 +135,7 @@ def test_status_shows_history_restore_kept_states_and_the_tree() -> None:
     begin = next(place for place, line in enumerate(shown) if line.startswith("history"))
 
     assert shown[begin : begin + 9] == [
-        "history back to 2025-12-31 12:00:00 UTC, 1.5 GiB in object storage",
+        "history back to 2025-12-31 12:00:00 UTC, 1.5 GiB beside the present data",
         "restore to position 2/50 is under way: starting the members of the new state",
         "kept state 0a1b2c3d: left at 2026-01-01 11:00:00 UTC, until 2026-01-01 13:00:00 UTC",
         "branch     state    of     as of                    expires                  holds alone",

@@ -85,6 +85,7 @@ class Calls:
             name, lifetime = f"tmp-{secrets.token_hex(4)}", lifetime or _UNNAMED_LIFETIME
         name = _parsed("name", values.branch_name, name)
         lifetime_ms = None if lifetime is None else _parsed("expires_after", values.lifetime_ms, lifetime)
+        at = None if at is None else _parsed("at", str, at)
         making = branch.Making(at=at, before=None, parent=parent, expires_after=lifetime_ms, on_create_sql=sql)
 
         def create(host: Target, person: Person) -> None:
@@ -136,7 +137,9 @@ def _delete(host: Target, name: str, timeout: float) -> None:
         host.branches.delete(name, timeout)
 
 
-def _parsed(argument: str, parse: Callable[[str], _Result], text: str) -> _Result:
+def _parsed(argument: str, parse: Callable[[str], _Result], text: object) -> _Result:
+    if not isinstance(text, str):
+        raise Error(f"{argument}: write a text, as on the command line, not a {type(text).__name__}")
     try:
         return parse(text)
     except ValueError as error:

@@ -137,3 +137,11 @@ def test_quick_commands_load_no_large_library(word: str, tmp_path_factory: pytes
 
     large = {"click", "asyncio", "pydantic", "psycopg", "rich", "aiohttp", "kubernetes", "yaml"}
     assert large.intersection(loaded) == {"click"}
+
+
+@pytest.mark.parametrize(
+    "line", ["lakebase branch diff dev --database shop", "kubectl lakebase branch diff --database shop demo dev"]
+)
+def test_option_that_only_a_subcommand_has_takes_its_value(parse: Parse, line: str) -> None:
+    """Regression: only `--database=shop` worked."""
+    assert (parse(line)["database"], parse(line)["name"]) == ("shop", "dev")

@@ -141,6 +141,9 @@ def _options(command: click.Command, ctx: click.Context) -> dict[str, click.Opti
 def _split(command: click.Command, ctx: click.Context, words: list[str]) -> tuple[list[str], list[str]]:
     """Returns the options, each as one word `--name` or `--name=value`, and the other words. Raises: click.UsageError."""
     known, rest = _options(command, ctx), list(words)
+    for form in command.forms.values() if isinstance(command, Verb) else ():
+        # The value of an option that only a subcommand has is no operand either.
+        known = {name: each for name, each in _options(form, ctx).items() if name in words} | known
     passes_on = any(param.name == "passed_on" for param in command.params)
     options: list[str] = []
     operands: list[str] = []

@@ -58,7 +58,7 @@ def _cells(branch: BranchRow) -> tuple[str, ...]:
 def _history(history: History) -> Text:
     reach = f"back to {time_text(history.begins_ms)}" if history.begins_ms else "of unknown age"
     keeps = f" (keeps {history.keeps})" if history.keeps else ""
-    return Text(f"history {reach}{keeps}, {size_text(history.size_bytes)} in object storage")
+    return Text(f"history {reach}{keeps}, {size_text(history.size_bytes)} beside the present data")
 
 
 def _restore(restore: Restore) -> Text:
