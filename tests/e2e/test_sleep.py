@@ -141,7 +141,8 @@ def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Clien
         wait_stopped()
 
         assert (list(lakebase.pods()), list(Branch(lakebase, "deep").pods())) == (["demo-door-0"], [])
-        assert kubectl("get", "pvc", "-o", "name").split() == [f"persistentvolumeclaim/demo-sk-{n}" for n in range(3)]
+        claims = kubectl("get", "pvc", "-o", "jsonpath={.items[*].metadata.name}").split()
+        assert claims == ["demo-sk-0", "demo-sk-1", "demo-sk-2", "objectstore"]
         kubectl("delete", "pod", "demo-door-0")
         wait_for("the branch follows the new door", lambda: is_led_to_door("deep-rw"), 120)
         row, seconds = client(f"TIMEFORMAT=%R; {{ time {in_branch} 'TABLE own'; }} 2>&1").split()
@@ -155,3 +156,18 @@ def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Clien
     row, seconds = client(f"TIMEFORMAT=%R; {{ time {_READ}; }} 2>&1").split()
     print(f"first row after {seconds} s")
     assert row == "7"
+
+
+def test_a_cordon_starts_sleeping_safekeepers(lakebase: Lakebase) -> None:
+    """Their volumes are local here. Only with pods does the disruption budget hold up the drain of a second node."""
+    lakebase.change(compute={"storageSleepAfter": "5s"})
+    wait_for("only the door is left", lambda: list(lakebase.pods()) == ["demo-door-0"], 180)
+    node = str(cast("list[Document]", lakebase.status()["safekeepers"])[0]["sleptOn"])
+
+    lakebase.namespace.kubectl("cordon", node)
+    try:
+        wait_for("the safekeepers' pods", lambda: len(lakebase.pods("safekeeper")) == 3, 60)
+    finally:
+        lakebase.namespace.kubectl("uncordon", node)
+
+    wait_for("they stop again", lambda: list(lakebase.pods()) == ["demo-door-0"], 180)

@@ -5,7 +5,7 @@ import asyncio
 from lakebase_operator.plan.client_model import DoorReport
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.doors import Knocks
+from lakebase_operator.platform.doors import BranchKnocks, Knocks
 
 
 def test_knock_is_heard_after_the_door_was_away() -> None:
@@ -45,3 +45,25 @@ def test_request_ends_when_the_door_is_no_longer_watched() -> None:
         assert answer.cancelled()
 
     asyncio.run(whole())
+
+
+def test_a_branchs_knock_is_heard_at_once_when_the_watch_is_renewed() -> None:
+    """Regression: after the door's pod was replaced, the request to the old address kept a client waiting for ten seconds."""
+
+    async def whole() -> str:
+        lost, answered, knocked = asyncio.Future[list[str]](), asyncio.Future[list[str]](), asyncio.Queue[str]()
+        answered.set_result(["pr-1"])
+        answers = iter([lost, answered])
+        knocks = BranchKnocks(lambda _: next(answers, answered))
+        knocks.on_knock = knocked.put_nowait
+        knocks.watch("door")
+        await asyncio.sleep(0)
+
+        knocks.watch(None)
+        knocks.watch("door")
+
+        name = await asyncio.wait_for(knocked.get(), 30)
+        await knocks.close()
+        return name
+
+    assert asyncio.run(whole()) == "pr-1"

@@ -90,21 +90,22 @@ class BranchKnocks(Background):
 
     def __init__(self, ask: Callable[[str], Awaitable[Iterable[str]]]) -> None:
         self._ask = ask
-        self._door: str | None = None
         self.on_knock: Callable[[str], None] = lambda _: None
 
     def watch(self, door: str | None) -> None:
-        """Watches this door; with None, the open request is the last one."""
-        self._door = door
-        if door is not None and not self.is_busy:
-            self.spawn(self._watch())
+        """Watches this door; with None, none."""
+        if door is None and self.task is not None:
+            self.task.cancel()
+            self.task = None
+        elif door is not None and not self.is_busy:
+            self.spawn(self._watch(door))
 
-    async def _watch(self) -> None:
-        while self._door is not None:
+    async def _watch(self, door: str) -> None:
+        while True:
             asked_at = time.monotonic()
             # Each observation polls the door too, and reports its failures.
             with suppress(CallFailed):
-                for name in await self._ask(self._door):
+                for name in await self._ask(door):
                     self.on_knock(name)
             await asyncio.sleep(asked_at + _BRANCH_KNOCK_SECONDS_MIN - time.monotonic())
 

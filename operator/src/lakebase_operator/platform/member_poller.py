@@ -267,6 +267,11 @@ class MemberPoller:
             took_ms=int((time.monotonic() - began_at) * 1000) + 1,
         )
 
+    def renew_knocks(self) -> None:
+        """Drops the open requests at doors, which the next observation sends again. One to a pod that is gone would hang."""
+        self._knocks.watch(())
+        self.branch_knocks.watch(None)
+
     async def glance(self, compute: str) -> LastReport[ComputeReport]:
         """Polls a single compute, with the same timeouts as an observation."""
         poll, began_at = self._computes.polls.get(compute), time.monotonic()

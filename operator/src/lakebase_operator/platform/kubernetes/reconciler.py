@@ -110,7 +110,10 @@ class ClusterReconciler:
         if is_gone:
             self._platform.gone(found)
         self._rounds.wake()
-        if not self._owner.host and found["kind"] == "Pod" and labels(found).get(naming.LABEL_ROLE) == Role.DOOR:
+        if found["kind"] != "Pod" or labels(found).get(naming.LABEL_ROLE) != Role.DOOR:
+            return
+        self._platform.observer.poller.renew_knocks()
+        if not self._owner.host:
             # The Services of sleeping branches lead to this pod, and their next round may be minutes away.
             self.family.wake_all()
 
