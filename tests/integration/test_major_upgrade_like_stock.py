@@ -13,9 +13,11 @@ from lakebase_testing.majors import amcheck, programs, upgradable, upgradable_en
 from lakebase_testing.ports import free_port
 from lakebase_testing.waiting import wait_for
 
-# Lakebase has no tablespaces. The functions of the suite's own library exist for one major only.
+# Lakebase has no tablespaces. The functions of the suite's own library exist for one major only. A crash within the suite
+# can leave functions that depend on temporary types, which no `pg_upgrade` can take along.
 _CLEAN_UP = """
 SELECT format('DROP FUNCTION IF EXISTS %s CASCADE', oid::regprocedure) FROM pg_proc WHERE probin ~ '^/' \\gexec
+SELECT format('DROP SCHEMA %I CASCADE', nspname) FROM pg_namespace WHERE nspname ~ '^pg_temp_' \\gexec
 CREATE TABLE locked (i int PRIMARY KEY); INSERT INTO locked VALUES (1);
 BEGIN; SELECT FROM locked FOR KEY SHARE; SAVEPOINT s; SELECT FROM locked FOR UPDATE; COMMIT;
 """
