@@ -381,7 +381,7 @@ def test_only_logins_wake(scene: Scene, door: Member) -> None:
         door.route(scene.route)
         assert [answer.result() for answer in answers] == [1] * 10
         assert value(late, "select 1") == 1
-    wait_for("the connections to end", lambda: door.status() == DoorReport(scene.route))
+    wait_for("the connections to end", lambda: door.status() == DoorReport(scene.route, branches=()))
 
 
 def test_door_waits_for_a_server_that_refuses(scene: Scene, door: Member) -> None:
