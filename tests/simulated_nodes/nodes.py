@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import pairwise
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import cast
@@ -318,7 +319,7 @@ _JOBS = {IMPORT: _import, REMOVAL: _remove_objects}
 
 def _told(arguments: Sequence[str]) -> tuple[dict[str, str], Path]:
     """Returns a command's options and the directory of its lakebase's objects."""
-    told = dict(zip(arguments[::2], arguments[1::2], strict=False))
+    told = {name: text for name, text in pairwise(arguments) if name.startswith("--")}
     return told, Path(told["--object-storage"].removeprefix("file://")) / told["--cluster"]
 
 
