@@ -37,7 +37,7 @@ def measure() -> list[Row]:
     with pgbench_lakebase(SCALE) as lakebase:
         lakebase.change_compute(sleepAfter="5s", storageSleepAfter="5s")
         lakebase.up()
-        # This session keeps the parent awake.
+        # An open connection keeps the parent awake.
         with lakebase.connect(), ThreadPoolExecutor(2) as threads:
             commit_rates(lakebase)  # Fills the compute's cache.
             before = commit_rates(lakebase, COMMIT_ROUNDS)

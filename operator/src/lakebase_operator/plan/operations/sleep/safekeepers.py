@@ -14,7 +14,7 @@ from lakebase_operator.resources.site import Role
 
 def release_safekeepers(draft: Draft, log: Log, sleep: SleepState, storage: StorageSleep) -> None:
     """Grants the sleep of the safekeepers once all work is done. Call it while the page servers are stopped."""
-    # A silent safekeeper has to return or be replaced first: in sleep nobody would notice that it stays away.
+    # A silent safekeeper has to return or be replaced first: in sleep, no safekeeper is polled.
     are_well = len(log.acceptors) == len(draft.stored.safekeepers)
     if are_well and not draft.steps and not draft.waiting and not _need(draft):
         grants = tuple(_with_node(draft, grant) for grant in draft.stored.safekeepers)
