@@ -202,7 +202,7 @@ class MemberPoller:
                 **{grant.name: Role.SAFEKEEPER for grant in (*host.status.safekeepers, *status.safekeepers)},
             }
         if status.is_without_safekeepers:
-            # The safekeepers' polls begin anew at the wake, so sleep does not count as silence.
+            # A stopped safekeeper that was polled would count as silent, and be replaced after `safekeepers.replaceAfter`.
             roles = {name: role for name, role in roles.items() if role is not Role.SAFEKEEPER}
         self._shared_door = shared_door(cluster.spec, host)
         if self._shared_door:
