@@ -155,11 +155,16 @@ def commit_rates(lakebase: LocalLakebase, rounds: int = COMMIT_ROUNDS) -> list[f
 
 
 def memory_mib(lakebase: LocalLakebase) -> float:
-    """The proportional set size of all processes of the lakebase, the operator included: a shared page counts once."""
+    """The proportional set size of the lakebase's processes, the operator included: a shared page counts once.
+
+    The parent's compute and page server are left out. Their caches change by hundreds of MiB with a checkpoint or a pause.
+    """
+    parents = [lakebase.process(name) for name in (lakebase.status().primary, "demo-ps-0")]
+    left_out = {it.pid for parent in parents for it in (parent, *procfs.descendants(parent.pid))}
     supervisor = running_supervisor(lakebase.directory.supervisor)
     assert supervisor is not None
     kib = 0
-    for pid in (supervisor, *(process.pid for process in procfs.descendants(supervisor))):
+    for pid in {supervisor, *(process.pid for process in procfs.descendants(supervisor))} - left_out:
         # A backend may have ended since the listing.
         with suppress(FileNotFoundError, ProcessLookupError):
             found = re.search(r"^Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)

@@ -1,14 +1,12 @@
 """R-asleep and R-fixture: what sleeping branches cost, and how long a test waits for a branch of its own."""
 
-import ctypes
 import os
-import select
+import signal
 import statistics
-import struct
 import time
-from collections.abc import Iterable
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
+from urllib.parse import urlsplit
 
 import psycopg
 
@@ -20,6 +18,7 @@ from bench.servers import ending
 from lakebase.pytest_plugin import _Supply  # pyright: ignore[reportPrivateUsage]  # The fixture needs a running pytest.
 from lakebase_operator.api.branch import BRANCHES_MAX
 from lakebase_operator.platform.branch_list_poll import calm_seconds
+from lakebase_testing.kms_policy import kms_policy
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import StockServer, number
 from lakebase_testing.waiting import hold, wait_for
@@ -28,7 +27,9 @@ COMMIT_ROUNDS = 6
 TESTS = 10
 TEST_SECONDS = 1.0
 _HOUR_SECONDS = 3600
-_IN_OPEN, _IN_ISDIR = 0x20, 0x4000_0000
+_LOOK_SECONDS = 86_400
+"""`LOOK_PAUSES` in safekeeper/src/archive.rs."""
+_WAKES = 5
 _ROW = "select aid from pgbench_accounts where aid = 1234567"
 
 
@@ -46,28 +47,40 @@ def measure() -> list[Row]:
             host = api.local(lakebase.directory.root)
             branches = list(threads.map(host.branch, (f"b{n}" for n in range(BRANCHES_MAX))))
             volumes = lakebase.directory.root / "volumes"
-            wait_for("the branches' sleep", lambda: not list(volumes.glob("b*")), 300)
+
+            def await_sleep() -> None:
+                wait_for("the branches' sleep", lambda: not list(volumes.glob("b*")), 300)
+
+            await_sleep()
             hold(SETTLE_SECONDS)
             each = (memory_mib(lakebase) - alone) / BRANCHES_MAX
-            requests = _requests_per_count(lakebase) / BRANCHES_MAX
             during = commit_rates(lakebase, COMMIT_ROUNDS)
-            wakes = [_first_row_seconds(time.monotonic(), branch.dsn) for branch in branches[:TESTS]]
+            wakes: list[float] = []
+            for branch in branches[-_WAKES:]:
+                wakes.append(_first_row_seconds(time.monotonic(), branch.dsn))
+                await_sleep()
+            in_a_row = [_first_row_seconds(time.monotonic(), branch.dsn) for branch in branches[:TESTS]]
             list(threads.map(api.Branch.delete, branches))
             lakebase.wait_status("their removal", lambda status: not status.branches and not status.removing, 600)
             hold(SETTLE_SECONDS)
             after = commit_rates(lakebase, COMMIT_ROUNDS)
     print(f"  commits each second: before {before}, with the branches {during}, after {after}")
     pairs = [(ours, (first + last) / 2) for ours, first, last in zip(during, before, after, strict=True)]
-    counts_per_hour = _HOUR_SECONDS / calm_seconds(_HOUR_SECONDS, 0)
     what = f"the parent's TPC-B with {BRANCHES_MAX} sleeping branches ÷ with none"
     return [
         compare("R-asleep-commits", what, "1/s", pairs, 0.97, "higher"),
         fact("R-asleep-memory", "memory of each of them", "MiB", each, 1.0),
-        fact(
-            "R-asleep-requests", "requests to object storage for each, in an hour", "", requests * counts_per_hour, 3.0
-        ),
         fact("R-asleep-wake", "connection to one of them until the first row", "s", statistics.median(wakes), 1.5),
+        fact("R-asleep-wakes", f"the same for {TESTS} of them without a pause", "s", statistics.median(in_a_row)),
     ]
+
+
+def measure_requests() -> list[Row]:
+    """What a sleeping branch costs at object storage, once the pauses between requests have reached their longest."""
+    look, count = _requests_per_look_and_count()
+    print(f"  requests: {look} in a look, {count} in a count")
+    requests = (look / _LOOK_SECONDS + count / calm_seconds(_LOOK_SECONDS, 0)) * _HOUR_SECONDS
+    return [fact("R-requests", "requests to object storage for a sleeping branch, in an hour", "", requests, 3.0)]
 
 
 def measure_fixture() -> list[Row]:
@@ -120,33 +133,31 @@ def _template_seconds() -> float:
             return _first_row_seconds(began_at, server.dsn(), "copy")
 
 
-def _requests_per_count(lakebase: LocalLakebase) -> int:
-    """Counts the listings and reads of the branches' objects, from the first one until the next count may begin.
+def _requests_per_look_and_count() -> tuple[int, int]:
+    """Counts the requests for a sleeping branch's objects at an S3 server. Their number does not depend on other branches.
 
-    The store is a directory, where each request opens a directory or a file. Only a count of the branches' sizes makes any.
+    Returns those of one look of all safekeepers for unneeded WAL, and those of one count of the branches' sizes.
     """
-    uuids = {entry.branch for entry in lakebase.status().branches}
-    objects = lakebase.directory.root / "objects"
-    watch = _watch(path for path in objects.rglob("*") if path.is_dir() and uuids.intersection(path.parts))
-    try:
-        admin = lakebase.admin("demo-ps-0")
-        wait_for("a count", lambda: admin.call("GET", "/v1/branches") and select.select([watch], [], [], 1)[0], 120)
-        hold(50)
-        events, count = os.read(watch, 1 << 24), 0
-    finally:
-        os.close(watch)
-    while events:
-        _, mask, _, name_bytes = struct.unpack_from("iIII", events)
-        # The directory above reports the opening of a directory, too, and names it.
-        count += not (mask & _IN_ISDIR and name_bytes)
-        events = events[16 + name_bytes :]
-    return count
+    with kms_policy() as s3, LocalLakebase(shards=1, up=False, environment=s3.variables) as lakebase:
+        url, s3.keys["asleep"] = f"s3://{urlsplit(s3.url).netloc}/asleep", {"key"}
+        lakebase.change(objectStorage={"url": url, "kmsKey": "key"})
+        lakebase.change_compute(sleepAfter="5s", storageSleepAfter="5s")
+        lakebase.up("--object-storage", url)
+        with lakebase.connect():
+            branch = lakebase.branch("b")
+            wait_for("the branch's sleep", lambda: branch.status().is_storage_asleep)
+            hold(SETTLE_SECONDS)
+            uuid, operator = lakebase.status().branches[0].branch, lakebase.process("operator").pid
 
+            def burst(cause: Callable[[], object]) -> int:
+                before = len(s3.requests)
+                wait_for("a request", lambda: cause() and any(uuid in it for it in s3.requests[before:]), 120)
+                hold(5)
+                return sum(uuid in it for it in s3.requests[before:])
 
-def _watch(directories: Iterable[Path]) -> int:
-    """Returns a descriptor of inotify(7) that reports each `open` of these directories and their files."""
-    libc, paths = ctypes.CDLL(None, use_errno=True), list(directories)
-    watch = libc.inotify_init()
-    for path in paths:
-        assert libc.inotify_add_watch(watch, bytes(path), _IN_OPEN) >= 0, os.strerror(ctypes.get_errno())
-    return watch
+            # The operator would ask for a count of its own.
+            os.kill(operator, signal.SIGSTOP)
+            try:
+                return burst(lambda: True), burst(lambda: lakebase.admin("demo-ps-0").call("GET", "/v1/branches"))
+            finally:
+                os.kill(operator, signal.SIGCONT)

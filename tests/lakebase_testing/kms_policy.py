@@ -44,6 +44,8 @@ class KmsPolicy(ThreadingHTTPServer):
         """The keys that writes may name, for each directory at the top of the bucket."""
         self.writes: list[Write] = []
         self.refused: list[str] = []
+        self.requests: list[str] = []
+        """Method and path of every request."""
 
     def written(self, directory: str) -> list[Write]:
         """Returns the admitted writes to a directory at the top of the bucket."""
@@ -64,6 +66,7 @@ def kms_policy() -> Generator[KmsPolicy]:
 class _Handler(BaseHTTPRequestHandler):
     def _pass_on(self) -> None:
         policy, body = cast("KmsPolicy", self.server), self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        policy.requests.append(f"{self.command} {self.path}")
         if not self._is_admitted(policy):
             policy.refused.append(f"{self.command} {self.path} with the key {self.headers[_KEY]}")
             self._answer(403, [], b"<Error><Code>AccessDenied</Code><Message>not the bucket's key</Message></Error>")

@@ -5,7 +5,7 @@ import pytest
 from lakebase_operator.platform.branch_list_poll import calm_seconds
 
 
-def test_unchanged_list_is_counted_hourly_and_each_count_is_fetched() -> None:
+def test_unchanged_list_is_counted_every_two_hours_and_each_count_is_fetched() -> None:
     """Regression: it was counted every minute, also while all branches slept. A count runs after the request that starts it."""
     asked = [0.0]
     while asked[-1] < 86_400:
@@ -13,4 +13,4 @@ def test_unchanged_list_is_counted_hourly_and_each_count_is_fetched() -> None:
 
     assert asked[:2] == [0, 60]
     assert len(asked) < 2 * (24 + 8)
-    assert sorted((asked[-1] - asked[-2], asked[-2] - asked[-3])) == pytest.approx([30, 3600])
+    assert sorted((asked[-1] - asked[-2], asked[-2] - asked[-3])) == pytest.approx([30, 7200])

@@ -30,9 +30,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Shortest and longest pause after a failure: each attempt may send or fetch a whole segment.
 const RETRY_PAUSES: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Shortest and longest pause between looks for unneeded WAL in the archive, while there is none: a look is some ten requests.
-const LOOK_PAUSES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(3600));
-/// After so many archived segments the next look is due, whatever the pause: 256 MiB, much less than any store has.
-const SEGMENTS_BETWEEN_LOOKS: usize = 16;
+const LOOK_PAUSES: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
 /// Logs of a core that are archived at the same time. Each holds a segment in memory, also compressed.
 const LOGS_AT_ONCE: usize = 2;
 /// After so many segments of one log, the other logs have their turn.
@@ -130,7 +128,7 @@ impl Archive {
     async fn archive_some(&self, log: &Rc<LogRunner>) -> bool {
         let progress = log.archiving();
         // Look for unneeded WAL first, since it is not archived.
-        if progress.since_look.get() >= SEGMENTS_BETWEEN_LOOKS || progress.look.is_over(driver::now()) {
+        if progress.begin_look(log.with(|machine| machine.acceptor().flush().record_end), driver::now()) {
             self.remove_unneeded(log).await;
         }
         if !progress.retry.is_over(driver::now()) {
@@ -162,7 +160,6 @@ impl Archive {
         }
         let (progress, notices) = (log.archiving(), &log.process().notices);
         let problem = format!("unneeded WAL of {}", log.id());
-        progress.since_look.set(0);
         let archive = WalArchive::new(self.storage.clone(), log.id());
         match archive.remove_unneeded().await {
             Ok(None) => {}

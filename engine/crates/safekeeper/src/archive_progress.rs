@@ -12,6 +12,10 @@ use crate::pause::Pause;
 const TURN: Duration = Duration::from_secs(5);
 /// Or until this much more WAL waits for the archive: a slow uploader must not fill the disks of the others.
 const TURN_BYTES: u64 = 256 << 20;
+/// After so many archived segments the next look is due, whatever the pause: 256 MiB, much less than any store has.
+const SEGMENTS_BETWEEN_LOOKS: usize = 16;
+/// The same after this time, if the log has grown. The log of a sleeping branch has not, and so costs few requests.
+const GROWING_LOOK_PAUSE: Duration = Duration::from_secs(3600);
 
 /// When the archive next works on a log, and which of the log's WAL it skips.
 #[derive(Debug, Default)]
@@ -24,6 +28,8 @@ pub struct ArchiveProgress {
     pub(crate) scrub: Pause,
     /// Segments archived since the last look.
     pub(crate) since_look: Cell<usize>,
+    /// The time of the last look, and where the log ended then.
+    looked: Cell<(Instant, Lsn)>,
     /// Nothing needs archived WAL before this position.
     pub(crate) needed_from: Cell<Lsn>,
     /// When the next segment was first found missing in the archive.
@@ -33,6 +39,18 @@ pub struct ArchiveProgress {
 }
 
 impl ArchiveProgress {
+    /// Returns whether to look for unneeded WAL now, and takes it that the caller then does. `end`: that of the log.
+    pub(crate) fn begin_look(&self, end: Lsn, now: Instant) -> bool {
+        let (looked_at, looked_end) = self.looked.get();
+        let has_grown = end != looked_end && now.since(looked_at) >= GROWING_LOOK_PAUSE;
+        let is_due = has_grown || self.since_look.get() >= SEGMENTS_BETWEEN_LOOKS || self.look.is_over(now);
+        if is_due {
+            self.since_look.set(0);
+            self.looked.set((now, end));
+        }
+        is_due
+    }
+
     /// The archive lacks the next segment: returns whether this safekeeper is to upload it now.
     ///
     /// `rank`: the number of members before this one. `waiting_bytes`: the committed WAL from that segment on.
@@ -65,6 +83,18 @@ mod tests {
         assert_eq!([true, false, false], [0, 1, 2].map(|rank| uploads(rank, 0, Duration::ZERO)));
         assert_eq!([true, true, false], [0, 1, 2].map(|rank| uploads(rank, 0, TURN)));
         assert_eq!([true, true, false], [0, 1, 2].map(|rank| uploads(rank, TURN_BYTES, Duration::ZERO)));
+    }
+
+    #[test]
+    fn only_a_growing_log_is_looked_at_every_hour() {
+        let (progress, start, day) = (ArchiveProgress::default(), Instant(7), GROWING_LOOK_PAUSE * 24);
+        assert!(progress.begin_look(Lsn(8), start));
+        progress.look.lengthen(start, day, day);
+
+        assert!(!progress.begin_look(Lsn(16), start.after(GROWING_LOOK_PAUSE / 2)));
+        assert!(!progress.begin_look(Lsn(8), start.after(day / 2)));
+        assert!(progress.begin_look(Lsn(16), start.after(day / 2)));
+        assert!(progress.begin_look(Lsn(16), start.after(day)));
     }
 
     /// Otherwise a dead first member would limit the archive to one segment in each turn.

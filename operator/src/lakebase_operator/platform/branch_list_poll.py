@@ -18,7 +18,7 @@ _log = logging.getLogger("lakebase.operator")
 _EXPECTING_SECONDS = 2.0
 # Otherwise: only the sizes change, which a request makes the page server count again, at most once a minute.
 _CALM_SECONDS = 60.0
-_CALM_SECONDS_MAX = 3600.0
+_CALM_SECONDS_MAX = 7200.0
 # An answer has the sizes of the count before. A second request within the minute gets the new ones, and starts no count.
 _FETCH_SECONDS = 30.0
 
