@@ -86,7 +86,7 @@ test: export LAKEBASE_SETUP_SUITES := $(or $(ONLY),browser operated object-store
 test: setup build-tests ## Set up, build and run all suites (ONLY="rust integration" for some)
 	@scripts/test $(ONLY)
 
-images: build ## Build the images lakebase/engine:dev, lakebase/engine-postgis:dev and lakebase/operator:dev (docker)
+images: build ## Build the images lakebase/engine:dev, engine-postgis:dev, operator:dev and lakehouse:dev (docker)
 	@scripts/images
 
 images-twice: build ## Check that the images are reproducible (docker; minutes)

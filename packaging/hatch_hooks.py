@@ -33,6 +33,8 @@ class OperatorMetadata(MetadataHookInterface):
         """Fills in every dynamic field."""
         operator = tomllib.loads((Path(self.root) / "operator" / "pyproject.toml").read_text())["project"]
         metadata.update({field: operator[field] for field in metadata["dynamic"]})
+        # For machines that have no PostgreSQL 17 or 18.
+        metadata["optional-dependencies"]["postgres"] = ["lakebase-postgres"]
 
 
 class EngineBinaries(BuildHookInterface[WheelBuilderConfig]):

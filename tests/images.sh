@@ -5,7 +5,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 export LAKEBASE_REGISTRY=lakebase-twice LAKEBASE_DOCKER_BUILD=--no-cache
 lists=$(mktemp -d)
-trap 'rm -rf "$lists"; docker image rm --force $LAKEBASE_REGISTRY/{engine-postgis,engine,operator}:{first,second} >/dev/null 2>&1' EXIT
+trap 'rm -rf "$lists"; docker image rm --force $LAKEBASE_REGISTRY/{engine-postgis,engine,operator,lakehouse}:{first,second} >/dev/null 2>&1' EXIT
 
 list() { # list IMAGE: each file. Those that docker itself puts there are the same without a network.
   docker run --rm --network none --hostname image --user 0 --entrypoint sh "$1" -euc '
@@ -17,7 +17,7 @@ for tag in first second; do
   LAKEBASE_IMAGE_TAG=$tag scripts/images
 done
 passed=0 failed=0
-for image in engine engine-postgis operator; do
+for image in engine engine-postgis operator lakehouse; do
   for tag in first second; do
     list "$LAKEBASE_REGISTRY/$image:$tag" > "$lists/$tag"
   done

@@ -43,5 +43,6 @@ jobs:
           docker push "$LAKEBASE_REGISTRY/engine:${GITHUB_REF_NAME#v}"
           docker push "$LAKEBASE_REGISTRY/engine-postgis:${GITHUB_REF_NAME#v}"
           docker push "$LAKEBASE_REGISTRY/operator:${GITHUB_REF_NAME#v}"
+          docker push "$LAKEBASE_REGISTRY/lakehouse:${GITHUB_REF_NAME#v}"
           $(scripts/helm) push build/release/lakebase-operator-*.tgz "oci://$LAKEBASE_REGISTRY/charts"
       - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file build/release/changes.md build/release/*

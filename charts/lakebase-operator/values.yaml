@@ -6,6 +6,8 @@ images:
   operator: lakebase/operator:dev
   # Image of the members of every lakebase, unless its manifest names another image.
   engine: lakebase/engine:dev
+  # Image of the mirror of each lakebase that has `spec.lakehouse`.
+  lakehouse: lakebase/lakehouse:dev
   pullPolicy: IfNotPresent
   # Image pull Secrets for the operator's pods: [{name: registry}]. Members run in other namespaces: name their Secrets in the
   # manifest (overlay.*.spec.imagePullSecrets), or in that namespace's service account `default`.

@@ -136,6 +136,8 @@ class Members:
             case Role.POOLER | Role.DOOR:
                 if starts:
                     self.doors[name] = Door(manifest.role, now)
+            case Role.LAKEHOUSE | Role.LAKE_REPLICA:
+                raise NotImplementedError("no manifest of this world has a lakehouse")
 
     def stop(self, name: str) -> None:
         """Stops a safekeeper, unless its machine is lost."""

@@ -69,7 +69,18 @@ def installed(requirement: str, *, with_pip: bool = False) -> Generator[Installa
         subprocess.run(
             [sys.executable, "-m", "venv", *([] if with_pip else ["--without-pip"]), installation.venv], check=True
         )
-        export = ["uv", "export", "--quiet", "--frozen", "--no-dev", "--no-emit-project", "--no-hashes", "-o", locked]
+        export = [
+            "uv",
+            "export",
+            "--quiet",
+            "--frozen",
+            "--no-dev",
+            "--all-extras",
+            "--no-emit-project",
+            "--no-hashes",
+            "-o",
+            locked,
+        ]
         subprocess.run(export, cwd=TOP / "operator", check=True)
         # Copies, because the change of owner below would reach uv's cache through hard links.
         uv = ["uv", "pip", "install", "--python", python, "--link-mode", "copy"]

@@ -54,12 +54,13 @@ def build(tree: Path, *options: str, fails: str = "none") -> tuple[int, set[str]
 
 def test_images_have_their_names_and_no_others(tree: Path) -> None:
     """Regression: with docker 29 both builds succeeded, and tagging then failed with "No such image"."""
-    assert build(tree) == (0, {*IMAGES, "lakebase/engine-postgis:dev"})
+    assert build(tree) == (0, {*IMAGES, "lakebase/engine-postgis:dev", "lakebase/lakehouse:dev"})
 
 
-def test_postgis_can_be_left_out(tree: Path) -> None:
-    """The scenarios on Kubernetes have no time for it."""
-    assert build(tree, "--no-postgis") == (0, IMAGES)
+def test_large_images_can_be_left_out(tree: Path) -> None:
+    """The scenarios on Kubernetes have no time for them."""
+    assert build(tree, "--fewest") == (0, IMAGES)
+    assert build(tree, "--no-postgis") == (0, {*IMAGES, "lakebase/lakehouse:dev"})
 
 
 def test_no_image_is_tagged_if_one_build_fails(tree: Path) -> None:

@@ -1144,6 +1144,218 @@ spec:
                 required:
                 - to
                 type: object
+              lakehouse:
+                description: Tables that are mirrored into Iceberg, seconds behind. Branches do not inherit this.
+                properties:
+                  to:
+                    description: The object storage for the tables. Whoever can read it sees all their rows, whatever PostgreSQL's privileges
+                      say.
+                    properties:
+                      url:
+                        description: Like `objectStorage.url`, and outside it. After a change the tables are copied again, and the old
+                          ones stay.
+                        maxLength: 1024
+                        pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                        type: string
+                      endpoint:
+                        description: '`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3.'
+                        maxLength: 1024
+                        pattern: ^(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?$
+                        type: string
+                      credentials:
+                        description: A Secret whose keys become environment variables of the engine, such as `AWS_ACCESS_KEY_ID`.
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                      serviceAccountName:
+                        description: 'A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity),
+                          instead of `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the
+                          namespace''s default.'
+                        type: string
+                      certificateAuthority:
+                        description: A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust
+                          it already. On the local platform, name such a file in `SSL_CERT_FILE` instead.
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                      kmsKey:
+                        maxLength: 2048
+                        pattern: ^[A-Za-z0-9:/_.-]+$
+                        type: string
+                        description: 'The ARN, ID or alias of a KMS key under which S3 encrypts each object that is written from now
+                          on. Only for `s3://`. Unset: the bucket''s default encryption.'
+                    required:
+                    - url
+                    type: object
+                    x-kubernetes-validations:
+                    - message: 'kmsKey is for s3:// only: leave it out, and give the bucket, the storage account or the disk a default
+                        key'
+                      rule: '!has(self.kmsKey) || self.url.startsWith(''s3://'')'
+                  database:
+                    description: 'Empty: that of `bootstrap`, or else `postgres`.'
+                    maxLength: 63
+                    pattern: ^[^\x00]*$
+                    type: string
+                  tables:
+                    description: Each is `SCHEMA.TABLE`, where `*` stands for any characters. A partitioned table is mirrored as one
+                      table.
+                    items:
+                      maxLength: 200
+                      pattern: ^[^"]+\.[^"]+$
+                      type: string
+                    maxItems: 1000
+                    minItems: 1
+                    type: array
+                    default:
+                    - public.*
+                  exclude:
+                    description: Tables that are left out, written like `tables`.
+                    items:
+                      maxLength: 200
+                      pattern: ^[^"]+\.[^"]+$
+                      type: string
+                    maxItems: 1000
+                    type: array
+                  asText:
+                    description: Columns that are mirrored as PostgreSQL prints them, which holds every value. Each is `SCHEMA.TABLE.COLUMN`.
+                    items:
+                      maxLength: 200
+                      pattern: ^[^"]+\.[^"]+\.[^"]+$
+                      type: string
+                    maxItems: 1000
+                    type: array
+                  every:
+                    description: The time from one round to the next. Each round commits the tables that have changed.
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: write 1s to 1h
+                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
+                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
+                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 1000 && int(double('0' + self.find('[0-9.]+
+                        ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+')) * 86400000.0 + double('0'
+                        + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+'))
+                        * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
+                        ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 3600000
+                    default: 10s
+                  keepFor:
+                    description: How long replaced files stay, and so the longest time that a query of the lake may take.
+                    maxLength: 64
+                    minLength: 1
+                    pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                      ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
+                      ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
+                    type: string
+                    x-kubernetes-validations:
+                    - message: write 10s to 30d
+                      rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
+                        ?d').find('[0-9.]+')) * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0'
+                        + self.find('[0-9.]+ ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+'))
+                        * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) >= 10000 && int(double('0' +
+                        self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+'))
+                        * 86400000.0 + double('0' + self.find('[0-9.]+ ?h').find('[0-9.]+')) * 3600000.0 + double('0' + self.find('[0-9.]+
+                        ?m([^s]|$)').find('[0-9.]+')) * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0'
+                        + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 2592000000
+                    default: 1h
+                  catalog:
+                    description: 'Unset: readers find a table by its directory, and need no server.'
+                    properties:
+                      url:
+                        description: The address without `/v1`.
+                        maxLength: 1024
+                        pattern: ^https?://[^@?#\s]+$
+                        type: string
+                      properties:
+                        type: object
+                        additionalProperties:
+                          type: string
+                        maxProperties: 100
+                        description: Properties of pyiceberg's REST client, such as `warehouse`, `scope` and `oauth2-server-uri`.
+                      credentials:
+                        description: A Secret with the key `token`, or with `credential` for OAuth2 (`CLIENT_ID:SECRET`).
+                        properties:
+                          secretName:
+                            type: string
+                        required:
+                        - secretName
+                        type: object
+                    required:
+                    - url
+                    type: object
+                  image:
+                    description: 'Container image of the mirror, on Kubernetes. Empty: the operator''s default.'
+                    type: string
+                  resources:
+                    description: Those of the mirror. Its replica has those of the computes.
+                    properties:
+                      requests:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                      limits:
+                        description: Processors and memory of a container. The local platform ignores them.
+                        properties:
+                          cpu:
+                            maxItems: 0
+                            maxProperties: 0
+                            minItems: 1
+                            minProperties: 1
+                            minimum: 0
+                            not:
+                              enum:
+                              - true
+                              - false
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPEmun]|[eE][+-]?[0-9]{1,2})?)?$
+                            x-kubernetes-preserve-unknown-fields: true
+                          memory:
+                            pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                            x-kubernetes-int-or-string: true
+                            x-kubernetes-validations:
+                            - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                              rule: type(self) != int || self >= 1000000
+                        type: object
+                    type: object
+                  scratchSize:
+                    description: 'On Kubernetes: the room that the mirror requests on its node''s disk. It needs 30 bytes for each row,
+                      and 500Mi.'
+                    pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                      rule: type(self) != int || self >= 1000000
+                    default: 4Gi
+                required:
+                - to
+                type: object
               retention:
                 description: How far back branches, restores and exports reach, and how long a restore can be undone.
                 properties:
@@ -1417,6 +1629,24 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                     type: object
                   door:
+                    properties:
+                      metadata:
+                        properties:
+                          labels:
+                            additionalProperties:
+                              type: string
+                            type: object
+                          annotations:
+                            additionalProperties:
+                              type: string
+                            type: object
+                        type: object
+                      spec:
+                        type: object
+                        x-kubernetes-preserve-unknown-fields: true
+                    type: object
+                  lakehouse:
+                    description: For the mirror. Its replica gets the patch of the computes.
                     properties:
                       metadata:
                         properties:

@@ -141,6 +141,13 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: no pooler takes clients"
           runbook_url: docs/operations/monitoring.md#lakebasepoolersaway
+      - alert: LakebaseLakehouseBehind
+        expr: max by (namespace, cluster) (lakebase_operator_condition{type="Lakehouse"}) == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: tables of its lakehouse lag or have stopped"
+          runbook_url: docs/operations/monitoring.md#lakebaselakehousebehind
       # PostgreSQL's own metrics. Other exporters use the same names, so each rule is limited to the pods of computes.
       - alert: LakebaseConnectionsNearLimit
         expr: |-

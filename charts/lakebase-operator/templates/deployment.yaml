@@ -62,6 +62,7 @@ spec:
           env:
             - {name: LAKEBASE_ENGINE_IMAGE, value: {{ .Values.images.engine | quote }}}
             - {name: LAKEBASE_OPERATOR_IMAGE, value: {{ .Values.images.operator | quote }}}
+            - {name: LAKEBASE_LAKEHOUSE_IMAGE, value: {{ .Values.images.lakehouse | default "" | quote }}}
             - {name: LAKEBASE_NAMESPACES, value: {{ join "," .Values.namespaces | quote }}}
             - {name: LAKEBASE_NETWORK_POLICIES, value: {{ .Values.networkPolicies.enabled | quote }}}
             - {name: LAKEBASE_POD_USER, value: {{ include "lakebase-operator.user" . | quote }}}

@@ -1,4 +1,4 @@
-"""Clients of the members' admin ports: safekeepers, page servers, compute agents, doors and poolers.
+"""Clients of the members' admin ports: safekeepers, page servers, compute agents, doors, poolers and the mirror.
 
 HTTP with mutual TLS. Answers are parsed into typed reports here. Each call has one overall timeout. Retrying is left to the
 caller, except that a GET or PUT is resent once if its pooled connection was closed. Knows nothing about where members run. The
@@ -19,6 +19,7 @@ from pydantic_core import from_json
 
 from lakebase_operator.api import door as wire
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.api.quantities import NO_LSN, Lsn, format_lsn
 from lakebase_operator.api.status import Configuration, Identity
@@ -314,6 +315,16 @@ class ComputeAgent(AdminClient):
     async def replace_shards(self, version: int, shards: tuple[ShardAddress, ...]) -> None:
         """`PUT /v1/shards`. Raises: CallFailed."""
         await self._call("PUT", "/v1/shards", Reply, {"version": version, "shards": [asdict(each) for each in shards]})
+
+
+class Mirror(AdminClient):
+    """The admin port of a lakehouse's mirror."""
+
+    role = "client"
+
+    async def status(self) -> MirrorReport:
+        """`GET /v1/status`. Raises: CallFailed."""
+        return (await self._call("GET", "/v1/status", RootModel[MirrorReport])).root
 
 
 class Door(AdminClient):

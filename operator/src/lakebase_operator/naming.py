@@ -65,6 +65,8 @@ MEMBER_ENDS = ("-sk", "-ps")
 
 POOLER_ROLE = "lakebase_pooler"
 """The PostgreSQL role as which PgBouncer looks up passwords. It can do nothing else."""
+LAKEHOUSE_ROLE = "lakebase_lakehouse"
+"""The PostgreSQL role as which the mirror reads tables. It has no password, and only the mirror's replica admits it."""
 
 
 def check_cluster_name(cluster: str) -> str:
@@ -114,6 +116,16 @@ def pooler(cluster: str, ordinal: int) -> str:
 def door(cluster: str, ordinal: int = 0) -> str:
     """Returns a door's name, `demo-door-0`, used for its certificate and pod."""
     return _member(cluster, "door-", ordinal)
+
+
+def lakehouse(cluster: str) -> str:
+    """Returns the mirror's name, `demo-lakehouse`. Without an ordinal, no compute of another lakebase can have it."""
+    return f"{check_cluster_name(cluster)}-lakehouse"
+
+
+def lake_replica(cluster: str) -> str:
+    """Returns the name of the replica that the mirror reads, `demo-lake`."""
+    return f"{check_cluster_name(cluster)}-lake"
 
 
 def pooler_service(cluster: str) -> str:

@@ -34,7 +34,7 @@ from lakebase_operator.plan.reports import (
     Standing,
 )
 from lakebase_operator.resources.compute import SPARE
-from lakebase_operator.resources.site import DOOR_ROLES, Role
+from lakebase_operator.resources.site import DOOR_ROLES, LAKE_ROLES, Role
 
 Report = TypeVar("Report")
 
@@ -60,7 +60,7 @@ _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 _STANDINGS: Mapping[Standing | None, str] = {Standing.JOINING: "joins", Standing.LEAVING: "leaves"}
 ASLEEP = "asleep"
 """The state of a safekeeper that was stopped because no branch is awake."""
-_ORDER = {Role.COMPUTE: 0, Role.SAFEKEEPER: 1, Role.PAGE_SERVER: 2, Role.POOLER: 3, Role.DOOR: 4}
+_ORDER = (Role.COMPUTE, Role.SAFEKEEPER, Role.PAGE_SERVER, *DOOR_ROLES, *LAKE_ROLES)
 
 
 @dataclass(frozen=True)
@@ -319,7 +319,7 @@ def from_observed(observed: Observed, events: tuple[TimedEvent, ...] = ()) -> Mo
     """Builds a moment from an observation: the stored status plus the members. events: newest first."""
     status = observed.status
     commit = _commit_lsn(observed, status)
-    members = sorted(observed.members.items(), key=lambda item: (_ORDER[item[1].role], len(item[0]), item[0]))
+    members = sorted(observed.members.items(), key=lambda item: (_ORDER.index(item[1].role), len(item[0]), item[0]))
     return replace(
         from_status(observed.name, status, observed.now_ms),
         commit_lsn=format_lsn(commit),
@@ -525,6 +525,16 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
             return _page_server(replace(row, role="page server"), observed.page_servers.get(name, LastReport()), commit)
         case Role.POOLER | Role.DOOR:
             return _door(replace(row, role=member.role.value), observed.doors.get(name, LastReport()))
+        case Role.LAKEHOUSE:
+            report = observed.lakehouse.report
+            state = (
+                f"{report.tables} tables, {report.lag_seconds:.0f} s behind"
+                if report and not report.problem
+                else "starts"
+            )
+            return replace(row, role="mirror", state=state, note=row.note or (report.first_problem if report else ""))
+        case Role.LAKE_REPLICA:
+            return replace(row, role="mirror's replica", state="runs")
 
 
 def _role(status: ClusterStatus, member: ObservedMember) -> str:

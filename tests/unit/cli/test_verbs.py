@@ -63,6 +63,7 @@ MANIFEST = demo(
     pageServers={"shards": 2, "cache": {"size": "1Gi"}},
     backup={"to": {"url": "s3://other/backups"}},
     pooler={},
+    lakehouse={"to": {"url": "s3://lake/demo"}},
     roles=[{"name": "clerk", "login": True, "passwordSecret": {"name": "till"}}],
     databases=[{"name": "shop", "owner": "clerk"}],
 )
@@ -433,6 +434,20 @@ def play_orphans(scene: Scene) -> None:
     scene.monkeypatch.setattr(bootstrap_database, "ask", ask)
 
 
+def play_mirror(scene: Scene) -> None:
+    """Has the mirror know one table, in one reply with the fields for all calls."""
+    play_orphans(scene)
+    reply = json.dumps([{"table": "public.t\x1b", "state": "current", "location": "s3://lake/it's", "rows": 1000}])
+    scene.program("kubectl", f"""case "$*" in *flush_lsn*) echo 7;; *) printf %s {shlex.quote(reply)};; esac""")
+    scene.program("python", f"printf %s {shlex.quote(reply)}")
+    scene.monkeypatch.setattr(sys, "executable", str(scene.directory.root / "python"))
+
+    def ask(_where: str, _database: str, _statements: str) -> str:
+        return "7"
+
+    scene.monkeypatch.setattr(bootstrap_database, "ask", ask)
+
+
 def play_history(scene: Scene) -> None:
     """Has the page server know one restore point. It gives one reply, with the fields for all questions."""
     note = {"kind": 5, "xid": 0, "database": 0, "file": 0, "lsn": "0/20", "rows": 0, "name": "61", "time_us": 2_000_000}
@@ -696,6 +711,9 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
         "--json",
         '[ { "number": 7, "atMs": 2000, "lsn": "0/30", "newestCommit": "", "bytes": 9,',
     ),
+    "lakehouse": (play_mirror, "", "SELECT * FROM iceberg_scan('s3://lake/it''s')"),
+    "lakehouse sync": (play_mirror, "--json", '"table": "public.t\\u001b", "state": "current"'),
+    "lakehouse verify": (play_mirror, "", "public.t?: equal, 1,000 rows"),
     "export": (play_export, "", "--cluster=c --branch=present|the copy is on volume claim out"),
     "switchover": (play_failover, "", "demo-0, term 3 -> demo-1, term 4"),
     "failover": (play_failover, "--force", "demo-0, term 3 -> demo-1, term 4"),

@@ -140,6 +140,7 @@ def hosted(branch: Branch, base: ClusterSpec) -> HostedBranch:
         ),
         "backup": None,
         "pooler": None,
+        "lakehouse": None,
         "retention": Retention(),
         "services": own.services,
         "fenced": False,

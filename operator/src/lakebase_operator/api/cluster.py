@@ -21,6 +21,7 @@ from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.container import Resources
 from lakebase_operator.api.engine_config import COMPUTE_CACHE_BYTES_MIN, POSTGRES_MAJOR
 from lakebase_operator.api.hba import check_hba
+from lakebase_operator.api.lakehouse import Lakehouse
 from lakebase_operator.api.majors import Major
 from lakebase_operator.api.meta import ClusterMetadata
 from lakebase_operator.api.model import ACCEPTED, Model, rules
@@ -638,6 +639,8 @@ class Overlay(Model):
     page_servers: PodPatch = Field(default_factory=dict)
     pooler: PodPatch = Field(default_factory=dict)
     door: PodPatch = Field(default_factory=dict)
+    lakehouse: PodPatch = Field(default_factory=dict, exclude_if=lambda patch: not patch)
+    """For the mirror. Its replica gets the patch of the computes."""
 
 
 class ClusterSpec(Model):
@@ -674,6 +677,7 @@ class ClusterSpec(Model):
     page_servers: PageServers = PageServers()
     object_storage: ObjectStorage
     backup: Backup | None = None
+    lakehouse: Lakehouse | None = Field(default=None, exclude_if=lambda value: value is None)
     retention: Retention = Retention()
     failover: Failover = Failover()
     must_survive: Survives | None = Field(default=None, exclude_if=lambda value: value is None)
@@ -720,6 +724,14 @@ class ClusterSpec(Model):
         first: ObjectStorage | None = info.data.get("object_storage")
         if value is not None and first is not None and first.contains(value.to):
             raise ValueError(f"{value.to.url!r} would be lost together with spec.objectStorage: write another to.url")
+        return value
+
+    @field_validator("lakehouse")
+    @classmethod
+    def _beside_the_pages(cls, value: Lakehouse | None, info: ValidationInfo) -> Lakehouse | None:
+        first: ObjectStorage | None = info.data.get("object_storage")
+        if value is not None and first is not None and first.contains(value.to):
+            raise ValueError(f"{value.to.url!r} lies within spec.objectStorage: write another to.url")
         return value
 
 

@@ -19,6 +19,7 @@ from lakebase_operator.api.branch import FIXED, Branch
 from lakebase_operator.api.cluster import CHANGES, LakebaseCluster
 from lakebase_operator.api.docstrings import field_docstrings
 from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
+from lakebase_operator.api.quantities import format_duration, format_size
 from lakebase_operator.api.status import UNSEEN
 from lakebase_operator.naming import API_GROUP, API_VERSION, CLUSTER_PATTERN, MEMBER_ENDS
 
@@ -310,7 +311,12 @@ def _as_written(field: Schema, name: str, written: Json) -> Schema:
     pydantic gives the default of a size as a number, but within the default of the enclosing object (`written`) as a text.
     """
     text = written.get(name) if isinstance(written, dict) else None
-    return {**field, "default": text} if isinstance(text, str) and isinstance(field.get("default"), int) else field
+    if not isinstance(number := field.get("default"), int):
+        return field
+    if text is None and "pattern" in field:
+        # The enclosing object has no default.
+        text = format_duration(number) if field.get("type") == "string" else format_size(number)
+    return {**field, "default": text} if isinstance(text, str) else field
 
 
 def _resolved(schema: Schema, models: Mapping[str, Schema]) -> Schema:

@@ -136,6 +136,7 @@ def _local() -> list[click.Command]:
         option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, or both", type=_FILE),
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
         option("--port", "N", "port of the read-write endpoint; the read-only one gets the next", type=value("port")),
+        option("--lakehouse", "DIR_OR_URL", "mirror the tables into Iceberg there, as spec.lakehouse.to.url does"),
         option("--ipv6", "", "a new lakebase listens on ::1 instead of 127.0.0.1, and keeps that address"),
         option("--timeout timeout_seconds", "S", "seconds to wait for it (300)", type=value("seconds"), default=300),
         option("--ui/--no-ui", "", "serve a page for browsers of this machine, until --no-ui", default=None),
@@ -217,6 +218,10 @@ def _data(on: _Platform) -> list[Verb]:
         verb("create", "verbs.backup:back_up", "Make a backup as spec.backup declares, and wait for it", *backing_up),
         verb("list", "verbs.backup:list_backups", "List the backups" if on.is_local else "Show the newest one", _JSON),
     ]
+    lake = [
+        verb("sync", "verbs.lakehouse:sync", "Wait until the lake has all commits so far", _JSON, _TIMEOUT),
+        verb("verify", "verbs.lakehouse:verify", "Compare all values of the lake with PostgreSQL's", _JSON, _TIMEOUT),
+    ]
     return [
         _branch(on),
         on.verb(
@@ -263,6 +268,13 @@ def _data(on: _Platform) -> list[Verb]:
             needs="--to --undo",
         ),
         verb("backup", "verbs.backup:back_up", "Make a backup now, or list backups", *backing_up, forms=backups),
+        verb(
+            "lakehouse",
+            "verbs.lakehouse:show",
+            "Show the tables in Iceberg, wait for them, or verify them",
+            _JSON,
+            forms=lake,
+        ),
     ]
 
 

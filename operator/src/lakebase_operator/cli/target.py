@@ -182,6 +182,10 @@ class Target(Protocol):
         """Returns what a member serves as `/metrics`."""
         ...
 
+    def call_mirror(self, method: str, path: str, seconds: float | None) -> str:
+        """Returns the answer of the mirror's admin port. seconds: None waits without a limit."""
+        ...
+
     def kill_compute(self, name: str) -> None:
         """Ends a compute of this branch without a handover. Refuses every other member, and so all those of a lakebase."""
         ...

@@ -1,10 +1,8 @@
 """The admin port of a door or a pooler: HTTP over mutual TLS, for the lakebase's operator alone (`api/door.py`)."""
 
-import contextlib
 import ssl
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import asdict
-from http import HTTPStatus
 from typing import Protocol
 from uuid import UUID
 
@@ -12,17 +10,14 @@ from aiohttp import web
 from pydantic import TypeAdapter
 
 from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, BranchRoute, DoorReport, Pause, Route, WaitingBranches
-from lakebase_operator.door import tcp
 from lakebase_operator.door.branch_doors import BranchDoors
 from lakebase_operator.door.config import Config
+from lakebase_operator.door.member_ports import is_from, refusal, serving_tls
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
-from lakebase_operator.listening import bound_socket
 
 _REPORT, _ROUTE, _PAUSE = TypeAdapter(DoorReport), TypeAdapter(Route), TypeAdapter(Pause)
 _BRANCH_ROUTE = TypeAdapter(BranchRoute)
 _BRANCHES = "/v1/branches"
-# Requests that are open at the end are only waits for a client.
-_SHUTDOWN_SECONDS = 0.05
 
 
 class Member(Protocol):
@@ -39,32 +34,18 @@ class Member(Protocol):
     async def wait_for_client(self, seconds: float) -> None: ...
 
 
-@contextlib.asynccontextmanager
-async def serving_admin(config: Config, member: Member) -> AsyncGenerator[None]:
+def serving_admin(config: Config, member: Member) -> AbstractAsyncContextManager[None]:
     """Serves until the block ends. Raises: OSError if the port cannot be bound."""
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
-        if not _is_operator(request, config.cluster):
-            return _error(403, "only the operator of this lakebase may call")
+        if not is_from(request, config.cluster, "operator"):
+            return refusal(403, "only the operator of this lakebase may call")
         try:
             return await _answer(request, member)
         except ValueError as error:
-            return _error(400, str(error))
+            return refusal(400, str(error))
 
-    def renew(session: ssl.SSLObject | ssl.SSLSocket, *_: object) -> None:
-        session.context = member.admin_tls
-
-    # OpenSSL calls this in each handshake, also without a server name.
-    member.admin_tls.sni_callback = renew
-    runner = web.ServerRunner(web.Server(handle, access_log=None), shutdown_timeout=_SHUTDOWN_SECONDS)
-    await runner.setup()
-    try:
-        with tcp.naming(config.listen.admin[1], "admin"):
-            listener = bound_socket(*config.listen.admin)
-        await web.SockSite(runner, listener, ssl_context=member.admin_tls).start()
-        yield
-    finally:
-        await runner.cleanup()
+    return serving_tls(config.listen.admin, lambda: member.admin_tls, handle)
 
 
 async def _answer(request: web.BaseRequest, member: Member) -> web.Response:
@@ -79,12 +60,12 @@ async def _answer(request: web.BaseRequest, member: Member) -> web.Response:
             member.set_route(_ROUTE.validate_json(await request.read()))
         case "POST", "/v1/pause" if member.pooler is not None:
             if not (key := _PAUSE.validate_json(await request.read()).key):
-                return _error(400, "a pause needs a key")
+                return refusal(400, "a pause needs a key")
             await member.pooler.pause(key)
         case "POST", "/v1/resume" if member.pooler is not None:
             member.pooler.resume()
         case _:
-            return _error(404, "this member has no such call")
+            return refusal(404, "this member has no such call")
     return web.Response(body=_REPORT.dump_json(member.report()), content_type="application/json")
 
 
@@ -94,24 +75,13 @@ async def _answer_for_branch(request: web.BaseRequest, branches: BranchDoors, uu
         try:
             branches.route(uuid, routed)
         except OSError as error:
-            return _error(503, str(error))
+            return refusal(503, str(error))
     elif request.method == "DELETE":
         branches.remove(uuid)
     elif request.method != "GET":
-        return _error(404, "this member has no such call")
+        return refusal(404, "this member has no such call")
     return web.Response(body=_REPORT.dump_json(branches.report(uuid)), content_type="application/json")
 
 
 def _wait_seconds(request: web.BaseRequest) -> float:
     return max(0, min(int(request.query.get("wait_ms", 0)), STATUS_WAIT_MS_MAX)) / 1000
-
-
-def _is_operator(request: web.BaseRequest, cluster: str) -> bool:
-    certificate: Mapping[str, Sequence[Sequence[tuple[str, str]]]] = request.get_extra_info("peercert") or {}
-    subject = [pair for part in certificate.get("subject", ()) for pair in part]
-    wanted = {"organizationName": cluster, "organizationalUnitName": "operator"}
-    return sorted(pair for pair in subject if pair[0] in wanted) == sorted(wanted.items())
-
-
-def _error(status: int, message: str) -> web.Response:
-    return web.json_response({"error": HTTPStatus(status).name.lower(), "message": message}, status=status)

@@ -7,21 +7,19 @@ import asyncio
 import logging
 import signal
 import ssl
-from collections.abc import Callable
 from dataclasses import replace
-from http.server import BaseHTTPRequestHandler
 from pathlib import Path
 
 from pydantic import TypeAdapter
 
 from lakebase_operator.api.door import DoorReport, PoolerState, Route
-from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
-from lakebase_operator.door import tcp
+from lakebase_operator.bounded_server import IDLE_SECONDS
 from lakebase_operator.door.admin import serving_admin
 from lakebase_operator.door.branch_doors import BranchDoors
 from lakebase_operator.door.byte_copy import Relays
 from lakebase_operator.door.config import read_config
 from lakebase_operator.door.console import Console
+from lakebase_operator.door.member_ports import follow_certificates, serve_pages
 from lakebase_operator.door.metrics import door_metrics, pooler_metrics
 from lakebase_operator.door.pgbouncer_handover import PgBouncerHandover
 from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
@@ -32,7 +30,7 @@ from lakebase_operator.tasks import wait_until
 _log = logging.getLogger("lakebase.door")
 
 _ROUTE = TypeAdapter(Route)
-# How often the certificates are reread.
+# How often a member that drains looks for its clients.
 _POLL_SECONDS = 1.0
 # How often a new pooler tries a login, until one works.
 _LOGIN_SECONDS = 0.25
@@ -89,11 +87,12 @@ class Agent:
             raise_open_files_limit()
             self.branches.restore()
         # Pages are made in the event loop, so the liveness probe fails if that hangs.
-        _serve_pages(
+        serve_pages(
             listen.metrics, lambda path: asyncio.run_coroutine_threadsafe(self._page(path), loop).result(IDLE_SECONDS)
         )
         async with serving_admin(self._config, self), asyncio.TaskGroup() as group:
-            work = [interrupted.wait(), self._drain_when_asked(), self._follow_certificates()]
+            renewals = follow_certificates(self._config.tls, self._certificates, self._renew_tls)
+            work = [interrupted.wait(), self._drain_when_asked(), renewals]
             tasks = [group.create_task(each) for each in (*work, *([self.pooler.run()] if self.pooler else []))]
             trying = group.create_task(self._try_logins())
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -162,19 +161,10 @@ class Agent:
                     return
             await asyncio.sleep(_LOGIN_SECONDS)
 
-    async def _follow_certificates(self) -> None:
-        tls, problem = self._config.tls, ""
-        while True:
-            await asyncio.sleep(_POLL_SECONDS)
-            try:
-                if (fresh := tls.contents()) != self._certificates:
-                    self.admin_tls, for_clients = tls.context(is_mutual=True), tls.context(is_mutual=False)
-                    self._use_tls(for_clients)
-                    self._certificates, problem = fresh, ""
-            except OSError as error:
-                if str(error) != problem:
-                    _log.warning("the earlier certificate stays in use: %s", error)
-                problem = str(error)
+    def _renew_tls(self) -> None:
+        tls = self._config.tls
+        self.admin_tls, for_clients = tls.context(is_mutual=True), tls.context(is_mutual=False)
+        self._use_tls(for_clients)
 
     async def _drain_when_asked(self) -> None:
         await self._stopping.wait()
@@ -203,23 +193,3 @@ class Agent:
         return (
             (503, "not ready\n") if state is PoolerState.FAILED or (path == "/readyz" and is_unready) else (200, "ok\n")
         )
-
-
-def _serve_pages(address: tuple[str, int], page: Callable[[str], tuple[int, str]]) -> None:
-    """Serves the metrics port from threads until the process ends."""
-
-    class Handler(BaseHTTPRequestHandler):
-        timeout = IDLE_SECONDS
-
-        def do_GET(self) -> None:
-            status, text = page(self.path.partition("?")[0])
-            self.send_response(status)
-            self.send_header("Content-Type", "text/plain; version=0.0.4")
-            self.end_headers()
-            self.wfile.write(text.encode())
-
-        def log_message(self, format: str, *args: object) -> None:
-            """Probes and scrapes leave no line."""
-
-    with tcp.naming(address[1], "metrics"):
-        BoundedServer(address, Handler).start("metrics")

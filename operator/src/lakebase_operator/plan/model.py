@@ -20,6 +20,7 @@ from enum import StrEnum
 from types import MappingProxyType
 
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, Configuration, Identity
 from lakebase_operator.plan.branch_model import (
@@ -347,6 +348,7 @@ class Observed:
     computes: Mapping[str, LastReport[ComputeReport]] = field(default_factory=lambda: MappingProxyType({}))
     doors: Mapping[str, LastReport[DoorReport]] = field(default_factory=lambda: MappingProxyType({}))
     """The reports of doors and poolers."""
+    lakehouse: LastReport[MirrorReport] = field(default_factory=LastReport[MirrorReport])
     waiting_clients: int = 0
     """The clients that wait at the forwarder, counted as in a `DoorReport`."""
     activities: Mapping[str, LastReport[ActivityReport]] = field(default_factory=lambda: MappingProxyType({}))

@@ -14,6 +14,7 @@ from lakebase_operator.plan.branch.doors import POOLERS, keep_doors
 from lakebase_operator.plan.branch.endpoints import keep_endpoints
 from lakebase_operator.plan.branch.fence import keep_fenced
 from lakebase_operator.plan.branch.from_backup import note_borrowing
+from lakebase_operator.plan.branch.lakehouse import LAKEHOUSE, keep_lakehouse
 from lakebase_operator.plan.branch.lost_page_servers import push_shard_map, reconcile_shards
 from lakebase_operator.plan.branch.preparation import note_prepared
 from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find_identity
@@ -65,6 +66,7 @@ REPORTERS = (
     SPREADING,
     POSTGRES_CHECK,
     SLOTS,
+    LAKEHOUSE,
 )
 """In the order of their conditions. `Progressing` names the first that is under way."""
 
@@ -134,6 +136,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield keep_endpoints, Kind.WITH_STATUS, Work.USE_PRIMARY
     yield renew_authority, Kind.WITH_STATUS, Work.RESTART_MEMBER
     yield keep_doors, Kind.WITH_STATUS, None
+    yield keep_lakehouse, Kind.MAIN, Work.RESTART_MEMBER
     yield keep_branches, Kind.WITH_STATUS, None
     yield remove_unwanted_job, Kind.MAIN, None
     yield _plan_successor, Kind.MAIN, None

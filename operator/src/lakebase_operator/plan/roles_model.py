@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
 from lakebase_operator.api.status import Identity
-from lakebase_operator.naming import POOLER_ROLE
+from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
 
 
 @dataclass(frozen=True)
@@ -16,11 +16,22 @@ class PoolerRole:
     name: str = POOLER_ROLE
 
 
+@dataclass(frozen=True)
+class LakehouseRole:
+    """The role as which the mirror reads a database, and the extension with which it lists the WAL."""
+
+    ensure: Ensure = Ensure.ABSENT
+    database: str = ""
+    declaration: str = ""
+    """A digest of `spec.lakehouse`. So each change of it makes the entry pending, which wakes a sleeping lakebase."""
+    name: str = LAKEHOUSE_ROLE
+
+
 class RotatedRole(DeclaredRole):
     """A declared role of which only the password is to be set: what was changed with SQL since its entry was applied stays."""
 
 
-Entry = DeclaredRole | DeclaredDatabase | PoolerRole
+Entry = DeclaredRole | DeclaredDatabase | PoolerRole | LakehouseRole
 
 
 @dataclass(frozen=True)
@@ -49,7 +60,7 @@ def label(entry: Entry) -> str:
 
 def secret_of(entry: Entry) -> str:
     """The name of the entry's password; empty if it needs none. That of the poolers is no valid name of a Secret."""
-    if entry.ensure is Ensure.ABSENT or isinstance(entry, DeclaredDatabase):
+    if entry.ensure is Ensure.ABSENT or isinstance(entry, DeclaredDatabase | LakehouseRole):
         return ""
     if isinstance(entry, PoolerRole):
         return POOLER_ROLE

@@ -6,13 +6,19 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from lakebase_operator.admin_clients import AdminClient, ComputeAgent, Credentials, Door, PageServer, Safekeeper
+from lakebase_operator.admin_clients import AdminClient, ComputeAgent, Credentials, Door, Mirror, PageServer, Safekeeper
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.resources.site import Role
 
 AnyClient = TypeVar("AnyClient", bound=AdminClient)
-_KINDS = {Role.SAFEKEEPER: Safekeeper, Role.PAGE_SERVER: PageServer, Role.COMPUTE: ComputeAgent}
+_KINDS = {
+    Role.SAFEKEEPER: Safekeeper,
+    Role.PAGE_SERVER: PageServer,
+    Role.COMPUTE: ComputeAgent,
+    Role.LAKEHOUSE: Mirror,
+    Role.LAKE_REPLICA: ComputeAgent,
+}
 
 
 @dataclass(frozen=True)
@@ -73,11 +79,15 @@ class Clients:
         # Both have the same admin port.
         return self._client(name, Role.POOLER, Door)
 
+    def mirror(self, name: str) -> Mirror:
+        """Returns the client of the mirror. Raises: CallFailed while there is no certificate."""
+        return self._client(name, Role.LAKEHOUSE, Mirror)
+
     def shared_door(self, name: str) -> Door:
         """Returns the client of the lakebase's door, for a branch. Raises: CallFailed while there is no certificate."""
         return (self._shared or self).door(name)
 
-    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door:
+    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door | Mirror:
         """Returns the client of any member. Raises: CallFailed while there is no certificate."""
         return self._client(name, role, _KINDS.get(role, Door))
 

@@ -13,7 +13,15 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.api.pooler import LOOKUP_DATABASE
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredRole, Ensure
-from lakebase_operator.plan.roles_model import Entry, PoolerRole, RolesReply, RotatedRole, label, secret_of
+from lakebase_operator.plan.roles_model import (
+    Entry,
+    LakehouseRole,
+    PoolerRole,
+    RolesReply,
+    RotatedRole,
+    label,
+    secret_of,
+)
 from lakebase_operator.platform import declared_databases, declared_roles
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed, session
 from lakebase_operator.platform.init_sql import Connection
@@ -84,11 +92,14 @@ def _changes(
     for entry in (*present, *absent):
         if isinstance(entry, DeclaredDatabase):
             yield entry, partial(declared_databases.ensure_database, entry, partial(session, where))
+    yield from ((it, partial(declared_roles.ensure_lakehouse, it)) for it in present if isinstance(it, LakehouseRole))
     for entry in absent:
         if isinstance(entry, DeclaredRole):
             yield entry, partial(declared_roles.drop_role, entry.name)
         elif isinstance(entry, PoolerRole):
             yield entry, declared_roles.drop_pooler
+        elif isinstance(entry, LakehouseRole):
+            yield entry, declared_roles.drop_lakehouse
 
 
 def _connect(where: str) -> Connection:

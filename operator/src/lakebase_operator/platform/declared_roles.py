@@ -1,13 +1,15 @@
-"""The statements for a declared role, and for the poolers' role. All are idempotent, and raise `psycopg.Error`."""
+"""The statements for a declared role, and for those of poolers and mirror. All are idempotent, and raise `psycopg.Error`."""
 
 from collections.abc import Mapping
 
 import psycopg
 from psycopg.sql import SQL, Identifier
 
+from lakebase_operator.api.lakehouse import INSPECTION_DATABASE
 from lakebase_operator.api.pooler import LOOKUP_DATABASE, LOOKUP_FUNCTION
 from lakebase_operator.api.roles import DeclaredRole
-from lakebase_operator.naming import POOLER_ROLE
+from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE
+from lakebase_operator.plan.roles_model import LakehouseRole
 from lakebase_operator.platform.init_sql import Connection
 from lakebase_operator.platform.scram_verifiers import set_password
 
@@ -42,6 +44,12 @@ GRANT USAGE ON SCHEMA {schema} TO {role};
 GRANT CONNECT ON DATABASE {database} TO {role};
 ALTER ROLE {role} RESET ALL;
 ALTER ROLE {role} IN DATABASE {database} RESET ALL;
+"""
+_READER = """
+GRANT pg_read_all_data, pg_read_all_stats TO {role};
+GRANT EXECUTE ON FUNCTION {listing}(pg_lsn, pg_lsn, boolean) TO {role};
+GRANT CONNECT ON DATABASE {databases} TO {role};
+ALTER ROLE {role} RESET ALL;
 """
 
 
@@ -138,6 +146,30 @@ def drop_pooler(connection: Connection) -> None:
         if _exists(connection, POOLER_ROLE):
             connection.execute(SQL("REVOKE ALL ON DATABASE {database} FROM {role}").format(**_POOLER_NAMES))
             drop_role(POOLER_ROLE, connection)
+
+
+def ensure_lakehouse(entry: LakehouseRole, connection: Connection) -> None:
+    """Creates the mirror's role. It is no superuser, since planning a query may run the functions of a table's owner."""
+    about = "Reads tables for the lakehouse."
+    role = DeclaredRole.model_construct(
+        name=entry.name, login=True, bypassrls=True, disable_password=True, comment=about
+    )
+    with connection.transaction():
+        ensure_role(role, {}, connection)
+        for row in connection.execute(_MEMBERSHIPS + "own.oid IN (member, roleid)", [entry.name]).fetchall():
+            _revoke(connection, row)
+        connection.execute("CREATE EXTENSION IF NOT EXISTS pg_walinspect SCHEMA pg_catalog")
+        found = "SELECT nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace WHERE extname = 'pg_walinspect'"
+        listing = Identifier(str(connection.execute(found).fetchall()[0][0]), "pg_get_wal_block_info")
+        databases = SQL(", ").join(map(Identifier, (entry.database, INSPECTION_DATABASE)))
+        connection.execute(SQL(_READER).format(role=Identifier(entry.name), listing=listing, databases=databases))
+
+
+def drop_lakehouse(connection: Connection) -> None:
+    """Drops the mirror's role. pg_walinspect stays, because a user may depend on it."""
+    with connection.transaction():
+        if _exists(connection, LAKEHOUSE_ROLE):
+            connection.execute(SQL("DROP OWNED BY {0}; DROP ROLE {0}").format(Identifier(LAKEHOUSE_ROLE)))
 
 
 def refuse_if_administered(connection: Connection, role: str) -> None:

@@ -13,6 +13,7 @@ from typing import Generic, TypeVar
 
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch.endpoints import shared_door
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
@@ -154,6 +155,7 @@ class MemberPoller:
         self._doors = _RolePolls(
             lambda name: door_report(clients, name, branch=self._only_log if name == self._shared_door else "")
         )
+        self._mirrors = _RolePolls(lambda name: clients.mirror(name).status())
         # In a branch, the name of the lakebase's door if that holds its clients.
         self._shared_door = ""
         self.branch_knocks = BranchKnocks(lambda name: clients.door(name).waiting_branches(KNOCK_WAIT_MS))
@@ -242,6 +244,7 @@ class MemberPoller:
         computes = self._computes.last_report(began_at)
         return Observed(
             doors=doors,
+            lakehouse=next(iter(self._mirrors.last_report(began_at).values()), LastReport[MirrorReport]()),
             activities=self._activities.last_report(began_at),
             host=host,
             declared_branches=declared,
@@ -288,6 +291,7 @@ class MemberPoller:
             self._page_servers,
             self._computes,
             self._doors,
+            self._mirrors,
             self._endpoint,
             self._sort_order,
         ):
@@ -311,7 +315,9 @@ class MemberPoller:
             self._requests |= {self._endpoint.begin(): self._endpoint.is_silent}
 
     def _begin_for_clients(self, cluster: Declared, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
-        """Polls doors, poolers and the computes' activity."""
+        """Polls doors, poolers, the mirror and the computes' activity."""
+        # No observation waits for the mirror: a report from the round before is good enough.
+        self._mirrors.begin(name for name, role in roles.items() if role is Role.LAKEHOUSE)
         doors = self._doors.begin(name for name, role in roles.items() if role in DOOR_ROLES)
         if status.failover is not None:
             # A change of the writer waits only briefly for a door, and not at all for a silent one.

@@ -24,6 +24,8 @@ STOP_SECONDS: Mapping[Role, int] = {
     Role.SAFEKEEPER: 20,
     Role.POOLER: 30,
     Role.DOOR: 30,
+    Role.LAKEHOUSE: 5,
+    Role.LAKE_REPLICA: 20,
 }
 """Seconds from the request to stop until a member is killed. An agent gives PostgreSQL a minute for its shutdown checkpoint;
 safekeepers and page servers stop within moments. Poolers and doors wait for their clients.
@@ -43,7 +45,7 @@ class Manifest:
     cluster: str
     """UUID of the lakebase, for the member's certificate."""
     resource: Safekeeper | PageServerShard | Compute | None
-    """The member's read-only custom resource; None for poolers and doors. The local platform ignores it."""
+    """The member's read-only custom resource; None for the members without state. The local platform ignores it."""
     files: Mapping[str, str]
     """Contents of the member's files by name, all for one directory. The first is the configuration file."""
     labels: Mapping[str, str]

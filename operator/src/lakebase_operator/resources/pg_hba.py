@@ -9,7 +9,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.pgbouncer_hba import pooler_line
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
 from lakebase_operator.api.roles import Ensure
-from lakebase_operator.naming import POOLER_ROLE, pooler_service
+from lakebase_operator.naming import LAKEHOUSE_ROLE, POOLER_ROLE, lakehouse, pooler_service
 from lakebase_operator.resources.postgres_metrics import user_queries
 from lakebase_operator.resources.site import Site
 
@@ -75,6 +75,18 @@ def ident(site: Site, cluster: Declared) -> str:
         name = f"{pooler_service(cluster.metadata.name)}-[0-9]+"
         lines.append(f'{_POOLER_MAP} "/^(?=(.*,)?OU=client(,|$))(.*,)?CN={name}(,|$)" {POOLER_ROLE}\n')
     return "".join(lines)
+
+
+def lake_replica_access(cluster: Declared, site: Site) -> dict[str, str]:
+    """Returns both files for the mirror's replica, which admits only its own agent and the mirror."""
+    local_method = f"peer map={IDENT_MAP}" if site.superusers else "trust"
+    mirror = f"hostssl all {LAKEHOUSE_ROLE} all cert" if site.operator_role else f"local all {LAKEHOUSE_ROLE} peer"
+    names = [lakehouse(cluster.metadata.name)] if site.operator_role else site.superusers
+    maps = [*((user, "postgres") for user in site.superusers), *((name, LAKEHOUSE_ROLE) for name in names)]
+    return {
+        "pg_hba.conf": f"local all,replication postgres {local_method}\n{mirror} map={IDENT_MAP}\n",
+        "pg_ident.conf": "".join(f"{IDENT_MAP} {name} {role}\n" for name, role in maps),
+    }
 
 
 def _replication(cluster: Declared) -> list[str]:

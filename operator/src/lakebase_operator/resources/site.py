@@ -16,12 +16,23 @@ class Role(StrEnum):
     COMPUTE = "compute"
     POOLER = "pooler"
     DOOR = "door"
+    LAKEHOUSE = "lakehouse"
+    LAKE_REPLICA = "lake-replica"
+
+    @property
+    def in_engine(self) -> str:
+        """The role in a member's certificate; for a member that runs `lakebase`, also its command. A client has no rights."""
+        if self is Role.LAKE_REPLICA:
+            return Role.COMPUTE.value
+        return self.value if self in ENGINE_ROLES else "client"
 
 
 ENGINE_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER, Role.COMPUTE)
-"""The members that run `lakebase`."""
+"""The members that run `lakebase`, and that the status grants."""
 DOOR_ROLES = (Role.POOLER, Role.DOOR)
 """The members that run `lakebase-operator door`. They have no state, no volume and no custom resource."""
+LAKE_ROLES = (Role.LAKEHOUSE, Role.LAKE_REPLICA)
+"""The mirror and its replica. They have no state and no custom resource either."""
 
 
 class Port(StrEnum):
@@ -43,6 +54,8 @@ PORTS_OF: Mapping[Role, tuple[Port, ...]] = {
     Role.COMPUTE: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
     Role.POOLER: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
     Role.DOOR: (Port.POSTGRES, Port.READ_ONLY, Port.ADMIN, Port.METRICS),
+    Role.LAKEHOUSE: (Port.ADMIN, Port.METRICS),
+    Role.LAKE_REPLICA: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
 }
 
 

@@ -22,7 +22,7 @@ def become(arguments: Sequence[str]) -> NoReturn:
         os.execvp("kubectl", ["kubectl", *arguments])
 
 
-def read(arguments: Sequence[str], seconds: float) -> str:
+def read(arguments: Sequence[str], seconds: float | None) -> str:
     """Returns kubectl's output. Raises: CommandFailed on a timeout, or with kubectl's error message."""
     command = ["kubectl", *arguments]
     try:

@@ -21,7 +21,7 @@ from lakebase_operator.view_model import from_observed
 
 _ROW_CHARACTERS = 1000
 _PASSING = (StatusUnreadable, ValueError, OSError)
-_SERVICE_PORTS = {Role.SAFEKEEPER: Port.APPEND, Role.PAGE_SERVER: Port.PAGES}
+_SERVICE_PORTS = {Role.SAFEKEEPER: Port.APPEND, Role.PAGE_SERVER: Port.PAGES, Role.LAKEHOUSE: Port.METRICS}
 
 
 def status(directory: Directory, *, as_json: bool, watch: bool) -> int:

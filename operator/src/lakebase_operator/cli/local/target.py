@@ -5,6 +5,7 @@ import os
 import re
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractAsyncContextManager, closing, contextmanager
@@ -28,7 +29,7 @@ from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import PageServerShell, PrimaryShell, Target, living
 from lakebase_operator.cli.views.backups import backups_json
 from lakebase_operator.door.sockets import pinned_directory
-from lakebase_operator.naming import page_server
+from lakebase_operator.naming import lakehouse, page_server
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
 from lakebase_operator.platform.local import procfs, state_files
@@ -206,6 +207,20 @@ class LocalTarget(Target):
                 return connection.getresponse().read().decode(errors="replace")
         except (OSError, HTTPException) as error:
             raise CommandFailed(f"port {port}: {error}") from error
+
+    def call_mirror(self, method: str, path: str, seconds: float | None) -> str:
+        from lakebase_operator.resources.lakehouse import CONFIG_FILE, PROGRAM
+
+        name = lakehouse(self.name)
+        file = self._directory.member(name) / CONFIG_FILE
+        command = [*self._directory.where(name).wrapper, sys.executable, *PROGRAM, file, method, path]
+        try:
+            done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds)
+        except subprocess.TimeoutExpired as error:
+            raise CommandFailed(f"{name}: no answer within {seconds:g} s") from error
+        if done.returncode:
+            raise CommandFailed(done.stderr.strip())
+        return done.stdout
 
     def kill_compute(self, name: str) -> None:
         if (

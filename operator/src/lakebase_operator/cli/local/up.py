@@ -24,6 +24,7 @@ from lakebase_operator.cli.views.progress import Progress
 from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
+from lakebase_operator.platform.local.apply import IN_PYTHON
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branches import allow_branches
@@ -47,10 +48,11 @@ from lakebase_operator.platform.local.engine import Engine, NotReady, find_engin
 from lakebase_operator.platform.local.files import clear, last_line, write_durably
 from lakebase_operator.platform.local.interrupts import held, unwrapped
 from lakebase_operator.platform.local.jobs import Jobs
+from lakebase_operator.platform.local.lakehouse import check_copied_lakehouse, check_lakehouse
 from lakebase_operator.platform.local.manifests import Wish, read_wish
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.passwords import Passwords
-from lakebase_operator.platform.local.pooler import as_pooler, pgbouncer_for, pooler_port
+from lakebase_operator.platform.local.pooler import pgbouncer_for, pooler_port
 from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
@@ -58,7 +60,6 @@ from lakebase_operator.platform.local.state_files import present_status, read_ma
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.password_check import is_serving
-from lakebase_operator.resources.site import Role
 from lakebase_operator.ui.routes_and_headers import PATH
 
 _UI_OPTION = "--ui"
@@ -81,6 +82,7 @@ def bring_up(
     foreground: bool,
     original_is_gone: bool = False,
     ipv6: bool = False,
+    lakehouse: str | None = None,
 ) -> int:
     """Starts or changes the lakebase of a directory; returns when it is available, with 1 if a role or a database failed.
 
@@ -92,6 +94,7 @@ def bring_up(
     """
     with claim_setup(directory.root) as claim:
         wish = read_wish(directory, file)
+        wish = wish if lakehouse is None else wish.with_lakehouse(lakehouse)
         is_new, was_there = not directory.exists, directory.root.exists()
         if is_new:
             directory.check_unused()
@@ -101,11 +104,13 @@ def bring_up(
         settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
+        check_lakehouse(directory, settings.name, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
         drawn = RolePasswords(directory.secrets).check_missing(wish.manifest.spec)
         if not is_new:
             if not original_is_gone:
                 check_copy(directory, wish.manifest.spec)
+                check_copied_lakehouse(directory, wish.manifest.spec)
             settle(directory, port=port, original_is_gone=original_is_gone)
             settings = replace(settings, object_storage_url=directory.settings().object_storage_url)
         try:
@@ -303,8 +308,8 @@ def _use_engine(directory: Directory, engine: Engine) -> None:
     files = directory.supervisor
     for name, member in files.wanted_members().items():
         note = MemberNote.read(directory.member(name))
-        if note is not None and note.role is Role.POOLER:
-            files.want(as_pooler(directory, member))
+        if note is not None and note.role in IN_PYTHON:
+            files.want(IN_PYTHON[note.role](directory, member))
         elif name not in (OPERATOR, FORWARDER):
             # `Applier._ensure` puts the command together.
             *wrapper, _, role, option, file = member.command
@@ -337,6 +342,7 @@ def _start(directory: Directory, ui: bool | None) -> None:
             restart=True,
             stop_order=order,
             has_backup_keys=name == OPERATOR,
+            has_lakehouse_keys=name == OPERATOR,
         )
         files.want(member)
 

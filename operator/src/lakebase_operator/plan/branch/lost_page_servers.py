@@ -14,6 +14,7 @@ from lakebase_operator.plan.reports import (
     PageServerReport,
 )
 from lakebase_operator.resources.shard_map import shard_map
+from lakebase_operator.resources.site import ENGINE_ROLES
 
 ATTACH_MS_MAX = 900_000
 """How long a page server may take to attach its shard. After that it counts as dead, or unable to attach on its node."""
@@ -137,7 +138,9 @@ def _is_writer_missing(draft: Draft) -> bool:
 def _is_machine_silent(draft: Draft, member: ObservedMember) -> bool:
     """Whether other members of this lakebase run on the member's machine, or else in its zone, and all of them are silent."""
     observed = draft.observed
-    others = [it for name, it in observed.members.items() if it.running and name not in (member.name, *observed.doors)]
+    others = [
+        it for it in observed.members.values() if it.running and it.role in ENGINE_ROLES and it.name != member.name
+    ]
     on_machine = [it.name for it in others if it.machine and it.machine == member.machine]
     in_zone = [it.name for it in others if it.zone and it.zone == member.zone]
     beside = [

@@ -1,4 +1,4 @@
-"""Decides when declared roles and databases, and the poolers' role, are applied. Knows no SQL and no password.
+"""Decides when declared roles and databases, and the roles of poolers and mirror, are applied. Knows no SQL and no password.
 
 An entry is *pending* while the status has no record of its present form and password. The records belong to one state, so the
 successor of a restore gets all entries before its first client. A failed entry is not pending: it holds nothing up, and is tried
@@ -17,12 +17,14 @@ from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.roles_model import (
     DeclareRoles,
     Entry,
+    LakehouseRole,
     PoolerRole,
     RolesReply,
     RotatedRole,
     label,
     secret_of,
 )
+from lakebase_operator.resources.lakehouse import mirrored_database
 from lakebase_operator.resources.member_manifest import digest
 from lakebase_operator.resources.preloads import AUDIT, LIBRARIES, libraries_of, preload_settings
 
@@ -144,7 +146,12 @@ def _entries(draft: Draft) -> tuple[Entry, ...]:
     if draft.observed.host is not None:
         # A branch keeps the roles and databases that it began with.
         return ()
-    declared = (*draft.spec.roles, *draft.spec.databases)
+    declared: tuple[Entry, ...] = (*draft.spec.roles, *draft.spec.databases)
+    if (lake := draft.spec.lakehouse) is not None:
+        written = digest(lake.model_dump_json(exclude_defaults=True))
+        declared += (LakehouseRole(Ensure.PRESENT, mirrored_database(draft.spec, lake), written),)
+    elif label(LakehouseRole()) in _records(draft):
+        declared += (LakehouseRole(),)
     if draft.spec.pooler is not None:
         return PoolerRole(), *declared
     return (PoolerRole(Ensure.ABSENT), *declared) if _POOLER in _records(draft) else declared
@@ -186,7 +193,7 @@ def _note_outcomes(draft: Draft) -> None:
             if problem and not before.problem:
                 draft.event("EntryFailed", f"{name}: {problem}", warning=True)
             has_attributes = not problem or isinstance(entry, RotatedRole)
-            if problem or entry != PoolerRole(Ensure.ABSENT):
+            if problem or entry not in (PoolerRole(Ensure.ABSENT), LakehouseRole()):
                 records[name] = EntryRecord(
                     entry=name,
                     digest=_digest(step.identity, entry),
@@ -207,7 +214,13 @@ def _is_due(draft: Draft, record: EntryRecord) -> bool:
 
 def _digest(identity: Identity | None, entry: Entry) -> str:
     # Without defaults, a key that a later release adds changes no digest, and so wakes no lakebase.
-    text = entry.ensure if isinstance(entry, PoolerRole) else entry.model_dump_json(exclude_defaults=True)
+    match entry:
+        case PoolerRole():
+            text = entry.ensure
+        case LakehouseRole():
+            text = f"{entry.ensure} {entry.declaration}"
+        case _:
+            text = entry.model_dump_json(exclude_defaults=True)
     return digest(identity.branch if identity is not None else "", text)
 
 

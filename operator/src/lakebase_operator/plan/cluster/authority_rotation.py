@@ -4,6 +4,7 @@ from lakebase_operator import naming
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.model import ObservedSigner, RenewAuthority
+from lakebase_operator.resources.site import LAKE_ROLES
 
 _DAY_MS = 86_400_000
 LATE_MS = 14 * _DAY_MS
@@ -16,7 +17,9 @@ def renew_authority(draft: Draft, _log: Log) -> None:
     """Plans RenewAuthority when it is due. The step is repeated until every running member is ready for it."""
     due_ms = draft.observed.certificates.authority
     if due_ms is not None and draft.observed.now_ms >= due_ms:
-        members = sorted((name, member.role) for name, member in draft.observed.members.items() if member.running)
+        # A lakehouse whose image is missing must not let the whole lakebase's authority expire.
+        running = (it for it in draft.observed.members.values() if not (it.role in LAKE_ROLES and it.start_problem))
+        members = sorted((member.name, member.role) for member in running if member.running)
         draft.do(RenewAuthority(due_ms, tuple(members)))
 
 

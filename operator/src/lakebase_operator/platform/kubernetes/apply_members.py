@@ -14,7 +14,7 @@ from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.nodes import Nodes
 from lakebase_operator.platform.kubernetes.ownership import check_ours, is_ours, retains
 from lakebase_operator.platform.kubernetes.parts import Parts
-from lakebase_operator.platform.kubernetes.pod_status import is_abandoned_door, made_for, node_of, process_of
+from lakebase_operator.platform.kubernetes.pod_status import is_abandoned_stateless, made_for, node_of, process_of
 from lakebase_operator.platform.kubernetes.resize import is_as_declared
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata, status_of
 from lakebase_operator.resources.kubernetes.member import KIND_OF, companions, configuration
@@ -176,7 +176,7 @@ class MemberApplier:
 def _has_ended(present: Object, role: Role, now: datetime) -> bool:
     """Whether a pod will never run its member again. A compute's container runs once, and sidecars may outlive it."""
     phase = status_of(present).get("phase")
-    is_over = phase in ("Succeeded", "Failed") or is_abandoned_door(present, now)
+    is_over = phase in ("Succeeded", "Failed") or is_abandoned_stateless(present, now)
     return is_over or (role is Role.COMPUTE and not process_of(present, now).running)
 
 

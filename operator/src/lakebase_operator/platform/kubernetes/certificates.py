@@ -35,7 +35,6 @@ from lakebase_operator.resources.kubernetes.meta import metadata as new_metadata
 from lakebase_operator.resources.kubernetes.pod import certificate
 from lakebase_operator.resources.kubernetes.site import hosts
 from lakebase_operator.resources.member_manifest import Manifest, digest
-from lakebase_operator.resources.site import DOOR_ROLES
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -247,9 +246,7 @@ class Authority:
         """Issues a member's certificate, and returns its Secret."""
         where = self._owner.namespace, self._cluster_domain
         reached_by = [host for service in services for host in hosts(service, *where)]
-        # A client's certificate gives no rights at any member of the engine.
-        role = "client" if manifest.role in DOOR_ROLES else manifest.role.value
-        renew_after = await self._issue(role, manifest.name, reached_by, manifest.branch)
+        renew_after = await self._issue(manifest.role.in_engine, manifest.name, reached_by, manifest.branch)
         issued, key = (self._directory / f"{manifest.name}.{end}" for end in ("pem", "key"))
         files = {"tls.crt": issued.read_text(), "tls.key": key.read_text(), "ca.crt": self._content["ca.crt"]}
         # Branches come and go, and the directory is in memory.

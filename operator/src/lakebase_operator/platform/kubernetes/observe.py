@@ -43,7 +43,7 @@ from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.kubernetes.doors import shared_by
-from lakebase_operator.resources.kubernetes.member import KIND_OF, safekeeper_budget
+from lakebase_operator.resources.kubernetes.member import KIND_OF, REACHED_BY_NAME, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import (
@@ -219,7 +219,7 @@ class Observer:
         namespace, beside = self._owner.namespace, [("ConfigMap", name)]
         if role in KIND_OF:
             beside += [(KIND_OF[role], name), ("Service", name)]
-        if role is Role.POOLER:
+        if role in REACHED_BY_NAME:
             beside.append(("Service", name))
         if not self._owner.host:
             beside.append(("Secret", naming.authority(self._owner.name)))

@@ -20,8 +20,9 @@ from lakebase_operator.platform.kubernetes.watch_cache import (
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.postgres_metrics import without_postgres_log
-from lakebase_operator.resources.site import DOOR_ROLES, Role
+from lakebase_operator.resources.site import DOOR_ROLES, LAKE_ROLES, Role
 
+_STATELESS = (*DOOR_ROLES, *LAKE_ROLES)
 QUICK_SECONDS = 5.0
 """A process that exits sooner than this counts towards a crash loop."""
 _ABANDONED_SECONDS = 10.0
@@ -149,7 +150,7 @@ def process_of(pod: Object, now: datetime) -> Process:
         return Process(uid, instance, False, ended_ms=since_ms, quick_ends=before + 1, exit=message)
     gone_at = meta.get("deletionTimestamp")
     abandoned = has_failed or (gone_at is not None and since(str(gone_at), now) > _ABANDONED_SECONDS)
-    if abandoned and labels(pod).get(naming.LABEL_ROLE) in DOOR_ROLES:
+    if abandoned and labels(pod).get(naming.LABEL_ROLE) in _STATELESS:
         return Process(uid, instance, False, abandoned, exit="its node does not answer")
     if "running" in state:
         running_ms = max(1, round(since(state["running"]["startedAt"], now) * 1000))
@@ -168,12 +169,12 @@ def is_over(pod: Object, now: datetime) -> bool:
     The kubelet restarts a failed container, but nothing restarts a pod that has failed as a whole.
     """
     is_old = since(str(metadata(pod)["creationTimestamp"]), now) > _REFUSED_SECONDS
-    return is_old and (status_of(pod).get("phase") in _OVER or is_abandoned_door(pod, now))
+    return is_old and (status_of(pod).get("phase") in _OVER or is_abandoned_stateless(pod, now))
 
 
-def is_abandoned_door(pod: Object, now: datetime) -> bool:
-    """Returns whether this is the pod of a pooler or a door, and its node will not confirm its end."""
-    return labels(pod).get(naming.LABEL_ROLE) in DOOR_ROLES and process_of(pod, now).abandoned
+def is_abandoned_stateless(pod: Object, now: datetime) -> bool:
+    """Returns whether this is the pod of a member without state, and its node will not confirm its end."""
+    return labels(pod).get(naming.LABEL_ROLE) in _STATELESS and process_of(pod, now).abandoned
 
 
 def is_stranded(pod: Object, claim: Object, now: datetime) -> bool:

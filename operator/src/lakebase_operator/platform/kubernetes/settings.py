@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from lakebase_operator.addresses import IpFamily, family_of
-from lakebase_operator.resources.kubernetes.pod import OPERATOR_IMAGE, USER, Defaults
+from lakebase_operator.resources.kubernetes.pod import LAKEHOUSE_IMAGE, OPERATOR_IMAGE, USER, Defaults
 
 _METRICS_PORT = "8080"
 
@@ -67,6 +67,7 @@ def read_settings(namespace: str) -> Settings:
             os.environ.get("LAKEBASE_SECCOMP_PROFILE", ""),
             int(user) if user else None,
             os.environ.get("LAKEBASE_OPERATOR_IMAGE") or OPERATOR_IMAGE,
+            os.environ.get("LAKEBASE_LAKEHOUSE_IMAGE") or LAKEHOUSE_IMAGE,
         ),
         has_network_policies=os.environ.get("LAKEBASE_NETWORK_POLICIES") == "true",
         has_ui=os.environ.get("LAKEBASE_UI") == "true",

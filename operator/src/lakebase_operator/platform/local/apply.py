@@ -41,6 +41,7 @@ from lakebase_operator.platform.local.directory import READ_WRITE, MemberNote
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.jobs import Jobs
+from lakebase_operator.platform.local.lakehouse import as_mirror
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
 from lakebase_operator.platform.local.pooler import as_pooler
 from lakebase_operator.platform.local.site import LocalSite
@@ -52,9 +53,16 @@ from lakebase_operator.resources.postgres_metrics import METRICS_FILE
 from lakebase_operator.resources.site import Port, Role
 
 # At a shutdown, each role stops before the roles that it depends on.
-_STOP_ORDER = {Role.POOLER: 0, Role.COMPUTE: 10, Role.PAGE_SERVER: 20, Role.SAFEKEEPER: 30}
-# The engine knows no poolers, and gives a client no rights.
-_CERTIFICATE_ROLES = {Role.POOLER: "client"}
+_STOP_ORDER = {
+    Role.POOLER: 0,
+    Role.LAKEHOUSE: 0,
+    Role.COMPUTE: 10,
+    Role.LAKE_REPLICA: 10,
+    Role.PAGE_SERVER: 20,
+    Role.SAFEKEEPER: 30,
+}
+IN_PYTHON = {Role.POOLER: as_pooler, Role.LAKEHOUSE: as_mirror}
+"""Gives the members that do not run the engine their commands."""
 
 
 class Applier:
@@ -108,14 +116,12 @@ class Applier:
             return
         directory = self._directory.member(name)
         make_way(directory, for_others=self._postgres_group(role) is not None)
-        await self._site.authority.ensure(
-            manifest.cluster, _CERTIFICATE_ROLES.get(role, role.value), name, manifest.branch
-        )
+        await self._site.authority.ensure(manifest.cluster, role.in_engine, name, manifest.branch)
         await asyncio.to_thread(self._put_files, directory, manifest)
         incarnation = _incarnation(step, supervisor.wanted_member(name), supervisor.state(name))
         program = [
             self._site.settings.engine.lakebase,
-            role.value,
+            role.in_engine,
             "--config",
             os.fspath(directory / _main_file(manifest)),
         ]
@@ -135,7 +141,9 @@ class Applier:
             environment=manifest.variables | member_variables(cluster.spec, manifest) | self._site.variables(role),
             has_backup_keys=manifest.reads_backup,
         )
-        await asyncio.to_thread(supervisor.want, as_pooler(self._directory, member) if role is Role.POOLER else member)
+        await asyncio.to_thread(
+            supervisor.want, IN_PYTHON[role](self._directory, member) if role in IN_PYTHON else member
+        )
         # The volume comes last, because it lets the member start: a new, empty one must not be used with the old configuration.
         await asyncio.to_thread(self._make_volume, name, role)
 
@@ -154,7 +162,7 @@ class Applier:
     def _postgres_group(self, role: Role) -> int | None:
         """Returns the group ID of PostgreSQL's user, if a member of this role runs PostgreSQL or PgBouncer as another user."""
         user = self._site.settings.engine.postgres_user
-        return pwd.getpwnam(user).pw_gid if user and role in (Role.COMPUTE, Role.POOLER) else None
+        return pwd.getpwnam(user).pw_gid if user and role in (Role.COMPUTE, Role.LAKE_REPLICA, Role.POOLER) else None
 
     def _make_volume(self, name: str, role: Role) -> None:
         """Creates an empty volume if the member has none. The identity file is written last, and marks the volume complete."""

@@ -1,11 +1,13 @@
 """The manifest that `up` carries out: the user's file, the stored manifest, or the default one."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.cluster import LakebaseCluster, ObjectStorage
+from lakebase_operator.api.lakehouse import Lakehouse, LakeStorage
 from lakebase_operator.api.manifest import ManifestError, read_cluster, read_manifests
+from lakebase_operator.api.object_storage import check_object_storage
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady, find_engine
 from lakebase_operator.platform.local.state_files import read_manifest
@@ -34,6 +36,22 @@ class Wish:
     """The object storage that the user's file names; None without a file, or if the file leaves it out."""
     branches: tuple[Branch, ...] = ()
     """The Branches in the user's file. Branches that it leaves out stay."""
+
+    def with_lakehouse(self, place: str) -> "Wish":
+        """Returns the wish with this directory or URL for its lakehouse. Raises: NotReady."""
+        url = place if "://" in place else f"file://{Path(place).expanduser().absolute()}"
+        try:
+            to = LakeStorage(url=check_object_storage(url))
+        except ValueError as error:
+            raise NotReady(f"--lakehouse: {error}") from error
+        known = self.manifest.spec.lakehouse
+        lake = (
+            Lakehouse(to=to)
+            if known is None
+            else known.model_copy(update={"to": known.to.model_copy(update={"url": url})})
+        )
+        spec = self.manifest.spec.model_copy(update={"lakehouse": lake})
+        return replace(self, manifest=self.manifest.model_copy(update={"spec": spec}))
 
     def completed(self, directory: Directory, url: str) -> LakebaseCluster:
         """Returns the manifest with an object storage: the one that was declared before, or else `url`."""

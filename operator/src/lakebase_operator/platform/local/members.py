@@ -22,6 +22,8 @@ from lakebase_operator.platform.local.wake import wake
 MARK = "LAKEBASE_MEMBER"
 # The environment variables with the credentials of the backups' store begin like this.
 BACKUP_VARIABLES = ("BACKUP_AWS_", "BACKUP_AZURE_", "BACKUP_GOOGLE_")
+# Those of the lake's store and catalog.
+LAKEHOUSE_VARIABLES = ("LAKEHOUSE_",)
 
 
 @dataclass(frozen=True)
@@ -51,6 +53,8 @@ class WantedMember:
     confinement: Confinement | None = None
     # Whether the process inherits the supervisor's BACKUP_VARIABLES.
     has_backup_keys: bool = False
+    # The same for LAKEHOUSE_VARIABLES.
+    has_lakehouse_keys: bool = False
 
 
 class Phase(StrEnum):

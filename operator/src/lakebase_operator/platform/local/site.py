@@ -19,6 +19,7 @@ from lakebase_operator.platform.local.backup_store import STORAGE_VARIABLES, bac
 from lakebase_operator.platform.local.certificates import OPERATOR, Authority
 from lakebase_operator.platform.local.confinement import Confinement
 from lakebase_operator.platform.local.directory import READ_WRITE, Directory, Settings, owner_of
+from lakebase_operator.platform.local.lakehouse import lake_directory
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.state_files import read_manifest
@@ -99,7 +100,7 @@ class LocalSite:
 
     def variables(self, role: Role) -> dict[str, str]:
         """Returns what a member's environment needs on this platform, and creates the directory that it names."""
-        if role is not Role.COMPUTE:
+        if role not in (Role.COMPUTE, Role.LAKE_REPLICA):
             return {}
         self.directory.checked_postgres.mkdir(mode=0o755, exist_ok=True)
         return {"LAKEBASE_CHECKED_POSTGRES": os.fspath(self.directory.checked_postgres)}
@@ -113,7 +114,8 @@ class LocalSite:
         places = [directory.root, *directory.root.iterdir(), *(directory.root / "volumes").iterdir()]
         if self.object_storage_url.startswith("file://"):
             places.append(Path(self.object_storage_url.removeprefix("file://")))
-        places += filter(Path.is_dir, backup_directories(read_manifest(Directory(directory.root)).spec))
+        spec = read_manifest(Directory(directory.root)).spec
+        places += [path for path in (*backup_directories(spec), lake_directory(spec)) if path and path.is_dir()]
         outside = {real for path in places if not (real := path.resolve()).is_relative_to(directory.root)}
         shared = (directory.certificates, directory.authority / "ca.pem", directory.checked_postgres)
         return Confinement(
@@ -153,7 +155,8 @@ class LocalSite:
             return False
         states = [status, *([status.restore.successor] if status.restore and status.restore.successor else [])]
         shards = [*status.owned_shards, *(grant for state in states for grant in state.shards)]
-        return name.startswith(safekeeper(owner, 0)[:-1]) or name in (
+        is_safekeeper = bool(owner) and name.startswith(safekeeper(owner, 0)[:-1])
+        return is_safekeeper or name in (
             pooler(self.settings.name, 0),
             *(grant.name for state in states for grant in state.computes),
             *(page_server(owner, grant.shard) for grant in shards),

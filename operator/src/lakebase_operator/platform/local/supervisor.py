@@ -21,6 +21,7 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.members import (
     BACKUP_VARIABLES,
+    LAKEHOUSE_VARIABLES,
     MARK,
     MemberFiles,
     MemberState,
@@ -325,6 +326,7 @@ class Supervisor:
         member.backoff_seconds = min(member.backoff_seconds * 2, _BACKOFF_SECONDS_MAX)
         member.started_at, member.error, member.revision = now, None, wanted.revision
         hidden = () if wanted.has_backup_keys else BACKUP_VARIABLES
+        hidden += () if wanted.has_lakehouse_keys else LAKEHOUSE_VARIABLES
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(hidden)}
         environment = {**inherited, **wanted.environment, MARK: self._files.mark(member.name, wanted.incarnation)}
         confinement = wanted.confinement

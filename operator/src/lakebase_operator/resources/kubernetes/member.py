@@ -18,11 +18,13 @@ KIND_OF: Mapping[Role, str] = {
     Role.COMPUTE: "Compute",
 }
 """The kind of the custom resource for each role of the engine."""
+REACHED_BY_NAME = (Role.POOLER, Role.LAKE_REPLICA)
+"""The other members that have a Service. Poolers pass cancel requests to each other."""
 
 
 def companions(manifest: Manifest, owner: Owner) -> tuple[Object, ...]:
-    """Returns the objects that must exist before the member's pod. Poolers pass cancel requests to each other by name."""
-    if manifest.role is Role.POOLER:
+    """Returns the objects that must exist before the member's pod."""
+    if manifest.role in REACHED_BY_NAME:
         return service(manifest, owner), configuration(manifest, owner)
     if manifest.resource is None:
         return (configuration(manifest, owner),)
@@ -82,7 +84,7 @@ def safekeeper_budget(owner: Owner, count: int, status: ClusterStatus | None = N
 
 def resource(manifest: Manifest, owner: Owner) -> Object:
     """Returns the member's custom resource."""
-    assert manifest.resource is not None, "poolers and doors have no custom resource"
+    assert manifest.resource is not None, "only members with state have a custom resource"
     written = cast("Object", manifest.resource.model_dump(mode="json", by_alias=True))
     return new_object(str(written["kind"]), _metadata(manifest, owner), spec=written["spec"])
 

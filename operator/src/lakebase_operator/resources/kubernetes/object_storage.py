@@ -5,7 +5,7 @@ from typing import cast
 
 from lakebase_operator.api.object_storage import ObjectStorage
 from lakebase_operator.resources.backup import KEYS_PREFIX
-from lakebase_operator.resources.encryption import kms_variables
+from lakebase_operator.resources.encryption import address_variables, kms_variables
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.overlay import merged
 
@@ -31,7 +31,10 @@ def with_backup_storage(pod: Object, storage: ObjectStorage, *, is_optional: boo
     A pod has only one service account: that of this store replaces any other. is_optional: the pod starts without the Secrets.
     """
     # Without any variable of the prefix, the engine would take the first store's address and keys. It never reads a profile.
-    given = {f"{KEYS_PREFIX}{name}": value for name, value in {"AWS_PROFILE": "", **_address(storage)}.items()}
+    given = {
+        f"{KEYS_PREFIX}{name}": value
+        for name, value in {"AWS_PROFILE": "", **address_variables(storage.endpoint)}.items()
+    }
     given |= kms_variables(storage.kms_key, KEYS_PREFIX)
     if storage.certificate_authority is not None:
         given["SSL_CERT_DIR"] = f"{_SYSTEM_AUTHORITIES}:{_BACKUP_AUTHORITY}"
@@ -43,7 +46,7 @@ def variables(storage: ObjectStorage, authority: str) -> dict[str, str]:
 
     authority: path of the file with the store's certificate authority, used if the manifest declares one.
     """
-    found = _address(storage) | kms_variables(storage.kms_key)
+    found = address_variables(storage.endpoint) | kms_variables(storage.kms_key)
     if storage.certificate_authority is not None:
         # Trust the system's authorities, too: the cloud's own services, such as Amazon's STS, have certificates from these.
         found |= {"SSL_CERT_FILE": authority, "SSL_CERT_DIR": _SYSTEM_AUTHORITIES}
@@ -59,15 +62,6 @@ def started_with(storage: ObjectStorage) -> dict[str, str]:
         found["certificateAuthority"] = storage.certificate_authority.secret_name
     if storage.service_account_name:
         found["serviceAccountName"] = storage.service_account_name
-    return found
-
-
-def _address(storage: ObjectStorage) -> dict[str, str]:
-    found: dict[str, str] = {}
-    if storage.endpoint:
-        found["AWS_ENDPOINT_URL"] = storage.endpoint
-    if storage.endpoint.startswith("http://"):
-        found["AWS_ALLOW_HTTP"] = "true"
     return found
 
 

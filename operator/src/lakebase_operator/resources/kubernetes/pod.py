@@ -9,17 +9,19 @@ from typing import cast
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec, ObjectStorage, Volume
 from lakebase_operator.api.container import Resources
+from lakebase_operator.api.lakehouse import CATALOG_PREFIX, Lakehouse, LakeStorage
 from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import format_size, parse_quantity, shortest
 from lakebase_operator.api.survival import Apart, Survives
 from lakebase_operator.resources.compute import NO_HAND_OVER
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
-from lakebase_operator.resources.kubernetes.overlay import overlaid, with_shortest_quantities
+from lakebase_operator.resources.kubernetes.overlay import merged, overlaid, with_shortest_quantities
 from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURATION, DATA, PORTS, POSTGRES_BIN
+from lakebase_operator.resources.lakehouse import PROGRAM
 from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest, digest
 from lakebase_operator.resources.postgres_metrics import JSON_LOG
-from lakebase_operator.resources.site import DOOR_ROLES, PORTS_OF, Port, Role
+from lakebase_operator.resources.site import DOOR_ROLES, LAKE_ROLES, PORTS_OF, Port, Role
 
 USER = 10001
 """The user `lakebase` of the images. Any other user works, too, except root: PostgreSQL refuses root."""
@@ -30,7 +32,10 @@ ZONE = "topology.kubernetes.io/zone"
 _HOSTNAME = "kubernetes.io/hostname"
 
 OPERATOR_IMAGE = "lakebase/operator:dev"
-"""The Helm chart's default."""
+LAKEHOUSE_IMAGE = "lakebase/lakehouse:dev"
+"""The Helm chart's defaults."""
+MIRROR = ("python3", *PROGRAM)
+"""The mirror's command in its image, before the path of its file."""
 CLAIM_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER)
 """The members whose volumes outlive their pods."""
 
@@ -81,6 +86,7 @@ class Defaults:
     """User and group of all pods; None: the cluster chooses them, as OpenShift does."""
     operator_image: str = OPERATOR_IMAGE
     """For poolers and doors."""
+    lakehouse_image: str = LAKEHOUSE_IMAGE
 
 
 @dataclass(frozen=True)
@@ -100,6 +106,8 @@ class Template:
     """For page servers: the store of `bootstrap.restore`. Not in the digest: the revision covers it while it is needed."""
     keeps_image: bool = False
     """The image is the operator's, and not in the digest: an update of the operator must not disconnect clients."""
+    catalog_secret: str = ""
+    """For the mirror: the Secret with the keys to its catalog."""
 
     @property
     def digest(self) -> str:
@@ -134,7 +142,7 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
             servers, overlay = spec.page_servers, spec.overlay.page_servers
             backup = spec.bootstrap.restore.storage if spec.bootstrap.restore is not None else None
             return Template(image, servers.resources, servers.cache, defaults, overlay, read_once, storage, backup)
-        case Role.COMPUTE:
+        case Role.COMPUTE | Role.LAKE_REPLICA:
             compute = spec.compute
             of_postgres = spec.postgres.image or image
             disk = {"storageClass": compute.cache.storage_class} if compute.cache.storage_class else {}
@@ -144,6 +152,19 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
             return _door_template(pooler.image, pooler.resources, spec.overlay.pooler, defaults)
         case Role.DOOR:
             return _door_template("", _DOOR_RESOURCES, spec.overlay.door, defaults)
+        case Role.LAKEHOUSE:
+            return _mirror_template(spec, replace(defaults, seccomp_profile=""))
+
+
+def _mirror_template(spec: ClusterSpec, defaults: Defaults) -> Template:
+    # Without `spec.lakehouse`, the template describes a pod that is being removed.
+    lake = spec.lakehouse or Lakehouse(to=LakeStorage(url=spec.object_storage.url))
+    secret = lake.catalog.credentials.secret_name if lake.catalog and lake.catalog.credentials else ""
+    image, scratch = lake.image or defaults.lakehouse_image, Volume.model_construct(size=lake.scratch_size)
+    read_once = started_with(lake.to) | {"catalog": secret, "scratchSize": str(lake.scratch_size)}
+    return Template(
+        image, lake.resources, scratch, defaults, spec.overlay.lakehouse, read_once, lake.to, catalog_secret=secret
+    )
 
 
 def _door_template(image: str, declared: Resources, overlay: Mapping[str, object], defaults: Defaults) -> Template:
@@ -171,13 +192,16 @@ def pod(
         **({naming.ANNOTATION_LAKEBASE: manifest.cluster} if owner.host else {}),
         **({naming.ANNOTATION_IMAGE: of.image} if of.keeps_image else {}),
     }
-    program = ["lakebase-operator", "door"] if role in DOOR_ROLES else ["lakebase", role.value]
+    program = (
+        ["lakebase-operator", "door", "--config"] if role in DOOR_ROLES else ["lakebase", role.in_engine, "--config"]
+    )
     container: Object = {
-        "name": role.value,
+        # The overlay of the computes names their container.
+        "name": role.in_engine if role is Role.LAKE_REPLICA else role.value,
         "image": of.image,
-        "command": [*program, "--config", f"{CONFIGURATION}/{next(iter(manifest.files))}"],
+        "command": [*(MIRROR if role is Role.LAKEHOUSE else program), f"{CONFIGURATION}/{next(iter(manifest.files))}"],
         "ports": [{"name": port.value, "containerPort": PORTS[port]} for port in PORTS_OF[role]],
-        "resources": resources(of.resources, scratch=of.volume if role is Role.COMPUTE else None),
+        "resources": resources(of.resources, scratch=of.volume if role in (Role.COMPUTE, *LAKE_ROLES) else None),
         "securityContext": CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "readinessProbe": _probe(period=2, failures=2, path="/readyz")
@@ -196,6 +220,8 @@ def pod(
     else:
         # Restart a member that has not answered for a minute. Computes have no such probe: only the plan may end them.
         container["livenessProbe"] = _probe(period=10, failures=6)
+    if role is Role.LAKE_REPLICA:
+        container["env"] = [dict(JSON_LOG)]
     if role is Role.PAGE_SERVER:
         container["lifecycle"] = {"preStop": {"exec": {"command": _KEEP_SERVING}}}
     meta = metadata(owner, manifest.name, role=role.value, member=manifest.name, annotations=annotations)
@@ -216,6 +242,9 @@ def pod(
     document = new_object("Pod", meta, spec=spec)
     if of.storage is not None:
         document = with_object_storage(document, of.storage, manifest.variables)
+    if of.catalog_secret:
+        keys = {"name": role.value, "envFrom": [{"prefix": CATALOG_PREFIX, "secretRef": {"name": of.catalog_secret}}]}
+        document = merged(document, {"spec": {"containers": [keys]}})
     if of.backup is not None and manifest.reads_backup:
         # After a lost status this is asked for again, when the layers were copied and the Secrets deleted long ago.
         document = with_backup_storage(document, of.backup, is_optional=True)

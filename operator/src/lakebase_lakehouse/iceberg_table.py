@@ -1,0 +1,305 @@
+"""One table in Iceberg: its current files, the commit of a snapshot, and the removal of what no snapshot needs.
+
+pyiceberg's own writers replace whole files, so snapshots with position deletes are put together here from its parts. Knows
+nothing about PostgreSQL, or about what is in the files.
+"""
+
+import io
+import re
+import time
+import uuid
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import cached_property
+
+from pyiceberg.manifest import (
+    DataFile,
+    DataFileContent,
+    ManifestContent,
+    ManifestEntry,
+    ManifestEntryStatus,
+    ManifestFile,
+    ManifestWriterV2,
+    read_manifest_list,
+    write_manifest_list,
+)
+from pyiceberg.partitioning import UNPARTITIONED_PARTITION_SPEC
+from pyiceberg.schema import Schema
+from pyiceberg.table import update
+from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRefType
+from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector, Summary
+from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
+
+from lakebase_lakehouse.catalogs import VERSIONS_KEPT, Catalog, Key, location_of
+from lakebase_lakehouse.store import Store
+from lakebase_lakehouse.upkeep import expired
+
+_MANIFEST_FILES = 32
+"""A manifest with so many files is written again only when one of them goes."""
+_OWNER, _OWNER_NOTE = "lakebase.files", "first-copy"
+_PROPERTIES = {
+    "write.metadata.previous-versions-max": str(VERSIONS_KEPT),
+    "write.metadata.delete-after-commit.enabled": "true",
+}
+
+
+class _DeleteManifestWriter(ManifestWriterV2):
+    def content(self) -> ManifestContent:
+        return ManifestContent.DELETES
+
+    @property
+    def _meta(self) -> dict[str, str]:
+        return {**super()._meta, "content": "deletes"}
+
+
+class IcebergTable:
+    """A table as it was loaded, and as this object has changed it. After an error, load it again."""
+
+    def __init__(self, store: Store, catalog: Catalog, key: Key, keep_ms: int) -> None:
+        self.store, self._catalog, self._key, self._keep_ms = store, catalog, key, keep_ms
+        self.loaded = catalog.load(key)
+        """None until the first commit creates the table."""
+        self._manifests: dict[ManifestFile, list[ManifestEntry]] | None = None
+        # The metadata with which nothing was left for a later sweep.
+        self._swept = ""
+
+    @property
+    def location(self) -> str:
+        """The table's directory."""
+        return self.loaded.metadata.location if self.loaded else location_of(self.store, self._key)
+
+    @property
+    def snapshot(self) -> Snapshot | None:
+        """The current snapshot."""
+        return self.loaded.metadata.current_snapshot() if self.loaded else None
+
+    @cached_property
+    def _owner(self) -> str:
+        """Begins the names of this table's files. An earlier table of the same directory may live on under another name."""
+        note = f"{self.location}/{_OWNER_NOTE}"
+        if self.loaded is not None:
+            self.store.delete(note)
+            return self.loaded.metadata.properties[_OWNER]
+        # All attempts at a first copy share it, so that a sweep finds what they have left.
+        self.store.put(note, io.BytesIO(uuid.uuid4().hex[:12].encode()), if_absent=True)
+        return self.store.get(note).decode()
+
+    def forget_files(self) -> None:
+        """Has the next commit begin without files. For a snapshot whose manifests are lost."""
+        self._manifests = {}
+
+    def files(self) -> dict[str, DataFile]:
+        """Returns the data files and delete files of the current snapshot, by location."""
+        entries = (entry for entries in self._current().values() for entry in _live(entries))
+        return {entry.data_file.file_path: entry.data_file for entry in entries}
+
+    def new_location(self, directory: str, suffix: str) -> str:
+        """Names a file for the next commit. The name has that commit's sequence number, and no other commit may add the file."""
+        return f"{self.location}/{directory}/{self._owner}-{self._next_sequence():010}-{uuid.uuid4().hex}.{suffix}"
+
+    def commit(
+        self,
+        operation: Operation,
+        schema: Schema,
+        files: Collection[DataFile],
+        notes: Mapping[str, str],
+        state: Mapping[str, str],
+    ) -> None:
+        """Makes a snapshot of exactly these files, unless the table has another one than this object knows.
+
+        notes: for the snapshot's summary. state: for the table's properties, which also get the snapshot's ID.
+
+        Raises: CommitFailedException.
+        """
+        parent, sequence, snapshot_id = self.snapshot, self._next_sequence(), uuid.uuid4().int >> 65
+        parent_id, updates = parent and parent.snapshot_id, self._creation() if self.loaded is None else []
+        known = self.loaded.metadata.schemas if self.loaded else []
+        schema_id = next((it.schema_id for it in known if it == schema), None)
+        if schema_id is None:
+            schema_id = max((it.schema_id for it in known), default=-1) + 1
+            added = update.AddSchemaUpdate(schema=Schema(*schema.fields, schema_id=schema_id))
+            updates[2:2] = [added, update.SetCurrentSchemaUpdate()]
+        elif self.loaded is not None and schema_id != self.loaded.metadata.current_schema_id:
+            updates.append(update.SetCurrentSchemaUpdate.model_validate({"schema-id": schema_id}))
+        summary = self._summary(schema, files)
+        manifests = self._write_manifests(schema, files, snapshot_id, sequence)
+        listing = self.store.new_output(self.new_location("manifests", "avro"))
+        with write_manifest_list(2, listing, snapshot_id, parent_id, sequence, "deflate") as writer:
+            writer.add_manifests(list(manifests))
+        snapshot = Snapshot.model_validate(
+            {
+                "snapshot-id": snapshot_id,
+                "parent-snapshot-id": parent_id,
+                "sequence-number": sequence,
+                # Readers refuse a history that goes back in time.
+                "timestamp-ms": max(_now_ms(), self.loaded.metadata.last_updated_ms if self.loaded else 0),
+                "manifest-list": listing.location,
+                "schema-id": schema_id,
+                "summary": Summary(operation, **summary, **notes),
+            }
+        )
+        main = {"ref-name": MAIN_BRANCH, "type": SnapshotRefType.BRANCH, "snapshot-id": snapshot_id}
+        updates += [
+            update.AddSnapshotUpdate(snapshot=snapshot),
+            update.SetSnapshotRefUpdate.model_validate(main),
+            update.SetPropertiesUpdate(updates={**state, "lakebase.snapshot": str(snapshot_id)}),
+        ]
+        self._commit([*updates, *self._expiry()])
+        self._manifests = manifests
+        if parent is None:
+            self.store.delete(f"{self.location}/{_OWNER_NOTE}")
+
+    @property
+    def is_own(self) -> bool:
+        """Whether the current snapshot is the one that the properties describe, and so none that another program has made."""
+        noted = self.loaded.metadata.properties.get("lakebase.snapshot") if self.loaded else None
+        return self.snapshot is not None and noted == str(self.snapshot.snapshot_id)
+
+    def sweep(self) -> None:
+        """Expires snapshots, and deletes the files that none needs.
+
+        History is linear, and a file that has left never returns. So a file whose commit is not after the oldest snapshot is
+        garbage unless that snapshot has it. No clock is needed, and no writer loses a file that it may yet commit.
+        """
+        if self.loaded is None or self.snapshot is None or self._swept == self.loaded.location:
+            return
+        newest = self._catalog.load(self._key)
+        if newest is None or newest.metadata.current_snapshot_id != self.snapshot.snapshot_id:
+            return
+        # Somebody may have tagged a snapshot.
+        self.loaded = newest
+        if expiry := self._expiry():
+            self._commit(expiry)
+        metadata, history = self.loaded.metadata, self._history()
+        roots = {it.snapshot_id: it for it in metadata.snapshots if it not in history[1:] or it == self.snapshot}
+        needed = {location for snapshot in roots.values() for location in self._locations(snapshot)}
+        own = re.compile(rf"/(?:data|manifests)/{self._owner}-(\d+)-[^/]+$")
+        for location in self.store.names(self.location):
+            found = own.search(location)
+            if found and int(found[1]) <= (history[0].sequence_number or 0) and location not in needed:
+                self.store.delete(location)
+        self._catalog.forget_old_versions(self._key)
+        self._swept = self.loaded.location if len(history) == 1 else ""
+
+    def _history(self) -> list[Snapshot]:
+        """The snapshots that may expire, and the current one, oldest first."""
+        if self.loaded is None:
+            return []
+        metadata = self.loaded.metadata
+        named = {ref.snapshot_id for ref in metadata.refs.values()} - {metadata.current_snapshot_id}
+        return sorted(
+            (it for it in metadata.snapshots if it.snapshot_id not in named), key=lambda it: it.sequence_number or 0
+        )
+
+    def _expiry(self) -> list[update.TableUpdate]:
+        history, current = self._history(), self.snapshot
+        gone = (history[place] for place in expired([it.timestamp_ms for it in history], _now_ms(), self._keep_ms))
+        # One for each: older servers refuse a list.
+        return [
+            update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": [it.snapshot_id]})
+            for it in gone
+            if it != current
+        ]
+
+    def _commit(self, updates: Sequence[update.TableUpdate]) -> None:
+        needed: list[update.TableRequirement] = [update.AssertCreate()]
+        if self.loaded is not None:
+            main = {"ref": MAIN_BRANCH, "snapshot-id": self.snapshot and self.snapshot.snapshot_id}
+            needed = [update.AssertTableUUID(uuid=self.loaded.metadata.table_uuid)]
+            needed.append(update.AssertRefSnapshotId.model_validate(main))
+        self.loaded = self._catalog.commit(self._key, self.loaded, needed, updates)
+
+    def _creation(self) -> list[update.TableUpdate]:
+        """The updates that make a table. Its schema belongs behind the first two. Each `Set` takes what was added last."""
+        return [
+            update.AssignUUIDUpdate(uuid=uuid.uuid4()),
+            update.UpgradeFormatVersionUpdate.model_validate({"format-version": 2}),
+            update.AddPartitionSpecUpdate(spec=UNPARTITIONED_PARTITION_SPEC),
+            update.SetDefaultSpecUpdate(),
+            update.AddSortOrderUpdate.model_validate({"sort-order": UNSORTED_SORT_ORDER}),
+            update.SetDefaultSortOrderUpdate(),
+            update.SetLocationUpdate(location=self.location),
+            update.SetPropertiesUpdate(updates={**_PROPERTIES, _OWNER: self._owner}),
+        ]
+
+    def _next_sequence(self) -> int:
+        return self.loaded.metadata.next_sequence_number() if self.loaded else 1
+
+    def _current(self) -> dict[ManifestFile, list[ManifestEntry]]:
+        if self._manifests is None:
+            self._manifests = self._read(self.snapshot) if self.snapshot else {}
+        return self._manifests
+
+    def _read(self, snapshot: Snapshot) -> dict[ManifestFile, list[ManifestEntry]]:
+        manifests = read_manifest_list(self.store.new_input(snapshot.manifest_list))
+        return {manifest: manifest.fetch_manifest_entry(self.store, discard_deleted=False) for manifest in manifests}
+
+    def _locations(self, snapshot: Snapshot) -> Iterator[str]:
+        yield snapshot.manifest_list
+        for manifest, entries in self._read(snapshot).items():
+            yield manifest.manifest_path
+            yield from (entry.data_file.file_path for entry in _live(entries))
+
+    def _write_manifests(
+        self, schema: Schema, files: Collection[DataFile], snapshot_id: int, sequence: int
+    ) -> dict[ManifestFile, list[ManifestEntry]]:
+        """Keeps the full manifests of which all files stay, so the work follows the changes and not the table."""
+        wanted, present = {file.file_path for file in files}, self.files()
+        manifests: dict[ManifestFile, list[ManifestEntry]] = {}
+        entries: list[ManifestEntry] = []
+        for manifest, old in self._current().items():
+            if sum(entry.data_file.file_path in wanted for entry in _live(old)) == len(old) >= _MANIFEST_FILES:
+                manifests[manifest] = old
+                continue
+            for entry in _live(old):
+                stays = entry.data_file.file_path in wanted
+                status = ManifestEntryStatus.EXISTING if stays else ManifestEntryStatus.DELETED
+                by = entry.snapshot_id if stays else snapshot_id
+                entries.append(_entry(status, by, entry.sequence_number, entry.data_file))
+        entries += [
+            _entry(ManifestEntryStatus.ADDED, snapshot_id, sequence, it) for it in files if it.file_path not in present
+        ]
+        entries.sort(key=lambda entry: entry.status == ManifestEntryStatus.DELETED)
+        for is_data, kind in ((True, ManifestWriterV2), (False, _DeleteManifestWriter)):
+            alike = [entry for entry in entries if (entry.data_file.content == DataFileContent.DATA) == is_data]
+            for part in (alike[start : start + _MANIFEST_FILES] for start in range(0, len(alike), _MANIFEST_FILES)):
+                output = self.store.new_output(self.new_location("manifests", "avro"))
+                with kind(UNPARTITIONED_PARTITION_SPEC, schema, output, snapshot_id, "deflate") as writer:
+                    for entry in part:
+                        writer.add_entry(entry)
+                manifest = writer.to_manifest_file()
+                manifest.sequence_number = sequence
+                manifest.min_sequence_number = min((it.sequence_number or 0 for it in _live(part)), default=sequence)
+                manifests[manifest] = part
+        return manifests
+
+    def _summary(self, schema: Schema, files: Collection[DataFile]) -> dict[str, str]:
+        """The usual figures, from which planners estimate."""
+        collector, present, wanted = SnapshotSummaryCollector(), self.files(), {it.file_path: it for it in files}
+        for location in wanted.keys() - present.keys():
+            collector.add_file(wanted[location], schema)
+        for location in present.keys() - wanted.keys():
+            collector.remove_file(present[location], schema)
+        data = [it.record_count for it in files if it.content == DataFileContent.DATA]
+        totals = {
+            "total-data-files": len(data),
+            "total-delete-files": len(files) - len(data),
+            "total-records": sum(data),
+            "total-position-deletes": sum(it.record_count for it in files) - sum(data),
+            "total-equality-deletes": 0,
+            "total-files-size": sum(it.file_size_in_bytes for it in files),
+        }
+        return collector.build() | {name: str(count) for name, count in totals.items()}
+
+
+def _live(entries: Sequence[ManifestEntry]) -> Iterator[ManifestEntry]:
+    return (entry for entry in entries if entry.status != ManifestEntryStatus.DELETED)
+
+
+def _entry(status: ManifestEntryStatus, snapshot_id: int | None, sequence: int | None, file: DataFile) -> ManifestEntry:
+    return ManifestEntry.from_args(
+        status=status, snapshot_id=snapshot_id, sequence_number=sequence, file_sequence_number=sequence, data_file=file
+    )
+
+
+def _now_ms() -> int:
+    return time.time_ns() // 1_000_000

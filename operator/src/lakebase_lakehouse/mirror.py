@@ -1,0 +1,414 @@
+"""The rounds of the mirror: which tables are compared in which snapshot, and what happens when one of them fails.
+
+A round first looks which tables have changed. Then it locks those, takes one snapshot for them all, and compares their changed
+blocks (`mirrored_table.py`). Knows nothing about threads, ports or timers.
+"""
+
+import io
+import logging
+import math
+import time
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import cache
+
+import psycopg
+from adbc_driver_manager import Error as SourceError
+from pydantic import TypeAdapter
+from pyiceberg.exceptions import CommitFailedException
+
+from lakebase_lakehouse.catalogs import Key
+from lakebase_lakehouse.changes import Changes, Cursor, WalGone
+from lakebase_lakehouse.checksums import Checksum
+from lakebase_lakehouse.mirrored_table import Lake, MirroredTable
+from lakebase_lakehouse.postgres_tables import SourceTable, read_tables
+from lakebase_lakehouse.source import ReadFailed, Source, TableProblem, is_lock_timeout, session_of, words_of
+from lakebase_lakehouse.store import StoreFailed
+from lakebase_operator.api.lakehouse import INSPECTION_DATABASE, Selection, TableReport, TableState, Verdict, label
+
+_log = logging.getLogger("lakebase.lakehouse")
+
+_LOCKS_MAX = 500
+"""More tables and partitions are shared among several snapshots, because the replica's table of locks is limited."""
+_RETRY_SECONDS_MAX = 60.0
+_REFUSED_SECONDS = 600.0
+"""A writer that was replaced tries again after this time. By then the operator has removed one of the two."""
+_LOCKED = "a transaction has locked it exclusively"
+_LOCKED_SECONDS = 10.0
+"""The pause after a lock was waited for in vain, which has held up the other tables."""
+_SWEEPS_PER_PERIOD = 4
+_PROGRESS = TypeAdapter(dict[int, Cursor])
+
+
+class ReplicaFailed(Exception):
+    """The round has ended, because the replica cannot be used. The next round connects again."""
+
+
+@dataclass(eq=False)
+class _Table:
+    """What the rounds know of one table. Times are monotonic."""
+
+    source: SourceTable
+    current_at: float
+    """The lake has all commits from before this time."""
+    mirrored: MirroredTable | None = None
+    follows: bool = False
+    """Whether it gets all changes of the present listing."""
+    reached: Cursor | None = None
+    """The last cursor at which the lake had all changes."""
+    position: int = 0
+    """The lake has all commits up to here."""
+    wait: str = ""
+    problem: str = ""
+    needs_user: bool = False
+    """Whether the problem lasts until the user changes something."""
+    failures: int = 0
+    retry_at: float = 0.0
+    sweep_at: float = 0.0
+    locations: tuple[str, str] = ("", "")
+    """The table's directory and its metadata, as last seen."""
+
+
+@dataclass
+class _Replica:
+    """The two sessions on the replica."""
+
+    changes: Changes
+    source: Source
+    current_at: float = -math.inf
+    visible: int = 0
+    """The last snapshot has all commits from before that time, and up to this position."""
+
+
+class Mirror:
+    """The tables of one database."""
+
+    def __init__(self, lake: Lake, where: str, branch: str, database: str, selection: Selection) -> None:
+        """where: libpq's connection string of the replica, without a database.
+
+        branch: the UUID of the lakebase's present state, which the replica must have as its `cluster_name`.
+        """
+        self._lake, self._where, self._branch, self._database, self._selection = (
+            lake,
+            where,
+            branch,
+            database,
+            selection,
+        )
+        self._origin = ""
+        self.listed = 0
+        """The tables that were created up to this position are known."""
+        self._replica: _Replica | None = None
+        self._tables: dict[Key, _Table] = {}
+        self._missing: list[str] = []
+        self._began_at, self._listed_at = time.monotonic(), -math.inf
+        """All tables that were created before this time are known."""
+        self._progress: dict[int, Cursor] | None = None
+        """By the ID of a table's snapshot: a later cursor at which that snapshot was still current."""
+        self._verdicts: dict[Key, Verdict] | None = None
+
+    def close(self) -> None:
+        """Closes the sessions. Tables keep their work."""
+        if self._replica is not None:
+            self._replica.changes.close()
+            self._replica.source.close()
+        self._replica = None
+        for table in self._tables.values():
+            table.follows = False
+
+    def run_round(self) -> bool:
+        """Returns whether work is left that the next round should take up at once. Raises: ReplicaFailed."""
+        try:
+            replica = self._replica = self._replica or self._connect()
+            has_more = False
+            for batch in _batches(self._find_due(replica)):
+                has_more |= self._compare(replica, batch)
+        except (psycopg.Error, SourceError, LookupError, WalGone) as error:
+            self.close()
+            raise ReplicaFailed(words_of(error)) from error
+        self._keep_up()
+        self._save_progress()
+        return has_more
+
+    def retry_now(self) -> None:
+        """Has the next round try the tables that have stopped."""
+        for table in self._tables.values():
+            table.retry_at = 0.0
+
+    def verify(self) -> list[Verdict]:
+        """Makes a round that also compares all values of both sides. A table that differs is copied again."""
+        self._verdicts = verdicts = dict[Key, Verdict]()
+        self.retry_now()
+        try:
+            # A table that fails ends its snapshot, and so puts off those behind it.
+            while self.run_round() and self._awaits_verdict(verdicts):
+                pass
+        finally:
+            self._verdicts = None
+        reasons = {it.table: it.problem or f"it is {it.state}" for it in self.reports()}
+        found = {it.table: it for it in verdicts.values()}
+        return [found.get(name) or Verdict(name, problem=f"not compared: {why}") for name, why in reasons.items()]
+
+    def reports(self) -> list[TableReport]:
+        """Returns the state of each table. Other threads may call this."""
+        absent = [TableReport(it, TableState.STOPPED, problem="there is no such table") for it in self._missing]
+        return sorted([*map(_report, list(self._tables.values())), *absent], key=lambda report: report.table)
+
+    def _awaits_verdict(self, verdicts: dict[Key, Verdict]) -> bool:
+        left = (it for key, it in self._tables.items() if key not in verdicts)
+        return any(_report(it).state is TableState.CURRENT for it in left)
+
+    def _connect(self) -> _Replica:
+        changes = Changes(session_of(self._where, INSPECTION_DATABASE), self._database)
+        try:
+            if changes.server_name != self._branch:
+                raise LookupError("it has the state from before a restore, and is yet to be restarted")
+            source = self._open_source(changes)
+        except BaseException:
+            changes.close()
+            raise
+        if (origin := f"{self._branch}/{changes.database_id}") != self._origin:
+            self._origin = origin
+            for table in self._tables.values():
+                _unload(table)
+        return _Replica(changes, source)
+
+    def _open_source(self, changes: Changes) -> Source:
+        source = Source(session_of(self._where, self._database))
+        if source.ask("SELECT oid::int8 FROM pg_database WHERE datname = current_database()") != [
+            (changes.database_id,)
+        ]:
+            source.close()
+            raise LookupError(f"the database {self._database} has just been replaced")
+        return source
+
+    def _advance(self, replica: _Replica) -> None:
+        """Takes the transaction's snapshot, and tells the tables what has changed up to it."""
+        asked_at, replica.visible = time.monotonic(), replica.changes.replayed()
+        snapshot = replica.source.snapshot()
+        if snapshot.database != self._database:
+            raise LookupError(f"the database {self._database} was renamed")
+        replica.current_at = max(replica.current_at, asked_at - snapshot.age_seconds)
+        blocks = replica.changes.advance(snapshot.xmin)
+        for table in self._tables.values():
+            if table.mirrored is not None and table.follows:
+                table.mirrored.mark(blocks)
+                table.mirrored.cursor = replica.changes.cursor
+
+    def _find_due(self, replica: _Replica) -> list[_Table]:
+        replica.source.begin()
+        self._advance(replica)
+        found, self._missing = read_tables(replica.source.ask, self._selection)
+        replica.source.end()
+        before, since = dict(self._tables), max(self._listed_at, self._began_at)
+        self._tables = {it.key: before.pop(it.key, None) or _Table(it, since) for it in found}
+        self._listed_at, self.listed = replica.current_at, replica.visible
+        for gone in before.values():
+            _unload(gone)
+        due: list[_Table] = []
+        catch_up = cache(replica.changes.catch_up)
+        for source in found:
+            table = self._tables[source.key]
+            table.source = source
+            if time.monotonic() < table.retry_at:
+                continue
+            table.wait = ""
+            with self._guarded(table):
+                if source.refusal:
+                    raise TableProblem(f"{source.refusal}: name it in spec.lakehouse.exclude")
+                table.mirrored = table.mirrored or self._load(source.key)
+                cursor = table.mirrored.cursor
+                if not table.follows and cursor is not None and replica.changes.cursor.position < cursor.position:
+                    table.wait = "the replica has not come as far as the lake yet"
+                elif not table.follows and (blocks := cursor and catch_up(cursor)) is not None:
+                    table.mirrored.mark(blocks)
+                elif not table.follows and (xid := replica.changes.older_xid) is not None:
+                    table.wait = f"transaction {xid & 0xFFFF_FFFF} began before the mirror did, and has to end first"
+                elif not table.follows:
+                    table.mirrored.mark_all()
+                if table.wait:
+                    continue
+                table.follows, table.mirrored.cursor = True, replica.changes.cursor
+                if table.mirrored.is_due(source) or (self._verdicts is not None and source.key not in self._verdicts):
+                    table.mirrored.claim(source)
+                    due.append(table)
+                else:
+                    _note_current(table, replica)
+        return sorted(due, key=lambda it: (it.mirrored.is_copying, it.mirrored.backlog) if it.mirrored else ())
+
+    def _compare(self, replica: _Replica, due: Sequence[_Table]) -> bool:
+        source, has_more, is_broken = replica.source, False, False
+        source.begin()
+        locked = [table for table in due if source.try_lock(table.source)]
+        self._advance(replica)
+        present = {it.key: it for it in read_tables(source.ask, self._selection)[0]}
+        deadline = time.monotonic() + self._lake.limits.pass_seconds
+        done: list[tuple[_Table, MirroredTable, Checksum | None]] = []
+        for table in due:
+            now, mirrored = present.get(table.source.key), table.mirrored
+            assert mirrored is not None, "a table that is due is loaded"
+            if table not in locked:
+                table.wait = _LOCKED
+            elif now is None or now.refusal or now.relations != table.source.relations:
+                has_more = True
+            else:
+                table.problem = ""
+                with self._guarded(table), source.apart():
+                    is_done = mirrored.compare(source, now, deadline)
+                    is_asked = is_done and self._verdicts is not None and now.key not in self._verdicts
+                    expected = mirrored.checksum_of_source(source, now) if is_asked else None
+                    if not source.has_names(now):
+                        # Rows of another table may have been read.
+                        _unload(table)
+                    elif is_done:
+                        done.append((table, mirrored, expected))
+                if not table.problem and not table.wait:
+                    has_more |= not done or done[-1][0] is not table
+                else:
+                    has_more |= table is not due[-1]
+                    # The transaction is aborted, or in the middle of a result.
+                    is_broken = True
+                    break
+        if not is_broken:
+            source.end()
+        for table, mirrored, expected in done:
+            with self._guarded(table):
+                mirrored.publish(replica.changes.cursor)
+                _note_current(table, replica)
+                if expected is not None:
+                    self._judge(table.source, mirrored, expected)
+        if is_broken:
+            source.close()
+            replica.source = self._open_source(replica.changes)
+        return has_more
+
+    def _judge(self, table: SourceTable, mirrored: MirroredTable, expected: Checksum) -> None:
+        assert self._verdicts is not None, "only `verify` asks for checksums"
+        try:
+            found = mirrored.checksum_of_lake()
+            problem = "values differ" if found.rows == expected.rows else f"the lake has {found.rows} rows"
+        except (OSError, ValueError) as error:
+            found, problem = None, f"the lake cannot be read: {str(error).splitlines()[0]}"
+        if found != expected:
+            _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*table.key), problem)
+            mirrored.copy_again()
+        problem = "" if found == expected else f"{problem}; it is copied again"
+        self._verdicts[table.key] = Verdict(label(*table.key), expected.rows, problem)
+
+    def _keep_up(self) -> None:
+        """Merges files, and removes old ones."""
+        deadline = time.monotonic() + self._lake.limits.pass_seconds
+        for table in self._tables.values():
+            if (mirrored := table.mirrored) is None or table.problem:
+                continue
+            with self._guarded(table):
+                if mirrored.has_upkeep and not mirrored.has_uncommitted:
+                    mirrored.tidy(deadline)
+                if time.monotonic() >= table.sweep_at:
+                    mirrored.iceberg.sweep()
+                    table.sweep_at = time.monotonic() + self._lake.keep_ms / 1000 / _SWEEPS_PER_PERIOD
+                _note_location(table)
+
+    @property
+    def _progress_location(self) -> str:
+        return f"{self._lake.store.url}/_lakebase/{self._lake.lakebase}.json"
+
+    def _load(self, key: Key) -> MirroredTable:
+        if self._progress is None:
+            try:
+                self._progress = _PROGRESS.validate_json(self._lake.store.get(self._progress_location))
+            except FileNotFoundError:
+                self._progress = {}
+        mirrored = MirroredTable(self._lake, key, self._origin)
+        if mirrored.cursor is not None and mirrored.iceberg.snapshot is not None:
+            mirrored.cursor = self._progress.get(mirrored.iceberg.snapshot.snapshot_id, mirrored.cursor)
+        return mirrored
+
+    def _save_progress(self) -> None:
+        """A table without changes gets no commit. Without this note, the next process would have to compare all its blocks."""
+        progress: dict[int, Cursor] = {}
+        for table in self._tables.values():
+            snapshot = table.mirrored and table.mirrored.iceberg.snapshot
+            if snapshot and (cursor := table.reached or (self._progress or {}).get(snapshot.snapshot_id)):
+                progress[snapshot.snapshot_id] = cursor
+        if self._progress is not None and progress != self._progress:
+            try:
+                self._lake.store.put(self._progress_location, io.BytesIO(_PROGRESS.dump_json(progress)))
+                self._progress = progress
+            except StoreFailed as error:
+                _log.warning("the progress of the tables is not saved: %s", error)
+
+    @contextmanager
+    def _guarded(self, table: _Table) -> Generator[None]:
+        """Turns an error into the table's problem, unless the replica's WAL cannot be read."""
+        pause_seconds, needs_user = min(2.0**table.failures, _RETRY_SECONDS_MAX), False
+        try:
+            yield
+            return
+        except psycopg.Error:
+            raise
+        except (TableProblem, ReadFailed, SourceError) as error:
+            if is_lock_timeout(error):
+                table.wait, table.retry_at = _LOCKED, time.monotonic() + _LOCKED_SECONDS
+                return
+            problem, needs_user = words_of(error), isinstance(error, TableProblem)
+        except CommitFailedException:
+            problem, pause_seconds = "another writer has changed the table: stop it", _REFUSED_SECONDS
+            _unload(table)
+        except Exception as error:  # noqa: BLE001  # Catalogs raise errors of many libraries; only this table stops.
+            problem = str(error) if isinstance(error, StoreFailed) else f"{type(error).__name__}: {error}"
+            _log.debug("%s has failed", label(*table.source.key), exc_info=True)
+            _unload(table)
+        if not table.failures:
+            _log.warning("%s has stopped: %s", label(*table.source.key), problem)
+        table.problem, table.needs_user, table.failures = problem, needs_user, min(table.failures + 1, 10)
+        table.retry_at = time.monotonic() + pause_seconds
+
+
+def _batches(due: Sequence[_Table]) -> Iterator[list[_Table]]:
+    batch: list[_Table] = []
+    locks = 0
+    for table in due:
+        batch.append(table)
+        if (locks := locks + len(table.source.relations)) >= _LOCKS_MAX or table is due[-1]:
+            yield batch
+            batch, locks = [], 0
+
+
+def _note_current(table: _Table, replica: _Replica) -> None:
+    table.reached, table.current_at = replica.changes.cursor, max(table.current_at, replica.current_at)
+    table.position, table.problem, table.failures = replica.visible, "", 0
+    _note_location(table)
+
+
+def _note_location(table: _Table) -> None:
+    if table.mirrored is not None and (loaded := table.mirrored.iceberg.loaded) is not None:
+        table.locations = loaded.metadata.location, loaded.location
+
+
+def _unload(table: _Table) -> None:
+    if table.mirrored is not None:
+        table.mirrored.close()
+    table.mirrored, table.follows, table.reached, table.position = None, False, None, 0
+
+
+def _report(table: _Table) -> TableReport:
+    mirrored = table.mirrored
+    if table.problem:
+        state = TableState.STOPPED
+    elif table.wait:
+        state = TableState.WAITING
+    else:
+        state = (
+            TableState.COPYING if table.reached is None or (mirrored and mirrored.is_copying) else TableState.CURRENT
+        )
+    return TableReport(
+        table=label(*table.source.key),
+        state=state,
+        lag_seconds=round(time.monotonic() - table.current_at, 1),
+        position=None if table.problem and table.needs_user else table.position,
+        location=table.locations[0],
+        metadata=table.locations[1],
+        problem=table.problem or table.wait,
+    )

@@ -1,0 +1,158 @@
+"""Writes and reads the Parquet files of a table, with the field IDs and the column bounds that Iceberg wants."""
+
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+from pyiceberg import types as iceberg
+from pyiceberg.conversions import to_bytes
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.typedef import Record
+
+from lakebase_lakehouse.store import RangeReader, Store
+
+GROUP_ROWS = 1 << 17
+_GROUP_BYTES = 32 << 20
+"""Rows wait in memory until they have this many bytes, or are `GROUP_ROWS`."""
+_BOUND_CHARACTERS = 16
+_FIELD_ID = b"PARQUET:field_id"
+
+
+def arrow_field(name: str, kind: pa.DataType, field_id: int, *, nullable: bool = True) -> "pa.Field[Any]":
+    """Returns a field that has this ID in Parquet."""
+    return pa.field(name, kind, nullable, {_FIELD_ID: str(field_id).encode()})
+
+
+def field_id_of(field: "pa.Field[Any]") -> int:
+    """Returns the ID of a field."""
+    return int((field.metadata or {})[_FIELD_ID])
+
+
+class FileWriter:
+    """Writes one file to the local disk, and uploads it at the end."""
+
+    def __init__(self, scratch: Path, schema: pa.Schema, described: Sequence[iceberg.NestedField]) -> None:
+        """described: the first fields of `schema`, which get bounds."""
+        self._file = tempfile.TemporaryFile(dir=scratch)  # noqa: SIM115  # `finish` closes it.
+        self._schema, self._described = schema, described
+        # Numbers that mostly rise, as keys, times and positions do, take a few bits each as differences.
+        rising = {it.name: "DELTA_BINARY_PACKED" for it in list(schema)[len(described) :] if pa.types.is_int64(it.type)}
+        self._writer = pq.ParquetWriter(
+            self._file,
+            schema,
+            compression="zstd",
+            compression_level=1,
+            use_dictionary=[it.name for it in schema if it.name not in rising],  # pyright: ignore[reportArgumentType]  # A list works.
+            column_encoding=rising,
+            # Iceberg's Java library compares UUIDs with a sign and Parquet without, so Spark would skip groups that match.
+            write_statistics=[it.name for it in schema if it.type != pa.uuid()],
+            store_schema=False,
+            store_decimal_as_integer=True,
+        )
+        self._waiting: list[pa.RecordBatch] = []
+        self._waiting_bytes = 0
+        self._written_rows = 0
+        self._nulls = dict.fromkeys((it.field_id for it in described), 0)
+        self._extremes: dict[int, list[Any]] = {}
+        self.rows = 0
+
+    @property
+    def bytes(self) -> int:
+        """The size so far, without the rows that wait in memory."""
+        return self._file.tell()
+
+    def add(self, arrays: Sequence["pa.Array[Any]"]) -> None:
+        """Appends rows."""
+        self._waiting.append(pa.RecordBatch.from_arrays(arrays, schema=self._schema))
+        self._waiting_bytes += self._waiting[-1].nbytes
+        self.rows += len(arrays[0])
+        if self.rows - self._written_rows >= GROUP_ROWS or self._waiting_bytes >= _GROUP_BYTES:
+            self._write_group()
+
+    def finish(self, store: Store, location: str, content: DataFileContent) -> DataFile:
+        """Uploads the file, and returns its entry for a manifest. Raises: StoreFailed."""
+        with self._file:
+            self._write_group()
+            self._writer.close()
+            size = self.bytes
+            store.put(location, self._file)
+        lower, upper = {}, {}
+        for field in (it for it in self._described if it.field_id in self._extremes):
+            least, most = min(self._extremes[field.field_id]), max(self._extremes[field.field_id])
+            if isinstance(least, str) and content == DataFileContent.DATA:
+                least, most = least[:_BOUND_CHARACTERS], _above(most)
+            lower[field.field_id] = to_bytes(field.field_type, least)
+            if most is not None:
+                upper[field.field_id] = to_bytes(field.field_type, most)
+        scalars = [it.field_id for it in self._described if it.field_type.is_primitive]
+        return DataFile.from_args(
+            content=content,
+            file_path=location,
+            file_format=FileFormat.PARQUET,
+            partition=Record(),
+            record_count=self.rows,
+            file_size_in_bytes=size,
+            value_counts=dict.fromkeys(scalars, self.rows),
+            null_value_counts={it: self._nulls[it] for it in scalars},
+            lower_bounds=lower,
+            upper_bounds=upper,
+        )
+
+    def _write_group(self) -> None:
+        if not self._waiting:
+            return
+        group = pa.Table.from_batches(self._waiting)
+        self._writer.write_table(group, row_group_size=len(group))
+        for field, values in zip(self._described, group.columns, strict=False):
+            self._nulls[field.field_id] += values.null_count
+            if _has_bounds(field.field_type) and values.null_count < len(values):
+                extremes: Any = pc.min_max(values.cast(plain_type(values.type))).as_py()
+                self._extremes.setdefault(field.field_id, []).extend(extremes.values())
+        self._waiting, self._waiting_bytes, self._written_rows = [], 0, self.rows
+
+
+def read_file(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bool = False) -> Iterator[pa.RecordBatch]:
+    """Yields the rows of a file in their order, with the fields of `schema`. A field that is younger than the file is NULL.
+
+    by_name: fetches only these columns, whose names must never have changed.
+    """
+    source: Any = RangeReader(store, file.file_path, file.file_size_in_bytes)
+    with pq.ParquetFile(source, pre_buffer=False) as parquet:
+        for number in range(parquet.num_row_groups):
+            group = parquet.read_row_group(number, schema.names if by_name else None, use_threads=False)
+            found = {field_id_of(field): values for field, values in zip(group.schema, group.columns, strict=True)}
+            arrays = [
+                found[key] if (key := field_id_of(it)) in found else pa.nulls(len(group), it.type) for it in schema
+            ]
+            yield from pa.Table.from_arrays(arrays, schema=schema).to_batches()
+
+
+def plain_type(kind: pa.DataType) -> pa.DataType:
+    """Returns the type with numbers in place of dates and times, of which Python's own types hold only a part."""
+    if isinstance(kind, pa.ListType):
+        return pa.list_(plain_type(kind.value_type))
+    if pa.types.is_temporal(kind):
+        return pa.int32() if kind.bit_width == 32 else pa.int64()
+    return pa.binary(16) if kind == pa.uuid() else kind
+
+
+def _has_bounds(kind: iceberg.IcebergType) -> bool:
+    """Engines disagree on the order of NaN and of UUIDs, and would skip files by mistake."""
+    return not isinstance(
+        kind, iceberg.FloatType | iceberg.DoubleType | iceberg.UUIDType | iceberg.BinaryType | iceberg.ListType
+    )
+
+
+def _above(text: str) -> str | None:
+    """Returns a short text that is not below `text`; None if there is none."""
+    if len(text) <= _BOUND_CHARACTERS:
+        return text
+    for place in reversed(range(_BOUND_CHARACTERS)):
+        # Above this lie the surrogates, which UTF-8 lacks, and which Java sorts in another way.
+        if ord(text[place]) < 0xD7FF:
+            return text[:place] + chr(ord(text[place]) + 1)
+    return None

@@ -1,0 +1,62 @@
+"""Decides which files are merged, and which snapshots expire. Pure."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import TypeVar
+
+File = TypeVar("File")
+
+_SMALL_FILES_MAX = 8
+_MERGED_MIN = 4
+_DELETED_SHARE_MAX = 1 / 16
+"""A reader pays several times as much for a deleted row as for one that it scans."""
+_NEWEST_SNAPSHOTS = 10
+_STEPS_OF_HISTORY = 4
+
+
+@dataclass(frozen=True)
+class Size:
+    """A file's size, for the choice of merges."""
+
+    rows: int
+    dead: int
+    """Rows that have no effect any more."""
+    is_full: bool
+
+
+def next_data_merge(files: Mapping[File, Size]) -> list[File]:
+    """Returns the data files to be written anew next; none if all are in good shape."""
+    worn = [name for name, size in files.items() if size.dead > size.rows * _DELETED_SHARE_MAX]
+    return _smallest(files) or sorted(worn, key=lambda name: files[name].dead / files[name].rows)[-1:]
+
+
+def next_delete_merge(files: Mapping[File, Size]) -> list[File]:
+    """The same for delete files. A row of theirs is dead once its data file has been replaced."""
+    return _smallest(files) or [name for name, size in files.items() if size.dead * 2 > size.rows][:1]
+
+
+def _smallest(files: Mapping[File, Size]) -> list[File]:
+    """A file is merged only with a good part of its size, so each row is written a logarithmic number of times."""
+    live = {name: size.rows - size.dead for name, size in files.items() if not size.is_full}
+    if len(live) <= _SMALL_FILES_MAX:
+        return []
+    chosen: list[File] = []
+    total = 0
+    for name in sorted(live, key=live.__getitem__):
+        if len(chosen) >= _MERGED_MIN and live[name] > total:
+            break
+        chosen.append(name)
+        total += live[name]
+    return chosen
+
+
+def expired(made_ms: Sequence[int], now_ms: int, keep_ms: int) -> list[int]:
+    """Returns the places of the snapshots that go. made_ms: their times, oldest first.
+
+    Files stay while a snapshot is left that is at least as old as their last one. So a few snapshots across `keep_ms` protect
+    all running queries, and the metadata stays small.
+    """
+    step_ms = max(1, keep_ms // _STEPS_OF_HISTORY)
+    oldest = max((place for place, made in enumerate(made_ms) if made <= now_ms - keep_ms), default=0)
+    between = range(oldest + 1, len(made_ms) - _NEWEST_SNAPSHOTS)
+    return [*range(oldest), *(it for it in between if made_ms[it] // step_ms == made_ms[it - 1] // step_ms)]

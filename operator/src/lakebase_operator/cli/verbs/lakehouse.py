@@ -1,0 +1,131 @@
+"""`lakehouse`: shows the mirrored tables, waits for them, and has both sides compared. The mirror does the work."""
+
+import math
+from typing import TypeVar
+
+from pydantic import TypeAdapter
+from rich.table import Table
+from rich.text import Text
+
+from lakebase_operator.api.lakehouse import TableReport, TableState, Verdict
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.platform.user_messages import CommandFailed
+
+Answer = TypeVar("Answer")
+
+_TABLES, _VERDICTS = TypeAdapter(list[TableReport]), TypeAdapter(list[Verdict])
+_SYNCED = TypeAdapter[list[TableReport] | None](list[TableReport] | None)
+_ANSWER_SECONDS = 60.0
+_START_SECONDS = 120.0
+"""After a change of the manifest or a wake, the mirror's pod may have to wait for its image."""
+
+
+def show(target: Target, person: Person, *, as_json: bool) -> None:
+    """Prints each table's state, lag and location."""
+    _wake(target)
+    _tell(target, person, _ask(target, person, "GET", "/v1/tables", _TABLES), as_json=as_json)
+
+
+def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> int:
+    """Waits until the lake has all commits from before the command. Returns 1 if a table has stopped."""
+    _wake(target)
+    tables = _await_tables(target, person, timeout)
+    _tell(target, person, tables, as_json=as_json)
+    return int(any(it.state is TableState.STOPPED for it in tables))
+
+
+def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> int:
+    """Compares all values of both sides. Returns 1 unless all tables are equal."""
+    _wake(target)
+    _await_tables(target, person, timeout)
+    verdicts = _VERDICTS.validate_json(target.call_mirror("POST", "/v1/verify", None))
+    if as_json:
+        person.tell_json(verdicts)
+    for it in () if as_json else verdicts:
+        person.tell(f"{_printable(it.table)}: {_printable(it.problem) or f'equal, {it.rows:,} rows'}")
+    if not verdicts:
+        person.remark("no table matches spec.lakehouse.tables")
+    return int(any(it.problem for it in verdicts))
+
+
+def _wake(target: Target) -> None:
+    only_lakebase(target, "lakehouse")
+    if target.declared_spec().lakehouse is None:
+        raise CommandFailed(
+            f"{target.name} has no lakehouse: add spec.lakehouse to its manifest (docs/guides/lakehouse.md)"
+        )
+    target.check_running()
+    if target.read_status().sleep is not None:
+        with target.primary_shell():
+            return
+
+
+def _await_tables(target: Target, person: Person, seconds: float) -> list[TableReport]:
+    began_at = person.seconds()
+    position = _end_of_log(target, person)
+    while (tables := _ask(target, person, "POST", f"/v1/sync?position={position}", _SYNCED)) is None:
+        known = _ask(target, person, "GET", "/v1/tables", _TABLES)
+        behind = (it for it in known if it.state is not TableState.STOPPED and (it.position or 0) < position)
+        why = _printable(next((f"{it.table}: {it.problem or it.state}" for it in behind), "the replica is behind"))
+        if person.seconds() - began_at > seconds:
+            raise CommandFailed(f"not done after {seconds:g} s: {why}")
+        person.progress(why)
+    return tables
+
+
+def _end_of_log(target: Target, person: Person) -> int:
+    """Returns a position that no acknowledged commit lies behind. Waits through a failover."""
+    deadline = person.seconds() + _ANSWER_SECONDS
+    while True:
+        try:
+            with target.superuser() as ask:
+                return int(ask("postgres", "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8::text"))
+        except CommandFailed as error:
+            if person.seconds() > deadline:
+                raise
+            person.progress(f"waiting for the primary: {error}")
+            person.pause()
+
+
+def _ask(target: Target, person: Person, method: str, path: str, answer: TypeAdapter[Answer]) -> Answer:
+    """Waits for a mirror that is starting."""
+    deadline = person.seconds() + _START_SECONDS
+    while True:
+        try:
+            return answer.validate_json(target.call_mirror(method, path, _ANSWER_SECONDS))
+        except CommandFailed as error:
+            why = next((it.message for it in target.read_status().conditions if it.type == "Lakehouse"), "") or str(
+                error
+            )
+            if person.seconds() > deadline:
+                raise CommandFailed(f"the mirror does not work: {why}") from error
+            person.progress(f"waiting for the mirror: {why}")
+            person.pause()
+
+
+def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json: bool) -> None:
+    declared = target.declared_spec().lakehouse
+    if as_json:
+        person.tell_json(tables)
+        return
+    if not tables or declared is None:
+        person.tell("no table matches spec.lakehouse.tables yet")
+        return
+    listed = Table("TABLE", "STATE", "LAG", "LOCATION", box=None, pad_edge=False)
+    listed.columns[-1].overflow = "fold"
+    for it in tables:
+        lag = "" if it.lag_seconds is None else f"{math.ceil(it.lag_seconds)} s"
+        listed.add_row(*(Text(_printable(cell)) for cell in (it.table, it.state.value, lag, it.location)))
+    person.tell(listed)
+    for it in (it for it in tables if it.problem):
+        person.tell(_printable(f"{it.table}: {it.problem}"))
+    if (first := next((it for it in tables if it.location), None)) is not None:
+        # Only the catalog knows which version of such a table is the current one.
+        place = (first.location if declared.catalog is None else first.metadata).replace("'", "''")
+        person.tell(f"\nIn DuckDB:\n  SELECT * FROM iceberg_scan('{place}') LIMIT 10;")
+
+
+def _printable(text: str) -> str:
+    """The names of tables are users' text, and must not steer the terminal."""
+    return "".join(char if char.isprintable() else "?" for char in text)

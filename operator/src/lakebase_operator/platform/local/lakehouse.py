@@ -1,0 +1,54 @@
+"""The mirror of a local lakebase: its process, and what `up` checks before it declares one."""
+
+import sys
+from dataclasses import replace
+from importlib.util import find_spec
+from pathlib import Path
+
+from lakebase_operator.api.cluster import ClusterSpec
+from lakebase_operator.platform.local.directory import Directory, is_copy
+from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.members import WantedMember
+from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.resources.lakehouse import PROGRAM
+
+_LIBRARIES = ("pyiceberg", "pyarrow", "adbc_driver_postgresql", "obstore", "numpy")
+
+
+def check_lakehouse(directory: Directory, name: str, spec: ClusterSpec) -> None:
+    """Raises: NotReady if the mirror could not run."""
+    if spec.lakehouse is None:
+        return
+    if not all(map(find_spec, _LIBRARIES)):
+        raise NotReady("spec.lakehouse needs more libraries: install lakebase with its extra, as `lakebase[lakehouse]`")
+    # The name of the replica is two characters longer than that of a compute.
+    if (excess := directory.socket_excess(name) + 2) > 0:
+        raise NotReady(
+            f"{directory.root} is {excess} bytes too long for the socket of the lakehouse: choose a shorter one"
+        )
+    if (path := lake_directory(spec)) is not None and path.is_relative_to(directory.root.resolve()):
+        raise NotReady(f"{path}: `down --delete-data` would remove a lake in {directory.root}: keep it elsewhere")
+
+
+def check_copied_lakehouse(directory: Directory, spec: ClusterSpec) -> None:
+    """Raises: NotReady if a copied directory would write to the lake of its original, whose UUID it has."""
+    if spec.lakehouse is None or not is_copy(directory, directory.settings()):
+        return
+    before, url = read_manifest(directory).spec.lakehouse, spec.lakehouse.to.url
+    if before is not None and before.to.url.rstrip("/") == url.rstrip("/"):
+        raise NotReady(
+            f"{directory.root} is a copy, and its tables would replace those of the original in {url}: give `up` another "
+            "--lakehouse, or a manifest without one, or add --original-is-gone"
+        )
+
+
+def lake_directory(spec: ClusterSpec) -> Path | None:
+    """Returns the directory of the lake, if it is on this machine."""
+    url = spec.lakehouse.to.url if spec.lakehouse is not None else ""
+    return Path(url.removeprefix("file://")).resolve() if url.startswith("file://") else None
+
+
+def as_mirror(directory: Directory, member: WantedMember) -> WantedMember:
+    """Returns a member with the command of this installation's mirror."""
+    command = [*directory.where(member.name).wrapper, sys.executable, *PROGRAM, member.command[-1]]
+    return replace(member, command=command, has_lakehouse_keys=True)

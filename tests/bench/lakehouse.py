@@ -1,0 +1,224 @@
+"""I: how far the lakehouse lags and what it costs; I-large: how its rounds and its readers fare with a large table."""
+
+import json
+import random
+import re
+import statistics
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from multiprocessing import get_context
+from pathlib import Path
+from urllib.request import urlopen
+
+import psycopg
+
+from bench.branches import pgbench_dsn, pgbench_lakebase
+from bench.report import Row, compare, fact
+from bench.servers import pgbench
+from bench.usage import of_processes
+from lakebase_lakehouse.catalogs import VersionFiles
+from lakebase_lakehouse.lake_rows import Limits
+from lakebase_lakehouse.mirror import Mirror
+from lakebase_lakehouse.mirrored_table import Lake
+from lakebase_lakehouse.row_index import IndexFile
+from lakebase_lakehouse.store import Store
+from lakebase_operator.api.lakehouse import Selection, TableState
+from lakebase_operator.platform.local import procfs
+from lakebase_testing.environment import environment
+from lakebase_testing.lake import reader
+from lakebase_testing.local import LocalLakebase
+from lakebase_testing.metrics import total
+from lakebase_testing.mirror_scene import BRANCH, LAKEBASE, Scene, scene, servers
+from lakebase_testing.postgres import number, parse_lsn, run_as_postgres, value
+from lakebase_testing.waiting import hold, wait_for
+
+# Scales of pgbench: 5 and 50 million rows. The larger table has 6.4 GiB.
+SCALE, LARGE_SCALE = 50, 500
+RATE = 1000
+CPU_ROUNDS, CPU_SECONDS, LAG_SECONDS = 3, 20, 120
+ROUNDS, ROUND_ROWS = 1000, 3000
+"""Together they replace 6 % of the large table: just too little for its files to be written anew, and so the worst case."""
+_AGGREGATE = "select bid % 10, count(*), sum(abalance), max(aid) from {} group by 1 order by 1"
+_SHORT_ROUNDS = 30
+
+
+def measure() -> Iterator[Row]:
+    """A lakebase without other replicas, with the lakehouse's defaults."""
+    with pgbench_lakebase(SCALE) as lakebase:
+        lake, dsn = lakebase.root / "lake", pgbench_dsn(lakebase)
+
+        def declare(is_on: bool) -> None:
+            lakebase.change(lakehouse={"to": {"url": lake.as_uri()}, "database": "postgres"} if is_on else None)
+            lakebase.up()
+            if is_on:
+                lakebase.command("lakehouse", "sync")
+            else:
+                wait_for("the mirror to go", lambda: not list(lakebase.directory.members.glob("*lake*")))
+
+        cold, warm = _copy_seconds(dsn), _copy_seconds(dsn)
+        declare(True)
+        with urlopen(f"http://127.0.0.1:{lakebase.metrics_port('demo-lakehouse')}/metrics") as answer:
+            ours = total(answer.read().decode(), "lakebase_lakehouse_busy_seconds_total")
+        rows, what = SCALE * 100_000, "the first copy ÷ `COPY … TO STDOUT`"
+        yield compare(
+            "I-copy", f"{what}, both with a cold cache", "rows/s", [(rows / ours, rows / cold)], 0.5, "higher"
+        )
+        yield compare(
+            "I-copy-warm", "the same, with a warm `COPY`", "rows/s", [(rows / ours, rows / warm)], None, "higher"
+        )
+        lags = sorted(_lags(dsn, lake))
+        yield fact(
+            "I-lag", f"lag at {RATE:,} transactions of TPC-B a second, p99", "s", lags[len(lags) * 99 // 100], 30
+        )
+        peak = _peak_mib(lakebase.process("demo-lakehouse").pid)
+        yield fact("I-memory", "the mirror's peak of memory in both, 5 million rows", "MiB", peak, 1024)
+        lakebase.command("lakehouse", "verify")
+        pairs: list[tuple[float, float]] = []
+        for _ in range(CPU_ROUNDS):
+            declare(True)
+            with_mirror = _primary_microseconds(lakebase)
+            declare(False)
+            pairs.append((with_mirror, _primary_microseconds(lakebase)))
+        print(f"  the primary's µs for a transaction, with and without: {pairs}")
+        yield compare(
+            "I-cpu", "the primary's CPU for each transaction ÷ without a lakehouse", "µs", pairs, 1.03, "lower"
+        )
+
+
+def _copy_seconds(dsn: str) -> float:
+    began_at = time.monotonic()
+    command = [environment().postgres_bin / "psql", dsn, "-Xc", "copy pgbench_accounts to stdout"]
+    subprocess.run(command, stdout=subprocess.DEVNULL, check=True)
+    return time.monotonic() - began_at
+
+
+def _load(dsn: str, seconds: int) -> int:
+    done = pgbench(dsn, "--no-vacuum", "--protocol=prepared", "--client=8", f"--rate={RATE}", f"--time={seconds}")
+    assert done.tps > 0.95 * RATE, f"this machine manages only {done.tps:.0f} transactions a second"
+    return done.transactions
+
+
+def _primary_microseconds(lakebase: LocalLakebase) -> float:
+    def used() -> float:
+        agent = lakebase.process(lakebase.status().primary).pid
+        return of_processes([agent, *(it.pid for it in procfs.descendants(agent))]).cpu_seconds
+
+    with psycopg.connect(dsn := pgbench_dsn(lakebase), autocommit=True) as connection:
+        # Each round then writes the same number of page images.
+        connection.execute("checkpoint")
+    before, transactions = used(), _load(dsn, CPU_SECONDS)
+    hold(0.5)  # The backends' times count once the postmaster has waited for them.
+    return round((used() - before) / transactions * 1e6)
+
+
+def _lags(dsn: str, lake: Path) -> list[float]:
+    """For positions that are committed ten times a second: the time until a reader finds them in all tables."""
+
+    def reached(table: Path) -> int:
+        version = (table / "metadata/version-hint.text").read_text()
+        snapshots = json.loads((table / f"metadata/v{version}.metadata.json").read_text())["snapshots"]
+        return parse_lsn(snapshots[-1]["summary"]["lakebase.lsn"])
+
+    waiting, lags = list[tuple[float, int]](), list[float]()
+    with ThreadPoolExecutor(1) as thread, psycopg.connect(dsn, autocommit=True) as connection:
+        load, end_at = thread.submit(_load, dsn, LAG_SECONDS + 30), time.monotonic() + LAG_SECONDS
+        while time.monotonic() < end_at or (waiting and not load.done()):
+            if time.monotonic() < end_at:
+                waiting.append(
+                    (time.monotonic(), parse_lsn(str(value(connection, "select pg_current_wal_flush_lsn()"))))
+                )
+            least = min(map(reached, lake.glob("public/pgbench_*")))
+            lags += [time.monotonic() - at for at, position in waiting if position <= least]
+            waiting = [it for it in waiting if it[1] > least]
+            hold(0.1)
+        load.result()
+    return lags + [time.monotonic() - at for at, _ in waiting]
+
+
+def _peak_mib(pid: int | str) -> float:
+    return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) / 1024
+
+
+# --- The large table, on a stock primary and standby: a thousand rounds of cold pages would take a lakebase hours here ----------
+
+_mirror: list[Mirror] = []
+
+
+def _round(root: Path, where: str, database: str) -> tuple[float, float]:
+    """Runs in a process of its own. Returns the seconds of the round, and the peak of memory so far."""
+    if not _mirror:
+        store, index = Store((root / "lake").as_uri()), IndexFile(root / "index")
+        lake = Lake(LAKEBASE, store, VersionFiles(store), index, root, 60_000, Limits())
+        _mirror.append(Mirror(lake, where, BRANCH, database, Selection(("*.pgbench_accounts",))))
+    began_at = time.monotonic()
+    while _mirror[0].run_round():
+        pass
+    assert [it.state for it in _mirror[0].reports()] == [TableState.CURRENT], _mirror[0].reports()
+    return time.monotonic() - began_at, _peak_mib("self")
+
+
+def measure_large() -> Iterator[Row]:
+    """The same changes in a table of 5 and of 50 million rows, and an aggregate over the larger one."""
+    with servers() as pair, scene(pair) as small, scene(pair) as large:
+        pair.standby.stop()
+        for world, scale in ((small, SCALE), (large, LARGE_SCALE)):
+            run_as_postgres(
+                "pgbench", "-iq", "-Idtg", f"--scale={scale}", pair.primary.dsn(world.database), timeout_seconds=900
+            )
+        pair.replace_standby()
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:
+            few = _rounds(small, process, _SHORT_ROUNDS)
+        table = f"iceberg_scan('{large.directory('pgbench_accounts')}')"
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:
+            print(f"  the first copy: {_rounds(large, process, 0)[0][0]:.0f} s", flush=True)
+            in_postgres = _seconds(
+                lambda: large.connection.execute(_AGGREGATE.format("pgbench_accounts").encode()).fetchall()
+            )
+            fresh = _seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall())
+            yield compare(
+                "I-large-query",
+                "an aggregate over 6.4 GiB in DuckDB ÷ in PostgreSQL",
+                "1/s",
+                [(1 / fresh, 1 / in_postgres)],
+                10,
+                "higher",
+            )
+            many = _rounds(large, process, ROUNDS)
+        aged = _seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall())
+        expected = large.connection.execute(_AGGREGATE.format("pgbench_accounts").encode()).fetchall()
+        assert reader().execute(_AGGREGATE.format(table)).fetchall() == expected
+    yield compare(
+        "I-large-aged", f"the same in DuckDB after {ROUNDS:,} rounds ÷ fresh", "s", [(aged, fresh)], 2, "lower"
+    )
+    means = [statistics.mean(seconds for seconds, _ in rounds[1:]) for rounds in (many, few)]
+    what = f"a round of {ROUND_ROWS:,} updates with its upkeep, 50 ÷ 5 million rows"
+    yield compare("I-large-round", what, "s", [(means[0], means[1])], 2, "lower")
+    yield fact("I-large-memory", "the mirror's peak of memory, 50 million rows", "MiB", many[-1][1], 1024)
+
+
+def _rounds(world: Scene, process: ProcessPoolExecutor, count: int) -> list[tuple[float, float]]:
+    """Returns seconds and memory of one round without changes, and of `count` rounds of updates at random places."""
+    blocks, chance = number(world.connection, "select pg_relation_size('pgbench_accounts') / 8192"), random.Random(1)
+    found: list[tuple[float, float]] = []
+    for done in range(count + 1):
+        places = [f"({chance.randrange(blocks)},{chance.randint(1, 61)})" for _ in range(ROUND_ROWS if done else 0)]
+        world.connection.execute(
+            "update pgbench_accounts set abalance = abalance + 1 where ctid = any(%s::tid[])", [places]
+        )
+        world.await_standby()
+        found.append(process.submit(_round, world.root, world.servers.standby.dsn(), world.database).result())
+        if done % 100 == 1:
+            print(f"  round {done}: {found[-1][0]:.2f} s", flush=True)
+    return found
+
+
+def _seconds(query: Callable[[], object]) -> float:
+    """The median of three runs."""
+    times: list[float] = []
+    for _ in range(3):
+        began_at = time.monotonic()
+        query()
+        times.append(time.monotonic() - began_at)
+    return statistics.median(times)

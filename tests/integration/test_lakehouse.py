@@ -1,0 +1,138 @@
+"""`spec.lakehouse` on a real lakebase, beside its faults and its other features. DuckDB is the reader."""
+
+import io
+import json
+import os
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from lakebase_lakehouse.store import Store
+from lakebase_testing.clients import create_table
+from lakebase_testing.lake import allow_s3, difference, in_lake, in_postgres
+from lakebase_testing.local import LocalLakebase, load
+from lakebase_testing.majors import upgradable_environment
+from lakebase_testing.postgres import value
+from lakebase_testing.s3 import s3_url
+from lakebase_testing.waiting import wait_for
+
+_TABLE = "acknowledged"
+
+
+def _start(lakebase: LocalLakebase, url: str) -> None:
+    lakebase.change(lakehouse={"to": {"url": url}, "every": "1s"})
+    lakebase.up()
+    with lakebase.connect() as connection:
+        create_table(connection)
+        connection.execute("create table still as select generate_series(1, 1000) id")
+
+
+def _check(lakebase: LocalLakebase) -> None:
+    """Asserts that the lake has exactly the rows of PostgreSQL once `sync` returns."""
+    tables = {it["table"]: it["metadata"] for it in json.loads(lakebase.command("lakehouse", "sync", "--json").stdout)}
+    with lakebase.connect() as connection:
+        for name in (_TABLE, "still"):
+            assert not difference(in_lake(tables[f"public.{name}"]), in_postgres(connection, name))
+
+
+def _await_condition(lakebase: LocalLakebase, kind: str, wanted: str) -> None:
+    wait_for(f"{kind}: {wanted}", lambda: lakebase.condition(kind) == wanted)
+
+
+def test_rows_appear_once_through_kills_a_failover_a_split_and_a_restore(tmp_path: Path) -> None:
+    """The mirror's replica is never promoted, although it is the only one. Without the field, members and role go."""
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        _start(lakebase, tmp_path.as_uri())
+        with load(lakebase):
+            for member in ("demo-lakehouse", "demo-lake"):
+                lakebase.command("lakehouse", "sync")
+                lakebase.kill(member)
+            lakebase.command("lakehouse", "sync")
+            lakebase.command("kill", "primary", "--lose-disk")
+            lakebase.command("lakehouse", "sync")
+            lakebase.reshard(2)
+        _check(lakebase)
+        assert lakebase.status().primary in lakebase.computes()
+
+        with lakebase.connect() as connection:
+            position = str(value(connection, "select pg_current_wal_flush_lsn()::text"))
+            connection.execute("update still set id = -1 where id = 1")
+        _check(lakebase)
+        lakebase.restore(position)
+        with lakebase.connect() as connection:
+            connection.execute("update still set id = -2 where id = 1")
+        _check(lakebase)
+        assert "public.still: equal, 1,000 rows" in lakebase.command("lakehouse", "verify").stdout
+        _await_condition(lakebase, "Lakehouse", "True/TablesCurrent")
+
+        lakebase.branch("trial")
+        assert not list(lakebase.directory.root.glob("branches/trial/members/*lake*"))
+        lakebase.change(lakehouse=None)
+        lakebase.up()
+        wait_for("the members to go", lambda: not list(lakebase.directory.members.glob("*lake*")))
+        with lakebase.connect() as connection:
+            assert value(connection, "select to_regrole('lakebase_lakehouse')") is None
+        assert in_lake(str(tmp_path / "public/still"))[1].total() == 1000
+
+
+def test_sleep_waits_for_the_lake_and_commits_do_not(tmp_path: Path) -> None:
+    """While the store is away, commits go on and the lakebase stays awake. The wake after a sleep copies nothing again."""
+    lake, away = tmp_path / "lake", tmp_path / "away"
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        lakebase.change_compute(sleepAfter="5s")
+        _start(lakebase, lake.as_uri())
+        _check(lakebase)
+        lake.rename(away)
+        lake.touch()
+        with lakebase.connect() as connection:
+            connection.execute("delete from still where id > 500")
+        _await_condition(lakebase, "Lakehouse", "False/TableStopped")
+        _await_condition(lakebase, "Asleep", "False/LakehouseBehind")
+
+        lake.unlink()
+        away.rename(lake)
+        lakebase.wait_asleep()
+
+        assert in_lake(str(lake / "public/still"))[1].total() == 500
+        wait_for("the members to go", lambda: not list(lakebase.directory.members.glob("*lake*")))
+        with lakebase.connect() as connection:
+            connection.execute(f"insert into {_TABLE} values (-1, '')")
+        before = set(lake.glob("public/still/*/*"))
+        _check(lakebase)
+        # A comparison of all blocks would begin with a commit, too.
+        assert set(lake.glob("public/still/*/*")) <= before
+
+
+def test_rows_reach_s3_past_row_security_and_through_a_major_upgrade() -> None:
+    """The mirror has keys of its own, which no other member sees. Its role can log in only at its replica."""
+    url = f"{s3_url().rstrip('/')}/lake-{os.getpid()}"
+    keys = {f"LAKEHOUSE_{name}": text for name, text in os.environ.items() if name.startswith("AWS_")}
+    variables = keys | upgradable_environment() | {"AWS_SECRET_ACCESS_KEY": "wrong"}
+    allow_s3()
+    with LocalLakebase(shards=1, up=False, major=17, environment=variables) as lakebase:
+        _start(lakebase, url)
+        with lakebase.connect() as connection:
+            connection.execute("create table hidden as select 1 as id")
+            connection.execute("alter table hidden enable row level security, force row level security")
+        _check(lakebase)
+        assert in_lake(f"{url}/public/hidden")[1] == {(1,): 1}
+        for member in ("demo-lake", lakebase.status().primary):
+            assert b"LAKEHOUSE_" not in Path(f"/proc/{lakebase.process(member).pid}/environ").read_bytes()
+        with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
+            psycopg.connect(lakebase.dsn(), user="lakebase_lakehouse")
+
+        lakebase.command("upgrade", "--to", "18", "--yes")
+        with lakebase.connect() as connection:
+            connection.execute("delete from still where id = 1")
+            connection.execute("alter table still add twice int generated always as (id * 2) virtual")
+
+        _check(lakebase)
+
+
+def test_s3_refuses_the_second_write_of_a_version() -> None:
+    """That is all that keeps two writers apart without a catalog."""
+    store = Store(f"{s3_url().rstrip('/')}/versions-{os.getpid()}")
+    location = f"{store.url}/s/t/metadata/v1.metadata.json"
+
+    assert [store.put(location, io.BytesIO(b"{}"), if_absent=True) for _ in range(2)] == [True, False]

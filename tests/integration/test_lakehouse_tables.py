@@ -1,0 +1,401 @@
+"""The rules of the lakehouse's mirror, one by one, on a stock primary and its standby. DuckDB and pyiceberg are the readers."""
+
+import math
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, date, datetime, time
+from decimal import Decimal
+
+import pytest
+from pyiceberg.table import StaticTable
+from pyroaring import BitMap
+
+from lakebase_lakehouse.lake_rows import Limits
+from lakebase_lakehouse.mirror import ReplicaFailed
+from lakebase_lakehouse.postgres_tables import Heap
+from lakebase_lakehouse.source import Source
+from lakebase_operator.api.lakehouse import Selection, TableState
+from lakebase_testing.lake import in_lake, reader
+from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
+
+pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A mirror that is dropped closes no files.
+
+_OTHER = "33333333-0000-0000-0000-000000000000"
+_UUID = "a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11"
+_TYPES = {
+    "bool": ("true", True),
+    "int2": ("-32768", -32768),
+    "int8": ("9223372036854775807", 2**63 - 1),
+    "float4": ("-Infinity", -math.inf),
+    "float8": ("0.1", 0.1),
+    "numeric(38,10)": ("-1234567890123456789012345678.0123456789", Decimal("-1234567890123456789012345678.0123456789")),
+    "numeric(5,2)": ("1.5", Decimal("1.50")),
+    "numeric": ("NaN", "NaN"),
+    "numeric(50,1)": ("1e45", f"1{'0' * 45}.0"),
+    "numeric(3,-2)": ("1234", "1200"),
+    "varchar(9)": ("it's 𝄞", "it's 𝄞"),
+    "char(4)": ("a", "a   "),
+    '"char"': ("x", "x"),
+    "bytea": (r"\x00ff", b"\0\xff"),
+    "uuid": (_UUID, _UUID),
+    "date": ("1969-12-31", date(1969, 12, 31)),
+    "time": ("23:59:59.999999", time(23, 59, 59, 999999)),
+    "timestamp": ("1900-01-01 01:02:03.000004", datetime(1900, 1, 1, 1, 2, 3, 4)),
+    "timestamptz": ("2026-01-01 00:00+02", datetime(2025, 12, 31, 22, tzinfo=UTC)),
+    "timetz": ("10:00+02", "10:00:00+02"),
+    "interval": ("1 month 2 days", "1 mon 2 days"),
+    "json": ('{"b": 1,  "a": 2}', '{"b": 1,  "a": 2}'),
+    "inet": ("10.0.0.1", "10.0.0.1"),
+    "money": ("1.5", "$1.50"),
+    "tstzrange": ("[2026-01-01 00:00+00,)", '["2026-01-01 00:00:00+00",)'),
+    "regclass": ("pg_class", 1259),
+    "positive": ("7.5", Decimal("7.5")),
+    "pair": ("(,)", "(,)"),
+    "mood": ("fine", "fine"),
+}
+_MISFITS = [
+    ("date", "infinity"),
+    ("timestamp", "-infinity"),
+    ("timestamptz", "294250-01-01 00:00:00+00"),
+    ("time", "24:00:00"),
+    ("numeric(5,2)", "NaN"),
+    ("int[]", "{{1,2},{3,4}}"),
+    ("int[]", "[0:1]={1,2}"),
+    ("date[]", "{2026-01-01,infinity}"),
+]
+
+
+@pytest.fixture(scope="module")
+def pair() -> Iterator[Servers]:
+    """The servers of all tests."""
+    with servers() as found:
+        yield found
+
+
+@pytest.fixture
+def world(pair: Servers) -> Iterator[Scene]:
+    """A database with the table t, which is yet to be mirrored."""
+    with scene(pair) as found:
+        found.run("create table t as select id, 0 as n from generate_series(1, 10000) id")
+        yield found
+
+
+@pytest.fixture
+def blocks_read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Gets the blocks whose row versions are compared."""
+    versions, seen = Source.versions, list[int]()
+
+    def counting(source: Source, heap: Heap, blocks: BitMap) -> object:
+        seen.extend(blocks)
+        return versions(source, heap, blocks)
+
+    monkeypatch.setattr(Source, "versions", counting)
+    return seen
+
+
+def test_each_type_arrives_unchanged_also_in_an_array(world: Scene) -> None:
+    """The database's own settings do not change the text of a value. All values also outlast a merge of their files."""
+    world.run(f"alter database {world.database} set intervalstyle = 'iso_8601'")
+    world.run(f"alter database {world.database} set timezone = 'Asia/Tokyo'")
+    world.run("create domain positive as numeric(4,1) check (value > 0); create type pair as (a int, b text)")
+    world.run("create type mood as enum ('fine')")
+    columns = ", ".join(f"c{n} {kind}, a{n} {kind}[]" for n, kind in enumerate(_TYPES))
+    values = ", ".join(f"$${text}$$, array[$${text}$$, null]::{kind}[]" for kind, (text, _) in _TYPES.items())
+    world.run(f"create table typed ({columns}); insert into typed values ({values}); insert into typed default values")
+    world.run("insert into typed (c0) values (false)")
+    world.settle()
+    world.run("delete from typed where not c0")
+    world.settle()
+
+    full = tuple(part for _, wanted in _TYPES.values() for part in (wanted, (wanted, None)))
+    assert set(in_lake(str(world.directory("typed")))[1]) == {full, (None,) * len(full)}
+    assert len(StaticTable.from_metadata(world.report("typed").metadata).scan().to_arrow()) == 2
+    assert [it.problem for it in world.mirror.verify()] == ["", ""]
+
+
+@pytest.mark.parametrize(("kind", "text"), _MISFITS)
+def test_value_that_does_not_fit_stops_only_its_table(world: Scene, kind: str, text: str) -> None:
+    """The message names the column, readers keep the last state, and both ways out that it names work."""
+    world.run(f"create table odd (id int, due {kind}); insert into odd values (1, null)")
+    world.check("odd")
+    before = world.lake("odd")
+
+    world.run(f"insert into odd values (2, null), (3, '{text}'); update t set n = 1 where id = 1")
+    world.check("t")
+
+    report = world.report("odd")
+    assert (report.state, report.problem[:15], world.lake("odd")) == (TableState.STOPPED, "column due has ", before)
+    world.run("delete from odd where id = 3")
+    world.check("odd")
+    world.run(f"insert into odd values (3, '{text}')")
+    world.selection = replace(world.selection, as_text=("public.odd.due",))
+    world.restart()
+    world.settle()
+    assert (3, text) in in_lake(str(world.directory("odd")))[1]
+
+
+def test_bytes_that_are_no_utf8_name_their_column(pair: Servers) -> None:
+    """Only a database in SQL_ASCII can have them."""
+    with scene(pair, encoding="sql_ascii") as world:
+        world.run(r"create table t as select 'fine' as a, E'\xff' as b")
+        world.settle()
+
+        assert world.report("t").problem.startswith("column b: invalid byte sequence")
+
+
+def test_any_name_is_mirrored(world: Scene) -> None:
+    """Names reach SQL, paths and Parquet."""
+    world.run('create schema "a/../b"')
+    world.run("""create table "a/../b"."it's ""ü"" %20 {0}" ("x.y" int, "e" int[], "t" text, "{0}%s" date)""")
+    world.run("""insert into "a/../b"."it's ""ü"" %20 {0}" values (1, '{2}', 'v', '2026-01-01')""")
+
+    world.check('it\'s "ü" %20 {0}', "a/../b")
+
+
+def test_tables_that_cannot_be_mirrored_say_why(world: Scene) -> None:
+    """None of them is left out in silence, and one that is excluded is not reported."""
+    world.run("create unlogged table loose (id int); create table bare (); create unlogged table ignored (id int)")
+    world.selection = Selection(("public.*", "public.Typo"), exclude=("*.ign*",))
+    world.restart()
+    world.check("t")
+
+    assert {it.table: it.problem.partition(":")[0] for it in world.mirror.reports()} == {
+        "public.Typo": "there is no such table",
+        "public.bare": "it has no columns",
+        "public.loose": "it is unlogged",
+        "public.t": "",
+    }
+
+
+def test_round_reads_only_changed_blocks_also_after_a_restart(world: Scene, blocks_read: list[int]) -> None:
+    """Changes of the schema that touch no row write no data either."""
+    world.run("create type mood as enum ('sad'); alter table t add m mood")
+    world.check("t")
+    files = set(world.directory("t").glob("data/*"))
+    world.run("alter table t rename n to k; alter table t add extra text; alter type mood add value 'fine'")
+    world.check("t")
+    assert set(world.directory("t").glob("data/*")) == files
+
+    world.run("delete from t where id = 1")
+    world.restart()
+    world.check("t")
+
+    assert set(blocks_read) == {0}
+
+
+def test_new_replica_needs_no_scan_if_nothing_was_written_meanwhile(world: Scene, blocks_read: list[int]) -> None:
+    """So a wake costs no scan. The table's last commit is older than other transactions."""
+    world.check("t")
+    world.run("create table other (id int)")
+    world.settle()
+    world.servers.replace_standby()
+    world.restart()
+
+    world.run("delete from t where id = 1")
+    world.check("t")
+
+    assert set(blocks_read) == {0}
+
+
+def test_first_copy_waits_for_a_transaction_that_is_older_than_the_mirror(world: Scene) -> None:
+    """Its blocks may lie before the WAL that the replica has."""
+    older = world.connect()
+    older.execute("begin; delete from t where id < 100")
+    world.settle()
+    assert (world.report("t").state, world.lake("t")) == (TableState.WAITING, None)
+
+    older.execute("commit")
+
+    world.check("t")
+
+
+def test_locked_table_does_not_hold_up_the_others(world: Scene) -> None:
+    """The primary's exclusive locks reach the replica."""
+    world.run("create table busy as select 1 as id")
+    world.check("busy")
+    world.run("update busy set id = 2; update t set n = 1 where id = 1")
+    migration = world.connect()
+    migration.execute("begin; lock busy")
+
+    world.check("t")
+
+    assert world.report("busy").state is TableState.WAITING
+    migration.execute("commit")
+    world.check("busy")
+
+
+def test_second_writer_is_refused(world: Scene) -> None:
+    """The later process takes the table over. Another lakebase never does."""
+    world.check("t")
+    first, world.mirror = world.mirror, world.new_mirror()
+    world.run("update t set n = 1 where id < 10")
+    world.check("t")
+    metadata, foreign = world.report("t").metadata, world.new_mirror(lakebase=_OTHER)
+
+    for mirror in (first, foreign):
+        mirror.run_round()
+
+    assert "another writer" in first.reports()[0].problem
+    assert "is a table of the lakebase 1111" in foreign.reports()[0].problem
+    assert max(world.directory("t").glob("metadata/v*.json")).as_uri() == metadata
+
+
+def test_writer_that_stood_still_cannot_create_a_removed_version_again(world: Scene) -> None:
+    """A conditional write alone would let it."""
+    world.check("t")
+    world.keep_ms = 1
+    first, world.mirror = world.mirror, world.new_mirror()
+    for n in range(25):
+        world.run(f"delete from t where id = {n}")
+        world.settle()
+    assert not (world.directory("t") / "metadata/v2.metadata.json").exists()
+
+    first.run_round()
+
+    assert "another writer" in first.reports()[0].problem
+    world.check("t")
+
+
+def test_database_that_takes_the_name_is_copied_again(world: Scene) -> None:
+    """A copy by `TEMPLATE` has the same OIDs and files, and no record of heaps in the WAL."""
+    name = world.database
+    world.connection.close()
+    with world.servers.primary.connect() as admin:
+        admin.execute(f"create database {name}_copy template {name}".encode())
+        world.connection = world.connect()
+        world.run("delete from t where id > 5")
+        world.check("t")
+        world.connection.close()
+        admin.execute(
+            f"alter database {name} rename to {name}_old; alter database {name}_copy rename to {name}".encode()
+        )
+    world.connection = world.connect()
+
+    with pytest.raises(ReplicaFailed, match="was renamed"):
+        world.settle()
+
+    world.check("t")
+
+
+def test_replica_of_another_state_is_not_read(world: Scene) -> None:
+    """After a restore, the mirror may restart before its replica."""
+    with pytest.raises(ReplicaFailed, match="from before a restore"):
+        world.new_mirror(branch=_OTHER).run_round()
+
+
+def test_partitions_that_are_excluded_or_attached_anew(world: Scene) -> None:
+    """The columns of a detached partition can be exchanged without a changed block."""
+    world.run("create table p (k int, a int, b int) partition by list (k)")
+    world.run(
+        "; ".join(
+            f"create table p{k} partition of p for values in ({k}); insert into p values ({k}, 1, 2)" for k in "123"
+        )
+    )
+    world.selection = Selection(("public.p*",), exclude=("public.p3",))
+    world.restart()
+    world.settle()
+
+    world.run("""alter table p detach partition p1; alter table p1 rename a to c; alter table p1 rename b to a;
+                 alter table p1 rename c to b; alter table p attach partition p1 for values in (1)""")
+    world.settle()
+
+    assert set(in_lake(str(world.directory("p")))[1]) == {(1, 2, 1), (2, 1, 2)}
+
+
+def test_locked_index_does_not_stop_replay(world: Scene) -> None:
+    """Replay holds that lock, and may wait for the mirror's snapshot."""
+    world.run("create index i on t (id)")
+    world.check("t")
+    world.run("delete from t where id = 1")
+    reindex = world.connect()
+    reindex.execute("begin; reindex index i")
+
+    world.settle()
+
+    assert world.report("t").state is TableState.WAITING
+    reindex.execute("commit")
+    world.check("t")
+
+
+def test_lost_file_is_repaired_by_the_next_process(world: Scene) -> None:
+    """It cannot build its index. What a killed first copy has left goes, too."""
+    world.keep_ms, world.store.writes_left = 1, 2
+    world.settle()
+    (orphan,) = world.directory("t").glob("data/*")
+    world.store.writes_left = None
+    world.restart()
+    world.check("t")
+    (file,) = world.directory("t").glob("data/*")
+    assert file != orphan
+
+    file.unlink()
+    world.run("delete from t where id = 1")
+    world.restart()
+
+    world.check("t")
+
+
+def test_verify_finds_damage_and_repairs_it(world: Scene) -> None:
+    """First a data file gets the contents of another with the same size and row count, then it is lost."""
+    world.run("create table a as select 1 as id; create table b as select 2 as id")
+    world.settle()
+    (damaged,), (other,) = (world.directory(name).glob("data/*") for name in "ab")
+    shutil.copy(other, damaged)
+    assert [it.problem for it in world.mirror.verify()] == ["values differ; it is copied again", "", ""]
+    other.unlink()
+
+    assert [it.problem[:23] for it in world.mirror.verify()] == ["", "the lake cannot be read", ""]
+
+    world.check("a")
+    world.check("b")
+
+
+def test_bounds_let_readers_skip_files_and_hide_no_row(pair: Servers) -> None:
+    """Long texts are cut, and NaN is larger than all numbers in DuckDB."""
+    with scene(pair, Limits(chunk_blocks=5, file_rows=100)) as world:
+        world.run("""create table t as select id, repeat('z', 20) || id as name, id::numeric(9,2) as price,
+                     date '2026-01-01' + id as day, case id when 7 then 'NaN' else 1::float8 end as x
+                     from generate_series(1, 2000) id""")
+        world.check("t")
+        table = StaticTable.from_metadata(world.report("t").metadata)
+
+        assert len(list(table.scan().plan_files())) > 3
+        for condition in ("id = 1999", "price = 1999.00", "day = '2026-01-02'"):
+            assert len(list(table.scan(row_filter=condition).plan_files())) == 1
+        for condition in ("id = 1999", "price = 1999", "day = '2026-01-02'", f"name = '{'z' * 20}9'", "x > 5"):
+            assert in_lake(str(world.directory("t")), condition)[1].total() == 1, condition
+
+
+def test_files_stay_few_and_replaced_ones_go(world: Scene) -> None:
+    """An object of another table in the same directory stays."""
+    world.keep_ms = 1
+    world.restart()
+    world.check("t")
+    (foreign := world.directory("t") / "data/0123456789ab-0000000001-x.parquet").touch()
+
+    for n in range(30):
+        world.run(f"update t set n = n + 1 where id % 1000 = {n}; insert into t values (-1, {n})")
+        world.settle()
+
+    world.check("t")
+    assert foreign.exists()
+    assert len(list(world.directory("t").rglob("*.*"))) < 50
+
+
+def test_query_that_has_begun_keeps_its_files(world: Scene) -> None:
+    """Its snapshot is thinned out of the metadata long before `keepFor` is over."""
+    world.check("t")
+    world.run("delete from t where id = 1")
+    world.check("t")
+    copy = world.root / "v1.metadata.json"
+    shutil.copy(world.report("t").metadata.removeprefix("file://"), copy)
+
+    for _ in range(15):
+        world.run("update t set n = n + 1 where id < 2000")
+        world.settle()
+    world.restart()
+    world.settle()
+
+    assert len(StaticTable.from_metadata(world.report("t").metadata).snapshots()) < 15
+    assert reader().execute("select count(*), sum(n) from iceberg_scan(?)", [str(copy)]).fetchall() == [(9999, 0)]
