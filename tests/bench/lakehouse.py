@@ -37,6 +37,7 @@ from lakebase_testing.waiting import hold, wait_for
 # Scales of pgbench: 5 and 50 million rows. The larger table has 6.4 GiB.
 SCALE, LARGE_SCALE = 50, 500
 RATE = 1000
+COPY_ROUNDS = 2
 CPU_ROUNDS, CPU_SECONDS, LAG_SECONDS = 3, 20, 120
 ROUNDS, ROUND_ROWS = 1000, 3000
 """Together they replace 6 % of the large table: just too little for its files to be written anew, and so the worst case."""
@@ -44,42 +45,49 @@ _AGGREGATE = "select bid % 10, count(*), sum(abalance), max(aid) from {} group b
 _SHORT_ROUNDS = 30
 
 
+def measure_copy() -> Iterator[Row]:
+    """The mirror's replica is new and has no page of the table, like the primary after its import."""
+    pairs: list[tuple[float, float]] = []
+    for _ in range(COPY_ROUNDS):
+        with pgbench_lakebase(SCALE) as lakebase:
+            # The replica's start is no part of the rate.
+            _declare(lakebase, ["public.pgbench_tellers"])
+            reference = _copy_seconds(pgbench_dsn(lakebase))
+            _declare(lakebase, ["public.*"])
+            with urlopen(f"http://127.0.0.1:{lakebase.metrics_port('demo-lakehouse')}/metrics") as answer:
+                ours = total(answer.read().decode(), "lakebase_lakehouse_busy_seconds_total")
+        pairs.append((SCALE * 100_000 / ours, SCALE * 100_000 / reference))
+    yield compare("I-copy", "the first copy ÷ `COPY … TO STDOUT`", "rows/s", pairs, 0.5, "higher")
+
+
+def _declare(lakebase: LocalLakebase, tables: list[str]) -> None:
+    """Returns when these tables are current. Without any, when the mirror and its replica are gone."""
+    to = {"url": (lakebase.root / "lake").as_uri()}
+    lakebase.change(lakehouse={"to": to, "database": "postgres", "tables": tables} if tables else None)
+    lakebase.up()
+    if tables:
+        lakebase.command("lakehouse", "sync")
+    else:
+        wait_for("the mirror to go", lambda: not list(lakebase.directory.members.glob("*lake*")))
+
+
 def measure() -> Iterator[Row]:
     """A lakebase without other replicas, with the lakehouse's defaults."""
     with pgbench_lakebase(SCALE) as lakebase:
         lake, dsn = lakebase.root / "lake", pgbench_dsn(lakebase)
-
-        def declare(is_on: bool) -> None:
-            lakebase.change(lakehouse={"to": {"url": lake.as_uri()}, "database": "postgres"} if is_on else None)
-            lakebase.up()
-            if is_on:
-                lakebase.command("lakehouse", "sync")
-            else:
-                wait_for("the mirror to go", lambda: not list(lakebase.directory.members.glob("*lake*")))
-
-        cold, warm = _copy_seconds(dsn), _copy_seconds(dsn)
-        declare(True)
-        with urlopen(f"http://127.0.0.1:{lakebase.metrics_port('demo-lakehouse')}/metrics") as answer:
-            ours = total(answer.read().decode(), "lakebase_lakehouse_busy_seconds_total")
-        rows, what = SCALE * 100_000, "the first copy ÷ `COPY … TO STDOUT`"
-        yield compare(
-            "I-copy", f"{what}, both with a cold cache", "rows/s", [(rows / ours, rows / cold)], 0.5, "higher"
-        )
-        yield compare(
-            "I-copy-warm", "the same, with a warm `COPY`", "rows/s", [(rows / ours, rows / warm)], None, "higher"
-        )
+        _declare(lakebase, ["public.*"])
         lags = sorted(_lags(dsn, lake))
         yield fact(
             "I-lag", f"lag at {RATE:,} transactions of TPC-B a second, p99", "s", lags[len(lags) * 99 // 100], 30
         )
         peak = _peak_mib(lakebase.process("demo-lakehouse").pid)
-        yield fact("I-memory", "the mirror's peak of memory in both, 5 million rows", "MiB", peak, 1024)
+        yield fact("I-memory", "the mirror's peak of memory, 5 million rows", "MiB", peak, 1024)
         lakebase.command("lakehouse", "verify")
         pairs: list[tuple[float, float]] = []
         for _ in range(CPU_ROUNDS):
-            declare(True)
+            _declare(lakebase, ["public.*"])
             with_mirror = _primary_microseconds(lakebase)
-            declare(False)
+            _declare(lakebase, [])
             pairs.append((with_mirror, _primary_microseconds(lakebase)))
         print(f"  the primary's µs for a transaction, with and without: {pairs}")
         yield compare(

@@ -2,6 +2,7 @@
 
 import tempfile
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +19,10 @@ from lakebase_lakehouse.store import RangeReader, Store
 GROUP_ROWS = 1 << 17
 _GROUP_BYTES = 32 << 20
 """Rows wait in memory until they have this many bytes, or are `GROUP_ROWS`."""
+_DICTIONARY_BYTES = 64 << 10
+"""A column with more distinct values is written plainly. The default of 1 MiB makes a key twice as slow to write, and larger."""
+_ENCODER = ThreadPoolExecutor(1, "parquet")
+"""Encodes one group of rows while the next one arrives."""
 _BOUND_CHARACTERS = 16
 _FIELD_ID = b"PARQUET:field_id"
 
@@ -47,6 +52,7 @@ class FileWriter:
             compression="zstd",
             compression_level=1,
             use_dictionary=[it.name for it in schema if it.name not in rising],  # pyright: ignore[reportArgumentType]  # A list works.
+            dictionary_pagesize_limit=_DICTIONARY_BYTES,
             column_encoding=rising,
             # Iceberg's Java library compares UUIDs with a sign and Parquet without, so Spark would skip groups that match.
             write_statistics=[it.name for it in schema if it.type != pa.uuid()],
@@ -58,12 +64,10 @@ class FileWriter:
         self._written_rows = 0
         self._nulls = dict.fromkeys((it.field_id for it in described), 0)
         self._extremes: dict[int, list[Any]] = {}
+        self._encoding: Future[None] | None = None
         self.rows = 0
-
-    @property
-    def bytes(self) -> int:
-        """The size so far, without the rows that wait in memory."""
-        return self._file.tell()
+        self.bytes = 0
+        """The size so far, without the rows that are still in memory."""
 
     def add(self, arrays: Sequence["pa.Array[Any]"]) -> None:
         """Appends rows."""
@@ -77,8 +81,9 @@ class FileWriter:
         """Uploads the file, and returns its entry for a manifest. Raises: StoreFailed."""
         with self._file:
             self._write_group()
+            self._await_group()
             self._writer.close()
-            size = self.bytes
+            size = self._file.tell()
             store.put(location, self._file)
         lower, upper = {}, {}
         for field in (it for it in self._described if it.field_id in self._extremes):
@@ -105,14 +110,22 @@ class FileWriter:
     def _write_group(self) -> None:
         if not self._waiting:
             return
-        group = pa.Table.from_batches(self._waiting)
+        self._await_group()
+        self._encoding = _ENCODER.submit(self._encode, pa.Table.from_batches(self._waiting))
+        self._waiting, self._waiting_bytes, self._written_rows = [], 0, self.rows
+
+    def _await_group(self) -> None:
+        if self._encoding is not None:
+            self._encoding.result()
+            self.bytes = self._file.tell()
+
+    def _encode(self, group: pa.Table) -> None:
         self._writer.write_table(group, row_group_size=len(group))
         for field, values in zip(self._described, group.columns, strict=False):
             self._nulls[field.field_id] += values.null_count
             if _has_bounds(field.field_type) and values.null_count < len(values):
                 extremes: Any = pc.min_max(values.cast(plain_type(values.type))).as_py()
                 self._extremes.setdefault(field.field_id, []).extend(extremes.values())
-        self._waiting, self._waiting_bytes, self._written_rows = [], 0, self.rows
 
 
 def read_file(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bool = False) -> Iterator[pa.RecordBatch]:

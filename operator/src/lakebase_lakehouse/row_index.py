@@ -25,7 +25,7 @@ class IndexFile:
         path.unlink(missing_ok=True)
         self._database = sqlite3.connect(path)
         self._database.executescript(f"""
-            PRAGMA page_size = 8192; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{_CACHE_KIB};
+            PRAGMA page_size = 16384; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{_CACHE_KIB};
             CREATE TABLE blocks (key INTEGER PRIMARY KEY, entries BLOB NOT NULL);
         """)
         self._numbers = itertools.count()
@@ -55,8 +55,9 @@ class HeapIndex:
 
     def put(self, blocks: BitMap, entries: Entries) -> None:
         """Replaces all entries of these blocks."""
-        numbers, starts = np.unique(entries["tid"] >> 16, return_index=True)
-        filled, packed = BitMap(numbers.tolist()), memoryview(entries.tobytes())
+        numbers = entries["tid"] >> 16
+        starts = np.flatnonzero(np.diff(numbers, prepend=-1))
+        filled, packed = BitMap(numbers[starts].tolist()), memoryview(entries.tobytes())
         edges: Iterable[tuple[int, int]] = itertools.pairwise([*(starts * ENTRY.itemsize).tolist(), len(packed)])
         with self._database:
             emptied = ((self._base + block,) for block in (blocks & self.blocks) - filled)
@@ -68,7 +69,8 @@ class HeapIndex:
 
     def add(self, entries: Entries, chunk_blocks: int) -> None:
         """Adds entries in any order. Each replaces an entry with the same `tid`."""
-        entries = entries.take(np.argsort(entries["tid"], kind="stable"))
+        if (np.diff(entries["tid"]) < 0).any():
+            entries = entries.take(np.argsort(entries["tid"], kind="stable"))
         for blocks in chunks(blocks_of(entries), chunk_blocks):
             start, end = np.searchsorted(entries["tid"], [blocks.min() << 16, (blocks.max() + 1) << 16])
             part = entries[start:end]

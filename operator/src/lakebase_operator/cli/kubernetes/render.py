@@ -27,8 +27,11 @@ from lakebase_operator.resources.kubernetes.pod import (
     volume_claim,
 )
 from lakebase_operator.resources.kubernetes.site import PodSite
+from lakebase_operator.resources.lakehouse import lake_replica, mirror
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pooler_config import door, pooler
+from lakebase_operator.resources.preloads import preload_settings
+from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import Role
 
 ENGINE_IMAGE = "lakebase/engine:dev"
@@ -74,9 +77,22 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     for step in _plan(cluster, Stored(status, "1")).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)
-    for manifest in _doors(cluster, status):
+    for manifest in (*_doors(cluster, status), *_lakehouse(cluster, status)):
         found += _member(cluster, owner, manifest, defaults)
     return [*found, *shared_by(Role.POOLER, owner, spec, has_network_policies=False)]
+
+
+def _lakehouse(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:
+    """The planner starts these members only after the bootstrap, too."""
+    site, spec = PodSite(cluster.spec.object_storage.url, cluster.spec.services), cluster.spec
+    if spec.lakehouse is None or status.identity is None:
+        return []
+    places = shard_map(cluster.metadata.name, status.shard_map_version, status.stripe_blocks, status.shards, site)
+    major = spec.postgres.major_version
+    replica = lake_replica(
+        cluster, status.identity, status.safekeepers, places, site, major, preload_settings(spec, site, major)
+    )
+    return [replica, mirror(cluster, spec.lakehouse, status.identity, site)]
 
 
 def _doors(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:

@@ -1,0 +1,100 @@
+"""What the planner does for `spec.lakehouse`, and what it says of it."""
+
+from dataclasses import replace
+
+import pytest
+
+from control_plane.clusters import demo
+from control_plane.scenes import look, serving
+from lakebase_operator.api.lakehouse import STARTING, MirrorReport
+from lakebase_operator.api.manifest import ManifestError
+from lakebase_operator.plan.model import Certificates, EnsureMember, Observed, ObservedMember, RenewAuthority
+from lakebase_operator.plan.planner import plan
+from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.resources.member_manifest import Manifest
+from lakebase_operator.resources.site import LAKE_ROLES
+
+LAKE = {"to": {"url": "s3://lake/demo"}}
+CLUSTER = demo(compute={"replicas": 1}, lakehouse=LAKE)
+
+
+def started(observed: Observed) -> dict[str, Manifest]:
+    """The members that a plan starts or changes."""
+    return {it.manifest.name: it.manifest for it in plan(CLUSTER, observed).steps if isinstance(it, EnsureMember)}
+
+
+@pytest.fixture(scope="module")
+def running() -> Observed:
+    """Both members run as declared, and no other was touched for them."""
+    observed = look(serving())
+    manifests = started(observed)
+    assert list(manifests) == ["demo-lake", "demo-lakehouse"]
+    members = {
+        name: ObservedMember(
+            name, it.role, True, instance="1", running_ms=60_000, revision=it.revision, digest=it.digest
+        )
+        for name, it in manifests.items()
+    }
+    return replace(observed, members={**observed.members, **members})
+
+
+def test_only_the_replica_restarts_for_a_new_shard_map(running: Observed) -> None:
+    """No step sends it one."""
+    assert running.stored is not None
+    status = running.status.but(shard_map_version=running.status.shard_map_version + 1)
+
+    changed = started(replace(running, stored=replace(running.stored, status=status)))
+
+    assert not started(running)
+    assert changed["demo-lake"].revision != running.members["demo-lake"].revision
+    assert "demo-lakehouse" not in changed
+
+
+@pytest.mark.parametrize(
+    ("report", "reason"),
+    [
+        (None, "MirrorStarting"),
+        (MirrorReport(problem=STARTING), "MirrorStarting"),
+        (MirrorReport(problem="its replica: refused"), "MirrorFailing"),
+        (MirrorReport(tables=2, stopped=1, copying=1, first_problem="public.t: it is unlogged"), "TableStopped"),
+        (MirrorReport(tables=1, copying=1, lag_seconds=900), "TablesCopying"),
+        (MirrorReport(tables=1, lag_seconds=141, position=7), "TablesBehind"),
+        (MirrorReport(tables=1, lag_seconds=139, position=7), "TablesCurrent"),
+    ],
+)
+def test_condition_names_the_worst(running: Observed, report: MirrorReport | None, reason: str) -> None:
+    """The lakebase itself stays ready."""
+    status = plan(CLUSTER, replace(running, lakehouse=LastReport(report))).status
+
+    assert [it.reason for it in status.conditions if it.type == "Lakehouse"] == [reason]
+    assert status.holds("Ready")
+
+
+def test_missing_image_holds_up_nothing_else(running: Observed) -> None:
+    """A pod that cannot start counts as running, and could never show the certificate of a new authority."""
+    members = {
+        name: replace(it, start_problem="no image") if it.role in LAKE_ROLES else it
+        for name, it in running.members.items()
+    }
+
+    made = plan(CLUSTER, replace(running, members=members, certificates=Certificates(authority=0)))
+
+    (renewal,) = (it for it in made.steps if isinstance(it, RenewAuthority))
+    assert {role for _, role in renewal.members}.isdisjoint(LAKE_ROLES)
+    assert (made.status.holds("Degraded"), made.status.holds("Lakehouse")) == (False, False)
+
+
+@pytest.mark.parametrize(
+    ("fields", "advice"),
+    [
+        ({"tables": ["orders"]}, "write SCHEMA.TABLE"),
+        ({"tables": ['public."Orders"']}, "without double quotes"),
+        ({"asText": ["orders.due"]}, "SCHEMA.TABLE.COLUMN"),
+        ({"every": "10ms"}, "write 1s to 1h"),
+        ({"catalog": {"url": "https://me:secret@catalog"}}, "without a password"),
+    ],
+)
+def test_mistake_in_the_manifest_says_what_to_write(fields: dict[str, object], advice: str) -> None:
+    """Each of these would otherwise match no table, or put a password into a ConfigMap."""
+    with pytest.raises(ManifestError, match=advice):
+        demo(lakehouse=LAKE | fields)
