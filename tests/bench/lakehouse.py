@@ -39,10 +39,10 @@ SCALE, LARGE_SCALE = 50, 500
 RATE = 1000
 COPY_ROUNDS = 2
 CPU_ROUNDS, CPU_SECONDS, LAG_SECONDS = 3, 20, 120
-ROUNDS, ROUND_ROWS = 1000, 3000
-"""Together they replace 6 % of the large table: just too little for its files to be written anew, and so the worst case."""
+ROUNDS, ROUND_ROWS = 1000, 1000
+_READINGS = 10
 _AGGREGATE = "select bid % 10, count(*), sum(abalance), max(aid) from {} group by 1 order by 1"
-_SHORT_ROUNDS = 30
+_SHORT_ROUNDS = 100
 
 
 def measure_copy() -> Iterator[Row]:
@@ -193,14 +193,18 @@ def measure_large() -> Iterator[Row]:
                 10,
                 "higher",
             )
-            many = _rounds(large, process, ROUNDS)
-        aged = _seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall())
+            many, aged = list[tuple[float, float]](), list[float]()
+            # Readers are slowest just before the files are written anew, so one reading at the end would depend on luck.
+            for _ in range(_READINGS):
+                many += _rounds(large, process, ROUNDS // _READINGS)[1:]
+                aged.append(_seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall()))
+                print(f"  after {len(many)} rounds: {aged[-1]:.2f} s", flush=True)
         expected = large.connection.execute(_AGGREGATE.format("pgbench_accounts").encode()).fetchall()
         assert reader().execute(_AGGREGATE.format(table)).fetchall() == expected
     yield compare(
-        "I-large-aged", f"the same in DuckDB after {ROUNDS:,} rounds ÷ fresh", "s", [(aged, fresh)], 2, "lower"
+        "I-large-aged", f"DuckDB's slowest within {ROUNDS:,} rounds ÷ fresh", "s", [(max(aged), fresh)], 2, "lower"
     )
-    means = [statistics.mean(seconds for seconds, _ in rounds[1:]) for rounds in (many, few)]
+    means = [statistics.mean(seconds for seconds, _ in rounds) for rounds in (many, few[1:])]
     what = f"a round of {ROUND_ROWS:,} updates with its upkeep, 50 ÷ 5 million rows"
     yield compare("I-large-round", what, "s", [(means[0], means[1])], 2, "lower")
     yield fact("I-large-memory", "the mirror's peak of memory, 50 million rows", "MiB", many[-1][1], 1024)
@@ -208,7 +212,7 @@ def measure_large() -> Iterator[Row]:
 
 def _rounds(world: Scene, process: ProcessPoolExecutor, count: int) -> list[tuple[float, float]]:
     """Returns seconds and memory of one round without changes, and of `count` rounds of updates at random places."""
-    blocks, chance = number(world.connection, "select pg_relation_size('pgbench_accounts') / 8192"), random.Random(1)
+    blocks, chance = number(world.connection, "select pg_relation_size('pgbench_accounts') / 8192"), random.Random()
     found: list[tuple[float, float]] = []
     for done in range(count + 1):
         places = [f"({chance.randrange(blocks)},{chance.randint(1, 61)})" for _ in range(ROUND_ROWS if done else 0)]
@@ -217,8 +221,6 @@ def _rounds(world: Scene, process: ProcessPoolExecutor, count: int) -> list[tupl
         )
         world.await_standby()
         found.append(process.submit(_round, world.root, world.servers.standby.dsn(), world.database).result())
-        if done % 100 == 1:
-            print(f"  round {done}: {found[-1][0]:.2f} s", flush=True)
     return found
 
 

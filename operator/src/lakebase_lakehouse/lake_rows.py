@@ -4,8 +4,9 @@ Each data file names its rows' versions in three columns outside the table's sch
 """
 
 import itertools
+import time
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -23,7 +24,7 @@ from lakebase_lakehouse.parquet_files import GROUP_ROWS, FileWriter, arrow_field
 from lakebase_lakehouse.postgres_tables import OWN_PREFIX
 from lakebase_lakehouse.row_index import ENTRY, Entries, HeapIndex, IndexFile, chunks, places_in
 from lakebase_lakehouse.source import Rows, Tids
-from lakebase_lakehouse.upkeep import Size, next_data_merge, next_delete_merge
+from lakebase_lakehouse.upkeep import Size, next_data_merge, next_delete_merge, spare_data_merge
 
 Positions = dict[int, BitMap]
 """Positions of rows, by the number of their data file."""
@@ -171,20 +172,28 @@ class LakeRows(LakeFiles):
         self._deletes = {path: it for path, it in self._deletes.items() if it[1]}
         return [*self._data.values(), *(file for file, _ in self._deletes.values())]
 
-    def tidy(self) -> bool:
-        """Makes one merge, which changes no row. Returns False if none was due."""
-        data = {it: self._size(file, len(self._deleted[it])) for it, file in self._data.items()}
-        if merged := next_data_merge(data):
-            for number in merged:
-                for batch, _ in self._live(number, self._schema):
-                    self._append(batch.columns)
-                self._forget(number)
-            self.finish_file()
-            return True
-        dead = {
-            path: file.record_count - sum(map(len, found.values())) for path, (file, found) in self._deletes.items()
+    def tidy(self, deadline: float) -> bool:
+        """Merges files, which changes no row. Returns whether more may be due. deadline: monotonic."""
+        while self._merge_data(next_data_merge) or self._merge_deletes():
+            if time.monotonic() >= deadline:
+                return True
+        return time.monotonic() >= deadline or self._merge_data(spare_data_merge)
+
+    def _merge_data(self, choose: Callable[[dict[int, Size]], list[int]]) -> bool:
+        merged = choose({it: self._size(file, len(self._deleted[it])) for it, file in self._data.items()})
+        for number in merged:
+            for batch, _ in self._live(number, self._schema):
+                self._append(batch.columns)
+            self._forget(number)
+        self.finish_file()
+        return bool(merged)
+
+    def _merge_deletes(self) -> bool:
+        sizes = {
+            path: self._size(file, file.record_count - sum(map(len, found.values())))
+            for path, (file, found) in self._deletes.items()
         }
-        paths = next_delete_merge({path: self._size(self._deletes[path][0], count) for path, count in dead.items()})
+        paths = next_delete_merge(sizes)
         self._write_deletes([self._deletes.pop(path)[1] for path in paths])
         self.is_changed |= bool(paths)
         return bool(paths)

@@ -176,9 +176,7 @@ class MirroredTable:
         """Merges files until none needs it, or the time is up. Call it only while all rows are committed."""
         assert self._rows is not None, "only a writer has upkeep"
         assert self._committed is not None, "only a commit makes upkeep due"
-        while (has_more := self._rows.tidy()) and time.monotonic() < deadline:
-            pass
-        self.has_upkeep = has_more
+        self.has_upkeep = self._rows.tidy(deadline)
         if self._rows.is_changed:
             self._commit_rows(Operation.REPLACE, self._committed)
 

@@ -25,7 +25,7 @@ class IndexFile:
         path.unlink(missing_ok=True)
         self._database = sqlite3.connect(path)
         self._database.executescript(f"""
-            PRAGMA page_size = 16384; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{_CACHE_KIB};
+            PRAGMA page_size = 8192; PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA cache_size = -{_CACHE_KIB};
             CREATE TABLE blocks (key INTEGER PRIMARY KEY, entries BLOB NOT NULL);
         """)
         self._numbers = itertools.count()

@@ -8,8 +8,10 @@ File = TypeVar("File")
 
 _SMALL_FILES_MAX = 8
 _MERGED_MIN = 4
+_DELETED_SHARE_GOOD = 1 / 128
+"""DuckDB takes twice as long for a file of which a hundredth is deleted. One file above this share is written in each round."""
 _DELETED_SHARE_MAX = 1 / 16
-"""A reader pays several times as much for a deleted row as for one that it scans."""
+"""Files above this share are written as fast as they come."""
 _NEWEST_SNAPSHOTS = 10
 _STEPS_OF_HISTORY = 4
 
@@ -25,14 +27,23 @@ class Size:
 
 
 def next_data_merge(files: Mapping[File, Size]) -> list[File]:
-    """Returns the data files to be written anew next; none if all are in good shape."""
-    worn = [name for name, size in files.items() if size.dead > size.rows * _DELETED_SHARE_MAX]
-    return _smallest(files) or sorted(worn, key=lambda name: files[name].dead / files[name].rows)[-1:]
+    """Returns the data files that have to be written anew next; none if all are in a bearable shape."""
+    return _smallest(files) or _most_worn(files, _DELETED_SHARE_MAX)
+
+
+def spare_data_merge(files: Mapping[File, Size]) -> list[File]:
+    """Returns a large data file whose readers would gain if it were written anew."""
+    return _most_worn({name: size for name, size in files.items() if size.is_full}, _DELETED_SHARE_GOOD)
 
 
 def next_delete_merge(files: Mapping[File, Size]) -> list[File]:
     """The same for delete files. A row of theirs is dead once its data file has been replaced."""
     return _smallest(files) or [name for name, size in files.items() if size.dead * 2 > size.rows][:1]
+
+
+def _most_worn(files: Mapping[File, Size], share: float) -> list[File]:
+    worn = [name for name, size in files.items() if size.dead > size.rows * share]
+    return sorted(worn, key=lambda name: files[name].dead / files[name].rows)[-1:]
 
 
 def _smallest(files: Mapping[File, Size]) -> list[File]:
