@@ -88,6 +88,7 @@ def test_sleep_waits_for_the_lake_and_commits_do_not(tmp_path: Path) -> None:
         with lakebase.connect() as connection:
             connection.execute("delete from still where id > 500")
         _await_condition(lakebase, "Lakehouse", "False/TableStopped")
+        assert [lakebase.command("lakehouse", it, check=False).returncode for it in ("sync", "verify")] == [1, 1]
         _await_condition(lakebase, "Asleep", "False/LakehouseBehind")
 
         lake.unlink()

@@ -161,7 +161,7 @@ def test_tables_that_cannot_be_mirrored_say_why(world: Scene) -> None:
     world.check("t")
 
     assert {it.table: it.problem.partition(":")[0] for it in world.mirror.reports()} == {
-        "public.Typo": "there is no such table",
+        "public.Typo": "there is no such table or column",
         "public.bare": "it has no columns",
         "public.loose": "it is unlogged",
         "public.t": "",
@@ -280,6 +280,7 @@ def test_database_that_takes_the_name_is_copied_again(world: Scene) -> None:
 
 def test_replica_of_another_state_is_not_read(world: Scene) -> None:
     """After a restore, the mirror may restart before its replica."""
+    world.await_standby()
     with pytest.raises(ReplicaFailed, match="from before a restore"):
         world.new_mirror(branch=_OTHER).run_round()
 
@@ -333,6 +334,20 @@ def test_lost_file_is_repaired_by_the_next_process(world: Scene) -> None:
     world.run("delete from t where id = 1")
     world.restart()
 
+    world.check("t")
+
+
+@pytest.mark.parametrize("statement", ["select 1", "delete from t where id = 1"])
+def test_table_that_was_deleted_in_the_lake_comes_back(world: Scene, statement: str) -> None:
+    """Regression: without a change it stayed `current`, and with one, another writer was blamed."""
+    world.check("t")
+    shutil.rmtree(world.directory("t"))
+    world.run(statement)
+
+    world.settle()
+
+    assert world.report("t").state is not TableState.CURRENT
+    assert "another writer" not in world.report("t").problem
     world.check("t")
 
 

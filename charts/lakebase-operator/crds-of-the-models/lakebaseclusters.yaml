@@ -1210,7 +1210,6 @@ spec:
                       pattern: ^[^"]+\.[^"]+$
                       type: string
                     maxItems: 1000
-                    minItems: 1
                     type: array
                     default:
                     - public.*

@@ -11,6 +11,7 @@ import uuid
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property
 
+from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.manifest import (
     DataFile,
     DataFileContent,
@@ -30,7 +31,7 @@ from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollec
 from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
 
 from lakebase_lakehouse.catalogs import VERSIONS_KEPT, Catalog, Key, location_of
-from lakebase_lakehouse.store import Store
+from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_lakehouse.upkeep import expired
 
 _MANIFEST_FILES = 32
@@ -154,19 +155,22 @@ class IcebergTable:
         noted = self.loaded.metadata.properties.get("lakebase.snapshot") if self.loaded else None
         return self.snapshot is not None and noted == str(self.snapshot.snapshot_id)
 
+    def refresh(self) -> bool:
+        """Loads the metadata again, in which somebody may have tagged a snapshot. False if the table has changed, or is gone."""
+        newest = self._catalog.load(self._key)
+        if (newest and newest.metadata.current_snapshot_id) != (self.snapshot and self.snapshot.snapshot_id):
+            return False
+        self.loaded = newest
+        return True
+
     def sweep(self) -> None:
-        """Expires snapshots, and deletes the files that none needs.
+        """Expires snapshots, and deletes the files that none needs. Call `refresh` first.
 
         History is linear, and a file that has left never returns. So a file whose commit is not after the oldest snapshot is
         garbage unless that snapshot has it. No clock is needed, and no writer loses a file that it may yet commit.
         """
         if self.loaded is None or self.snapshot is None or self._swept == self.loaded.location:
             return
-        newest = self._catalog.load(self._key)
-        if newest is None or newest.metadata.current_snapshot_id != self.snapshot.snapshot_id:
-            return
-        # Somebody may have tagged a snapshot.
-        self.loaded = newest
         if expiry := self._expiry():
             self._commit(expiry)
         metadata, history = self.loaded.metadata, self._history()
@@ -206,7 +210,12 @@ class IcebergTable:
             main = {"ref": MAIN_BRANCH, "snapshot-id": self.snapshot and self.snapshot.snapshot_id}
             needed = [update.AssertTableUUID(uuid=self.loaded.metadata.table_uuid)]
             needed.append(update.AssertRefSnapshotId.model_validate(main))
-        self.loaded = self._catalog.commit(self._key, self.loaded, needed, updates)
+        try:
+            self.loaded = self._catalog.commit(self._key, self.loaded, needed, updates)
+        except CommitFailedException:
+            if self.loaded is not None and self._catalog.load(self._key) is None:
+                raise StoreFailed(f"{self.location} was removed, and is copied again") from None
+            raise
 
     def _creation(self) -> list[update.TableUpdate]:
         """The updates that make a table. Its schema belongs behind the first two. Each `Set` takes what was added last."""

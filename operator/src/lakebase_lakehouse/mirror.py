@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import cache
 
 import psycopg
+import requests
 from adbc_driver_manager import Error as SourceError
 from pydantic import TypeAdapter
 from pyiceberg.exceptions import CommitFailedException
@@ -132,9 +133,9 @@ class Mirror:
         return has_more
 
     def retry_now(self) -> None:
-        """Has the next round try the tables that have stopped."""
+        """Has the next round try the tables that have stopped, and look whether the others are still in the lake."""
         for table in self._tables.values():
-            table.retry_at = 0.0
+            table.retry_at = table.sweep_at = 0.0
 
     def verify(self) -> list[Verdict]:
         """Makes a round that also compares all values of both sides. A table that differs is copied again."""
@@ -152,7 +153,9 @@ class Mirror:
 
     def reports(self) -> list[TableReport]:
         """Returns the state of each table. Other threads may call this."""
-        absent = [TableReport(it, TableState.STOPPED, problem="there is no such table") for it in self._missing]
+        absent = [
+            TableReport(it, TableState.STOPPED, problem="there is no such table or column") for it in self._missing
+        ]
         return sorted([*map(_report, list(self._tables.values())), *absent], key=lambda report: report.table)
 
     def _awaits_verdict(self, verdicts: dict[Key, Verdict]) -> bool:
@@ -306,6 +309,11 @@ class Mirror:
                 if mirrored.has_upkeep and not mirrored.has_uncommitted:
                     mirrored.tidy(deadline)
                 if time.monotonic() >= table.sweep_at:
+                    if not mirrored.iceberg.refresh():
+                        if mirrored.is_writer and self._lake.load(table.source.key).loaded is not None:
+                            raise CommitFailedException
+                        _unload(table)
+                        continue
                     mirrored.iceberg.sweep()
                     table.sweep_at = time.monotonic() + self._lake.keep_ms / 1000 / _SWEEPS_PER_PERIOD
                 _note_location(table)
@@ -354,16 +362,28 @@ class Mirror:
                 return
             problem, needs_user = words_of(error), isinstance(error, TableProblem)
         except CommitFailedException:
-            problem, pause_seconds = "another writer has changed the table: stop it", _REFUSED_SECONDS
+            problem, pause_seconds = (
+                "another writer has changed the table: end it, then run `lakehouse sync`",
+                _REFUSED_SECONDS,
+            )
             _unload(table)
         except Exception as error:  # noqa: BLE001  # Catalogs raise errors of many libraries; only this table stops.
-            problem = str(error) if isinstance(error, StoreFailed) else f"{type(error).__name__}: {error}"
+            problem = _described(error)
             _log.debug("%s has failed", label(*table.source.key), exc_info=True)
             _unload(table)
         if not table.failures:
             _log.warning("%s has stopped: %s", label(*table.source.key), problem)
         table.problem, table.needs_user, table.failures = problem, needs_user, min(table.failures + 1, 10)
         table.retry_at = time.monotonic() + pause_seconds
+
+
+def _described(error: Exception) -> str:
+    if isinstance(error, requests.ConnectionError | requests.Timeout):
+        cause: BaseException = error
+        while cause.__context__ is not None:
+            cause = cause.__context__
+        return f"the catalog of spec.lakehouse.catalog.url does not answer: {cause}"
+    return str(error) if isinstance(error, StoreFailed) else f"{type(error).__name__}: {error}"
 
 
 def _batches(due: Sequence[_Table]) -> Iterator[list[_Table]]:

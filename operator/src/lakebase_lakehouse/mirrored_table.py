@@ -101,6 +101,11 @@ class MirroredTable:
             or bool(self._rows and self._rows.is_changed)
         )
 
+    @property
+    def is_writer(self) -> bool:
+        """Whether `claim` has succeeded."""
+        return self._rows is not None
+
     def mark(self, blocks: Blocks) -> None:
         """Notes the changed blocks that are this table's."""
         own = {heap: blocks[heap] for heap in self._shape.heaps if heap in blocks}

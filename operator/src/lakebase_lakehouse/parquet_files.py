@@ -54,8 +54,8 @@ class FileWriter:
             use_dictionary=[it.name for it in schema if it.name not in rising],  # pyright: ignore[reportArgumentType]  # A list works.
             dictionary_pagesize_limit=_DICTIONARY_BYTES,
             column_encoding=rising,
-            # Iceberg's Java library compares UUIDs with a sign and Parquet without, so Spark would skip groups that match.
-            write_statistics=[it.name for it in schema if it.type != pa.uuid()],
+            # Readers would skip groups that match: Spark compares UUIDs with a sign, and statistics leave out NaN.
+            write_statistics=[it.name for it in schema if it.type != pa.uuid() and not pa.types.is_floating(it.type)],
             store_schema=False,
             store_decimal_as_integer=True,
         )

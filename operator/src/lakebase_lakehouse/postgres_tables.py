@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from lakebase_lakehouse.columns import Column, PostgresType, column, quoted
-from lakebase_operator.api.lakehouse import Selection, is_pattern, matches
+from lakebase_operator.api.lakehouse import Selection, is_pattern, label, matches
 
 OWN_PREFIX = "_lakebase_"
 """The names of the columns that data files have beside those of the table."""
@@ -88,7 +88,7 @@ class _Relation:
 
 
 def read_tables(ask: Ask, selection: Selection) -> tuple[list[SourceTable], list[str]]:
-    """Returns the selected tables, and the entries of `tables` that name one table and find none."""
+    """Returns the selected tables, and the entries of `tables` and `asText` without `*` that find nothing."""
     relations = {row[0]: _Relation(*row) for row in ask(_RELATIONS)}
     children: dict[int, list[_Relation]] = defaultdict(list)
     for relation in relations.values():
@@ -133,9 +133,12 @@ def read_tables(ask: Ask, selection: Selection) -> tuple[list[SourceTable], list
         ordered = tuple(sorted(heaps, key=lambda heap: heap.oid))
         return SourceTable(root.oid, root.schema, root.name, ordered, columns, _refusal(members, columns))
 
-    named = (entry for entry in selection.tables if not is_pattern(entry))
-    missing = [entry for entry in named if not any(matches([entry], it.schema, it.name) for it in relations.values())]
-    return [table(root, members) for root, members in families.items()], missing
+    exact = (entry for entry in selection.tables if not is_pattern(entry))
+    missing = [entry for entry in exact if not any(matches([entry], it.schema, it.name) for it in relations.values())]
+    tables = [table(root, members) for root, members in families.items()]
+    if named := {entry for entry in selection.as_text if not is_pattern(entry)}:
+        missing += named - {label(*it.key, own.name) for it in tables for own in it.columns}
+    return tables, missing
 
 
 def _read_types(ask: Ask, wanted: set[int]) -> dict[int, PostgresType]:

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
+from lakebase_operator.api.lakehouse import STARTING, MirrorReport
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     ClusterStatus,
@@ -526,13 +527,10 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
         case Role.POOLER | Role.DOOR:
             return _door(replace(row, role=member.role.value), observed.doors.get(name, LastReport()))
         case Role.LAKEHOUSE:
-            report = observed.lakehouse.report
-            state = (
-                f"{report.tables} tables, {report.lag_seconds:.0f} s behind"
-                if report and not report.problem
-                else "starts"
-            )
-            return replace(row, role="mirror", state=state, note=row.note or (report.first_problem if report else ""))
+            report = observed.lakehouse.report or MirrorReport(problem=STARTING)
+            if report.problem:
+                return replace(row, role="mirror", state="starts" if report.problem == STARTING else "fails")
+            return replace(row, role="mirror", state=f"{report.lag_seconds:.0f} s behind")
         case Role.LAKE_REPLICA:
             return replace(row, role="mirror's replica", state="runs")
 

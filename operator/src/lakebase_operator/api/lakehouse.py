@@ -92,7 +92,7 @@ class Lakehouse(Model):
     to: LakeStorage
     database: str = Field(default="", max_length=63, pattern=r"^[^\x00]*$")
     """Empty: that of `bootstrap`, or else `postgres`."""
-    tables: tuple[_TableEntry, ...] = Field(default=("public.*",), min_length=1, max_length=_ENTRIES_MAX)
+    tables: tuple[_TableEntry, ...] = Field(default=("public.*",), max_length=_ENTRIES_MAX)
     """Each is `SCHEMA.TABLE`, where `*` stands for any characters. A partitioned table is mirrored as one table."""
     exclude: tuple[_TableEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX)
     """Tables that are left out, written like `tables`."""

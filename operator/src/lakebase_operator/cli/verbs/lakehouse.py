@@ -4,8 +4,6 @@ import math
 from typing import TypeVar
 
 from pydantic import TypeAdapter
-from rich.table import Table
-from rich.text import Text
 
 from lakebase_operator.api.lakehouse import TableReport, TableState, Verdict
 from lakebase_operator.cli.person import Person
@@ -24,19 +22,25 @@ _START_SECONDS = 120.0
 def show(target: Target, person: Person, *, as_json: bool) -> None:
     """Prints each table's state, lag and location."""
     _wake(target)
-    _tell(target, person, _ask(target, person, "GET", "/v1/tables", _TABLES), as_json=as_json)
+    _tell(
+        target,
+        person,
+        _ask(target, person, "GET /v1/tables", _TABLES, person.seconds() + _START_SECONDS),
+        as_json=as_json,
+    )
 
 
-def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> int:
-    """Waits until the lake has all commits from before the command. Returns 1 if a table has stopped."""
+def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> None:
+    """Waits until the lake has all commits from before the command. Raises: CommandFailed if a table has stopped."""
     _wake(target)
     tables = _await_tables(target, person, timeout)
     _tell(target, person, tables, as_json=as_json)
-    return int(any(it.state is TableState.STOPPED for it in tables))
+    if stopped := [_printable(it.table) for it in tables if it.state is TableState.STOPPED]:
+        raise CommandFailed(f"stopped: {', '.join(stopped)}")
 
 
-def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> int:
-    """Compares all values of both sides. Returns 1 unless all tables are equal."""
+def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> None:
+    """Compares all values of both sides. Raises: CommandFailed unless all tables are equal."""
     _wake(target)
     _await_tables(target, person, timeout)
     verdicts = _VERDICTS.validate_json(target.call_mirror("POST", "/v1/verify", None))
@@ -46,7 +50,8 @@ def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> 
         person.tell(f"{_printable(it.table)}: {_printable(it.problem) or f'equal, {it.rows:,} rows'}")
     if not verdicts:
         person.remark("no table matches spec.lakehouse.tables")
-    return int(any(it.problem for it in verdicts))
+    if others := [_printable(it.table) for it in verdicts if it.problem]:
+        raise CommandFailed(f"not found equal: {', '.join(others)}")
 
 
 def _wake(target: Target) -> None:
@@ -62,21 +67,20 @@ def _wake(target: Target) -> None:
 
 
 def _await_tables(target: Target, person: Person, seconds: float) -> list[TableReport]:
-    began_at = person.seconds()
-    position = _end_of_log(target, person)
-    while (tables := _ask(target, person, "POST", f"/v1/sync?position={position}", _SYNCED)) is None:
-        known = _ask(target, person, "GET", "/v1/tables", _TABLES)
+    deadline = person.seconds() + seconds
+    position = _end_of_log(target, person, deadline)
+    while (tables := _ask(target, person, f"POST /v1/sync?position={position}", _SYNCED, deadline)) is None:
+        known = _ask(target, person, "GET /v1/tables", _TABLES, deadline)
         behind = (it for it in known if it.state is not TableState.STOPPED and (it.position or 0) < position)
         why = _printable(next((f"{it.table}: {it.problem or it.state}" for it in behind), "the replica is behind"))
-        if person.seconds() - began_at > seconds:
+        if person.seconds() > deadline:
             raise CommandFailed(f"not done after {seconds:g} s: {why}")
         person.progress(why)
     return tables
 
 
-def _end_of_log(target: Target, person: Person) -> int:
+def _end_of_log(target: Target, person: Person, deadline: float) -> int:
     """Returns a position that no acknowledged commit lies behind. Waits through a failover."""
-    deadline = person.seconds() + _ANSWER_SECONDS
     while True:
         try:
             with target.superuser() as ask:
@@ -88,9 +92,9 @@ def _end_of_log(target: Target, person: Person) -> int:
             person.pause()
 
 
-def _ask(target: Target, person: Person, method: str, path: str, answer: TypeAdapter[Answer]) -> Answer:
+def _ask(target: Target, person: Person, call: str, answer: TypeAdapter[Answer], deadline: float) -> Answer:
     """Waits for a mirror that is starting."""
-    deadline = person.seconds() + _START_SECONDS
+    method, path = call.split()
     while True:
         try:
             return answer.validate_json(target.call_mirror(method, path, _ANSWER_SECONDS))
@@ -112,15 +116,15 @@ def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json:
     if not tables or declared is None:
         person.tell("no table matches spec.lakehouse.tables yet")
         return
-    listed = Table("TABLE", "STATE", "LAG", "LOCATION", box=None, pad_edge=False)
-    listed.columns[-1].overflow = "fold"
+    # Not a table of rich, which would wrap the locations.
+    width = max(len("TABLE"), *(len(it.table) for it in tables))
+    person.tell(f"{'TABLE':{width}}  STATE    {'LAG':>5}  LOCATION")
     for it in tables:
         lag = "" if it.lag_seconds is None else f"{math.ceil(it.lag_seconds)} s"
-        listed.add_row(*(Text(_printable(cell)) for cell in (it.table, it.state.value, lag, it.location)))
-    person.tell(listed)
+        person.tell(_printable(f"{it.table:{width}}  {it.state.value:7}  {lag:>5}  {it.location}").rstrip())
     for it in (it for it in tables if it.problem):
         person.tell(_printable(f"{it.table}: {it.problem}"))
-    if (first := next((it for it in tables if it.location), None)) is not None:
+    if (first := next((it for it in tables if it.location and not it.problem), None)) is not None:
         # Only the catalog knows which version of such a table is the current one.
         place = (first.location if declared.catalog is None else first.metadata).replace("'", "''")
         person.tell(f"\nIn DuckDB:\n  SELECT * FROM iceberg_scan('{place}') LIMIT 10;")

@@ -39,6 +39,8 @@ class Wish:
 
     def with_lakehouse(self, place: str) -> "Wish":
         """Returns the wish with this directory or URL for its lakehouse. Raises: NotReady."""
+        if not place.strip():
+            raise NotReady("--lakehouse is empty: write a directory or a URL")
         url = place if "://" in place else f"file://{Path(place).expanduser().absolute()}"
         try:
             to = LakeStorage(url=check_object_storage(url))
