@@ -53,21 +53,26 @@ def measure_copy() -> Iterator[Row]:
             # The replica's start is no part of the rate.
             _declare(lakebase, ["public.pgbench_tellers"])
             reference = _copy_seconds(pgbench_dsn(lakebase))
-            _declare(lakebase, ["public.*"])
+            # Not `sync`, whose processes would take a part of the two cores.
+            _declare(lakebase, ["public.*"], syncs=False)
+            wait_for(
+                "the first copy", (lakebase.root / "lake/public/pgbench_accounts/metadata/version-hint.text").exists
+            )
+            hold(2)
             with urlopen(f"http://127.0.0.1:{lakebase.metrics_port('demo-lakehouse')}/metrics") as answer:
                 ours = total(answer.read().decode(), "lakebase_lakehouse_busy_seconds_total")
         pairs.append((SCALE * 100_000 / ours, SCALE * 100_000 / reference))
     yield compare("I-copy", "the first copy ÷ `COPY … TO STDOUT`", "rows/s", pairs, 0.5, "higher")
 
 
-def _declare(lakebase: LocalLakebase, tables: list[str]) -> None:
+def _declare(lakebase: LocalLakebase, tables: list[str], *, syncs: bool = True) -> None:
     """Returns when these tables are current. Without any, when the mirror and its replica are gone."""
     to = {"url": (lakebase.root / "lake").as_uri()}
     lakebase.change(lakehouse={"to": to, "database": "postgres", "tables": tables} if tables else None)
     lakebase.up()
-    if tables:
+    if tables and syncs:
         lakebase.command("lakehouse", "sync")
-    else:
+    elif not tables:
         wait_for("the mirror to go", lambda: not list(lakebase.directory.members.glob("*lake*")))
 
 

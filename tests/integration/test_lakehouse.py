@@ -105,6 +105,7 @@ def test_sleep_waits_for_the_lake_and_commits_do_not(tmp_path: Path) -> None:
         assert set(lake.glob("public/still/*/*")) <= before
 
 
+@pytest.mark.soak
 def test_rows_reach_s3_past_row_security_and_through_a_major_upgrade() -> None:
     """The mirror has keys of its own, which no other member sees. Its role can log in only at its replica."""
     url = f"{s3_url().rstrip('/')}/lake-{os.getpid()}"

@@ -21,6 +21,7 @@ from lakebase_lakehouse.lake_rows import LakeRows, Limits
 from lakebase_lakehouse.mirror import ReplicaFailed
 from lakebase_lakehouse.source import Snapshot, Source, Tids
 from lakebase_operator.api.lakehouse import TableState
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.lake import Contents, difference, in_postgres
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
 from lakebase_testing.postgres import Connection
@@ -28,7 +29,7 @@ from lakebase_testing.postgres import Connection
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A killed process closes no files.
 
 _SEED = os.environ.get("LAKEBASE_SEED")
-SEEDS = [int(_SEED)] if _SEED else range(int(os.environ.get("LAKEBASE_WALKS", "2")))
+SEEDS = [int(_SEED)] if _SEED else range(int(os.environ.get("LAKEBASE_WALKS", 10 if IS_SOAK else 1)))
 STEPS = 60
 # Small, so that a few hundred rows need several rounds, many files and merges.
 _LIMITS = Limits(chunk_blocks=3, file_rows=150, pass_seconds=0)

@@ -341,6 +341,8 @@ spec:
           value: lakebase/engine:dev
         - name: LAKEBASE_OPERATOR_IMAGE
           value: lakebase/operator:dev
+        - name: LAKEBASE_LAKEHOUSE_IMAGE
+          value: lakebase/lakehouse:dev
         - name: LAKEBASE_NAMESPACES
           value: ''
         - name: LAKEBASE_NETWORK_POLICIES

@@ -449,6 +449,8 @@ spec:
           value: lakebase/engine:dev
         - name: LAKEBASE_OPERATOR_IMAGE
           value: lakebase/operator:dev
+        - name: LAKEBASE_LAKEHOUSE_IMAGE
+          value: lakebase/lakehouse:dev
         - name: LAKEBASE_NAMESPACES
           value: ''
         - name: LAKEBASE_NETWORK_POLICIES
@@ -847,6 +849,14 @@ spec:
       annotations:
         summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: no pooler takes clients'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasepoolersaway
+    - alert: LakebaseLakehouseBehind
+      expr: max by (namespace, cluster) (lakebase_operator_condition{type="Lakehouse"}) == 0
+      for: 15m
+      labels:
+        severity: warning
+      annotations:
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: tables of its lakehouse lag or have stopped'
+        runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebaselakehousebehind
     - alert: LakebaseConnectionsNearLimit
       expr: |-
         sum by (namespace, cluster, pod) (pg_stat_activity_count)

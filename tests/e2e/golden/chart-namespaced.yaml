@@ -67,6 +67,8 @@ spec:
           value: lakebase/engine:dev
         - name: LAKEBASE_OPERATOR_IMAGE
           value: lakebase/operator:dev
+        - name: LAKEBASE_LAKEHOUSE_IMAGE
+          value: lakebase/lakehouse:dev
         - name: LAKEBASE_NAMESPACES
           value: shop,billing
         - name: LAKEBASE_NETWORK_POLICIES
