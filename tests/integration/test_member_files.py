@@ -19,7 +19,7 @@ from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pageserver import page_server
 from lakebase_operator.resources.safekeeper import safekeeper
 from lakebase_operator.resources.shard_map import shard_map
-from lakebase_operator.resources.site import DOOR_ROLES, Place, Port, Role
+from lakebase_operator.resources.site import ENGINE_ROLES, Place, Port, Role
 from lakebase_testing.environment import environment, postgres_owner
 
 IDENTITY = Identity(cluster="11111111-1111-1111-1111-111111111111", branch="22222222-2222-2222-2222-222222222222")
@@ -81,7 +81,7 @@ def checked(manifest: Manifest, directory: Path) -> str:
     return text
 
 
-@pytest.mark.parametrize("role", [role for role in Role if role not in DOOR_ROLES])
+@pytest.mark.parametrize("role", ENGINE_ROLES)
 def test_the_engine_reads_what_the_operator_writes(role: Role, tmp_path: Path) -> None:
     """If only one side renames a key, the next new cluster does not start."""
     site = Here(tmp_path)
@@ -115,7 +115,7 @@ def test_every_key_of_the_engine_has_a_meaning() -> None:
     """A field without a doc comment would be an empty row in the reference."""
     roles = json.loads(subprocess.check_output([environment().lakebase, "config-keys"], timeout=120))["keys"]
 
-    assert set(roles) == set(Role) - set(DOOR_ROLES)
+    assert set(roles) == set(ENGINE_ROLES)
     assert [(role, key["name"]) for role, keys in roles.items() for key in keys if not key["meaning"]] == []
 
 

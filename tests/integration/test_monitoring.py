@@ -30,9 +30,10 @@ def wait_well(lakebase: LocalLakebase) -> None:
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
-    """One lakebase with a replica and a pooler for all tests."""
+    """One lakebase with a replica, a pooler and a lakehouse for all tests."""
     with LocalLakebase(replicas=1, up=False) as lakebase:
         # Low limits, which the tests of alerts can reach quickly.
+        lakebase.change(lakehouse={"to": {"url": (lakebase.root / "lake").as_uri()}})
         lakebase.change(pooler={}, postgres={"parameters": PARAMETERS})
         lakebase.up()
         with lakebase.connect() as connection:

@@ -11,6 +11,7 @@ from email import message_from_bytes
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from lakebase_testing.documents import TOP, commands
 from lakebase_testing.environment import environment, is_root, scratch
@@ -31,10 +32,13 @@ def test_wheel_has_a_manylinux_tag_and_the_operators_metadata(wheel: Path) -> No
     project = tomllib.loads((TOP / "operator" / "pyproject.toml").read_text())["project"]
     with zipfile.ZipFile(wheel) as archive:
         metadata = message_from_bytes(archive.read(f"lakebase-{project['version']}.dist-info/METADATA"))
+    # The wheel has the bounds of a version in alphabetical order.
+    lakehouse = [str(Requirement(it)) for it in project["optional-dependencies"]["lakehouse"]]
 
     assert re.fullmatch(rf"lakebase-[\d.]+-py3-none-manylinux_2_\d+_{platform.machine()}\.whl", wheel.name)
     assert set(metadata.get_all("Requires-Dist", [])) == {
         *project["dependencies"],
+        *(f"{name}; extra == 'lakehouse'" for name in lakehouse),
         "lakebase-postgres; extra == 'postgres'",
     }
 
