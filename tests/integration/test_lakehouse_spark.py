@@ -269,7 +269,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
 @contextmanager
 def _scene(lakehouse: Mapping[str, object], catalog: Mapping[str, str], directory: Path) -> Generator[Scene]:
     with _spark(catalog, directory) as spark, LocalLakebase(shards=1, up=False) as lakebase:
-        lakebase.change(lakehouse={"every": "1s", "keepFor": "10s", "asText": ["public.clock_text.hour"], **lakehouse})
+        lakebase.change(lakehouse={"every": "1s", "keepFor": "10s", "asText": ["*.clock_text.hour"], **lakehouse})
         lakebase.up()
         with lakebase.connect() as connection:
             connection.execute("set timezone = 'UTC'")
