@@ -36,7 +36,7 @@ _SETTINGS = {
     "standard_conforming_strings": "on",
     # Planning a query may run a function of the table's owner, which must not hold up the other tables for ever.
     "statement_timeout": "10min",
-    # Replay may hold the lock of an index while it waits for this session's snapshot, and PostgreSQL sees no deadlock in that.
+    # Replay may hold the lock of an index while it waits for the mirror's snapshot, and PostgreSQL sees no deadlock in that.
     "lock_timeout": "2s",
     "transaction_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
