@@ -199,7 +199,7 @@ def measure_large() -> Iterator[Row]:
                 "higher",
             )
             many, aged = list[tuple[float, float]](), list[float]()
-            # Readers are slowest just before the files are written anew, so one reading at the end would depend on luck.
+            # DuckDB slows as position deletes gather and speeds up at each rewrite of the data files, so it is timed repeatedly.
             for _ in range(_READINGS):
                 many += _rounds(large, process, ROUNDS // _READINGS)[1:]
                 aged.append(_seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall()))

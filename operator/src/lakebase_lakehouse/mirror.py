@@ -1,7 +1,7 @@
 """The rounds of the mirror: which tables are compared in which snapshot, and what happens when one of them fails.
 
 A round first looks which tables have changed. Then it locks those, takes one snapshot for them all, and compares their changed
-blocks (`mirrored_table.py`). Knows nothing about threads, ports or timers.
+blocks (`mirrored_table.py`). Knows nothing about threads or ports.
 """
 
 import io
