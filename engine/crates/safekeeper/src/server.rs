@@ -164,6 +164,19 @@ fn note(process: &Process, peer: IpAddr, kind: &str, text: &str) {
     }
 }
 
+/// Logs why a feed ended. A new owner or a removed shard is no problem: after any restart or resharding, the last messages of the
+/// old page server can arrive later than that change.
+fn note_feed_end(process: &Process, peer: IpAddr, code: ErrorCode, text: &str) {
+    let kind = format!("feed {code:?}");
+    if !matches!(code, ErrorCode::StaleGeneration | ErrorCode::NotAllowed) {
+        return note(process, peer, &kind, text);
+    }
+    process.metrics.count_refusal("connection");
+    if process.notices.is_new(&format!("{peer} {kind}"), driver::now()) {
+        tracing::info!(%peer, "{text}");
+    }
+}
+
 /// Sends the reason to the peer and ends the connection.
 async fn refuse(process: &Process, peer: IpAddr, connection: Connection, code: ErrorCode, text: String) {
     note(process, peer, &format!("{code:?}"), &format!("connection refused: {text}"));
@@ -205,7 +218,7 @@ async fn serve(core: Rc<Core>, connection: Connection, hello: Hello, client: Cli
             let striping = Striping { stripe_blocks };
             let subscription = Subscription { shard, generation, range, striping, from };
             if let Some((code, text)) = feed::serve(&log, connection, client.frames, subscription).await {
-                note(&process, peer, &format!("feed {code:?}"), &format!("feed of shard {} ended: {text}", shard.0));
+                note_feed_end(&process, peer, code, &format!("feed of shard {} ended: {text}", shard.0));
             }
         }
     }

@@ -273,6 +273,13 @@ fn older_owner_of_a_shard_is_refused() {
     assert_eq!(0, registration.conversation.stream.read(&mut [0; 8]).unwrap(), "nothing follows");
     assert_eq!(ErrorCode::StaleGeneration, older.error());
     assert_eq!(ErrorCode::StaleGeneration, Subscriber::connect(safekeeper, 1, 5, beginning()).error());
+    // Regression: a killed page server's last message caused a warning, although its replacement is routine.
+    let levels = || -> Vec<bool> {
+        let text = safekeeper.log_text();
+        text.lines().filter(|line| line.contains("feed of shard 1 ended")).map(|line| line.contains("INFO")).collect()
+    };
+    eventually("the end of the feed is logged", || !levels().is_empty());
+    assert_eq!(vec![true], levels());
     let status = shard_status(safekeeper, 1);
     assert_eq!(
         (json!(6), json!(START.to_string()), Value::Null),
