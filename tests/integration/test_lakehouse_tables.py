@@ -319,6 +319,20 @@ def test_locked_index_does_not_stop_replay(world: Scene) -> None:
     world.check("t")
 
 
+@pytest.mark.parametrize("damage", [b"", b"\xff\x00", b'{"1": 2}'])
+def test_damaged_progress_file_is_written_again(world: Scene, damage: bytes) -> None:
+    """Regression: it stopped all tables until somebody deleted it."""
+    world.check("t")
+    (progress,) = world.root.glob("lake/_lakebase/*.json")
+    progress.write_bytes(damage)
+    world.run("delete from t where id = 1")
+    world.restart()
+
+    world.check("t")
+
+    assert progress.read_bytes() != damage
+
+
 def test_lost_file_is_repaired_by_the_next_process(world: Scene) -> None:
     """It cannot build its index. What a killed first copy has left goes, too."""
     world.keep_ms, world.store.writes_left = 1, 2

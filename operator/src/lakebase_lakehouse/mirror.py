@@ -16,7 +16,7 @@ from functools import cache
 import psycopg
 import requests
 from adbc_driver_manager import Error as SourceError
-from pydantic import TypeAdapter
+from pydantic import TypeAdapter, ValidationError
 from pyiceberg.exceptions import CommitFailedException
 
 from lakebase_lakehouse.catalogs import Key
@@ -327,6 +327,10 @@ class Mirror:
             try:
                 self._progress = _PROGRESS.validate_json(self._lake.store.get(self._progress_location))
             except FileNotFoundError:
+                self._progress = {}
+            except ValidationError:
+                # The file only saves work: each table's snapshot has a cursor, too.
+                _log.warning("%s is damaged: the tables are compared again", self._progress_location)
                 self._progress = {}
         mirrored = MirroredTable(self._lake, key, self._origin)
         if mirrored.cursor is not None and mirrored.iceberg.snapshot is not None:
