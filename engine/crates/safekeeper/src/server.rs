@@ -289,10 +289,7 @@ async fn receive_proposals(log: &Rc<LogRunner>, id: u64, reader: &mut Reader, fr
         filled = buffer.len() == buffer.capacity();
         frames.return_buffer(buffer);
         match result {
-            Ok(0) if frames.has_partial_frame() => {
-                return Some((ErrorCode::BadMessage, "the stream ended inside a message".to_owned()));
-            }
-            // A closed connection is no problem to report: the proposer reconnects.
+            // A closed connection is no problem to report, even inside an append, as after a kill: the proposer reconnects.
             Ok(0) | Err(_) => return None,
             Ok(count) => small_reads = if count < SMALL_READ_BYTES { small_reads + 1 } else { 0 },
         }

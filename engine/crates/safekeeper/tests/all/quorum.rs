@@ -1,6 +1,10 @@
 //! Real safekeeper processes and the real proposer: made-up WAL over real sockets, and safekeepers that are killed.
 
-use std::{io::Write, path::PathBuf};
+use std::{
+    io::{Read, Write},
+    net::Shutdown,
+    path::PathBuf,
+};
 
 use consensus::message::AcceptorMessage;
 use pgtypes::{ClusterId, LogId, Lsn, SystemId};
@@ -103,6 +107,21 @@ fn wrong_greetings_are_refused_with_a_reason() {
         safekeeper.log_text().lines().filter(|line| line.contains("refused") && line.contains("WARN")).count();
     assert!((4..=refusals.len() + 2).contains(&warnings), "{warnings} lines:\n{}", safekeeper.log_text());
     assert_eq!(START, safekeeper.position("flush_lsn"));
+}
+
+/// Regression: a proposer that was killed in the middle of an append was reported as faulty.
+#[test]
+fn connection_that_ends_inside_a_message_is_no_fault() {
+    let cluster = Cluster::new("cut", Variant::default());
+    let safekeeper = &cluster.safekeepers[0];
+    let mut proposer = safekeeper.greet(hello(Purpose::Propose { hears_of_followers: false }));
+    proposer.next(|message| assert!(matches!(message, Message::Acceptor(AcceptorMessage::Status(_))), "{message:?}"));
+
+    proposer.stream.write_all(&encode_to_vec(&Message::AskBallot).unwrap()[..3]).unwrap();
+    proposer.stream.shutdown(Shutdown::Write).unwrap();
+
+    assert_eq!(0, proposer.stream.read(&mut [0; 8]).unwrap(), "no error follows");
+    assert!(!safekeeper.log_text().contains("proposer's connection ended"), "{}", safekeeper.log_text());
 }
 
 /// A sealed segment with one flipped bit is reported and never served. The rest of the log is served.
