@@ -5,6 +5,7 @@ The workers of pytest-xdist share that seed. They agree through a locked file, w
 
 import secrets
 import tempfile
+from collections import deque
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
@@ -17,6 +18,8 @@ import lakebase
 Seed = Callable[[str], object]
 """Fills the database of a connection URI."""
 
+_BRANCHES_AHEAD = 2
+"""A branch's members start one after the other, so making a single one leaves the processors idle while short tests wait."""
 _RUN = "lakebase_seed_file"
 _SEED_FILE = pytest.StashKey[Path]()
 _FIRST_SEED = pytest.StashKey[Seed | None]()
@@ -80,21 +83,22 @@ def _lakebase_supply(pytestconfig: pytest.Config, lakebase_seed: Seed | None) ->
 
 
 class _Supply:
-    """Makes the next test's branch, and deletes the last one's, while a test runs."""
+    """Makes the next tests' branches, and deletes the last one's, while a test runs."""
 
     def __init__(self, parent: lakebase.Database) -> None:
         self._parent = parent
-        self._threads = ThreadPoolExecutor(2, thread_name_prefix="lakebase")
-        self._next = self._threads.submit(parent.branch)
+        self._threads = ThreadPoolExecutor(_BRANCHES_AHEAD + 1, thread_name_prefix="lakebase")
+        self._next = deque(self._threads.submit(parent.branch) for _ in range(_BRANCHES_AHEAD))
         self._deletion: Future[None] | None = None
 
     def take(self) -> lakebase.Branch:
         try:
-            return self._next.result()
+            return self._next[0].result()
         finally:
             # After an interrupt the branch is still being made, and `close` has to find it.
-            if self._next.done():
-                self._next = self._threads.submit(self._parent.branch)
+            if self._next[0].done():
+                self._next.popleft()
+                self._next.append(self._threads.submit(self._parent.branch))
 
     def discard(self, branch: lakebase.Branch) -> None:
         earlier, self._deletion = self._deletion, self._threads.submit(branch.delete)
@@ -103,9 +107,10 @@ class _Supply:
 
     def close(self) -> None:
         self._threads.shutdown()
-        # No test needs that branch, so a failure to make it is none of the run.
-        if self._next.exception() is None:
-            self._next.result().delete()
+        for unused in self._next:
+            # No test needs that branch, so a failure to make it is none of the run.
+            if unused.exception() is None:
+                unused.result().delete()
         if self._deletion is not None:
             self._deletion.result()
 
