@@ -148,9 +148,9 @@ def await_rows(inserters: Inserters) -> None:
     wait_for("100 more rows", lambda: inserters.count() >= wanted)
 
 
-def commit_rates(lakebase: LocalLakebase, rounds: int = COMMIT_ROUNDS) -> list[float]:
+def commit_rates(lakebase: LocalLakebase, rounds: int = COMMIT_ROUNDS, seconds: int = COMMIT_SECONDS) -> list[float]:
     """The parent's transactions of TPC-B each second, in each round."""
-    options = ("--no-vacuum", "--protocol=prepared", "--client=4", f"--time={COMMIT_SECONDS}")
+    options = ("--no-vacuum", "--protocol=prepared", "--client=4", f"--time={seconds}")
     return [round(pgbench(pgbench_dsn(lakebase), *options).tps) for _ in range(rounds)]
 
 
@@ -161,12 +161,17 @@ def memory_mib(lakebase: LocalLakebase) -> float:
     """
     parents = [lakebase.process(name) for name in (lakebase.status().primary, "demo-ps-0")]
     left_out = {it.pid for parent in parents for it in (parent, *procfs.descendants(parent.pid))}
-    supervisor = running_supervisor(lakebase.directory.supervisor)
-    assert supervisor is not None
     kib = 0
-    for pid in {supervisor, *(process.pid for process in procfs.descendants(supervisor))} - left_out:
+    for pid in process_ids(lakebase) - left_out:
         # A backend may have ended since the listing.
         with suppress(FileNotFoundError, ProcessLookupError):
             found = re.search(r"^Pss: +(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)
             kib += int(found[1]) if found else 0
     return kib / 1024
+
+
+def process_ids(lakebase: LocalLakebase) -> set[int]:
+    """All processes of the lakebase and its branches, the operator included."""
+    supervisor = running_supervisor(lakebase.directory.supervisor)
+    assert supervisor is not None
+    return {supervisor, *(process.pid for process in procfs.descendants(supervisor))}

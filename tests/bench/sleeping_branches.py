@@ -11,10 +11,11 @@ from urllib.parse import urlsplit
 import psycopg
 
 import lakebase as api
-from bench.branches import LARGE_SCALE, SCALE, SETTLE_SECONDS, commit_rates, memory_mib, pgbench_lakebase
+from bench.branches import LARGE_SCALE, SCALE, SETTLE_SECONDS, commit_rates, memory_mib, pgbench_lakebase, process_ids
 from bench.databases import QUIET, pgbench_database
 from bench.report import Row, compare, fact
 from bench.servers import ending
+from bench.usage import Usage, of_processes, table
 from lakebase.pytest_plugin import _Supply  # pyright: ignore[reportPrivateUsage]  # The fixture needs a running pytest.
 from lakebase_operator.api.branch import BRANCHES_MAX
 from lakebase_operator.platform.branch_list_poll import calm_seconds
@@ -23,25 +24,29 @@ from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import StockServer, number
 from lakebase_testing.waiting import hold, wait_for
 
-COMMIT_ROUNDS = 6
-TESTS = 10
+COMMIT_ROUNDS = 50
+COMMIT_SECONDS = 3
+TESTS = 30
 TEST_SECONDS = 1.0
 _HOUR_SECONDS = 3600
 _LOOK_SECONDS = 86_400
 """`LOOK_PAUSES` in safekeeper/src/archive.rs."""
 _WAKES = 5
+_WAKES_IN_A_ROW = 10
 _ROW = "select aid from pgbench_accounts where aid = 1234567"
 
 
 def measure() -> list[Row]:
-    """The parent's commits before its branches are made, while they all sleep, and after they are deleted."""
-    with pgbench_lakebase(SCALE) as lakebase:
-        lakebase.change_compute(sleepAfter="5s", storageSleepAfter="5s")
-        lakebase.up()
-        # An open connection keeps the parent awake.
-        with lakebase.connect(), ThreadPoolExecutor(2) as threads:
-            commit_rates(lakebase)  # Fills the compute's cache.
-            before = commit_rates(lakebase, COMMIT_ROUNDS)
+    """A lakebase whose branches all sleep, beside a twin without branches."""
+    with pgbench_lakebase(SCALE) as lakebase, pgbench_lakebase(SCALE) as twin:
+        for each in (lakebase, twin):
+            each.change_compute(sleepAfter="5s", storageSleepAfter="5s")
+            each.up()
+        # An open connection keeps a lakebase awake.
+        with lakebase.connect(), twin.connect(), ThreadPoolExecutor(2) as threads:
+            for each in (lakebase, twin):
+                commit_rates(each)  # Fills the compute's cache.
+            control = _commit_pairs(lakebase, twin)
             hold(SETTLE_SECONDS)
             alone = memory_mib(lakebase)
             host = api.local(lakebase.directory.root)
@@ -53,26 +58,50 @@ def measure() -> list[Row]:
 
             await_sleep()
             hold(SETTLE_SECONDS)
-            each = (memory_mib(lakebase) - alone) / BRANCHES_MAX
-            during = commit_rates(lakebase, COMMIT_ROUNDS)
+            memory = (memory_mib(lakebase) - alone) / BRANCHES_MAX
+            pairs = _commit_pairs(lakebase, twin)
             wakes: list[float] = []
             for branch in branches[-_WAKES:]:
                 wakes.append(_first_row_seconds(time.monotonic(), branch.dsn))
                 await_sleep()
-            in_a_row = [_first_row_seconds(time.monotonic(), branch.dsn) for branch in branches[:TESTS]]
-            list(threads.map(api.Branch.delete, branches))
-            lakebase.wait_status("their removal", lambda status: not status.branches and not status.removing, 600)
-            hold(SETTLE_SECONDS)
-            after = commit_rates(lakebase, COMMIT_ROUNDS)
-    print(f"  commits each second: before {before}, with the branches {during}, after {after}")
-    pairs = [(ours, (first + last) / 2) for ours, first, last in zip(during, before, after, strict=True)]
+            in_a_row = [_first_row_seconds(time.monotonic(), branch.dsn) for branch in branches[:_WAKES_IN_A_ROW]]
     what = f"the parent's TPC-B with {BRANCHES_MAX} sleeping branches ÷ with none"
     return [
-        compare("R-asleep-commits", what, "1/s", pairs, 0.97, "higher"),
-        fact("R-asleep-memory", "memory of each of them", "MiB", each, 1.0),
+        compare("R-asleep-commits", what, "1/s", pairs, 0.97, "higher", statistics.mean),
+        compare(
+            "R-asleep-control", "the same before the branches are made", "1/s", control, None, "higher", statistics.mean
+        ),
+        fact("R-asleep-memory", "memory of each of them", "MiB", memory, 1.0),
         fact("R-asleep-wake", "connection to one of them until the first row", "s", statistics.median(wakes), 1.5),
-        fact("R-asleep-wakes", f"the same for {TESTS} of them without a pause", "s", statistics.median(in_a_row)),
+        fact(
+            "R-asleep-wakes",
+            f"the same for {_WAKES_IN_A_ROW} of them without a pause",
+            "s",
+            statistics.median(in_a_row),
+        ),
     ]
+
+
+def _commit_pairs(lakebase: LocalLakebase, twin: LocalLakebase) -> list[tuple[float, float]]:
+    """The rates of TPC-B on both, in turn: a virtual machine's speed drifts by a fifth while the branches are made.
+
+    Background work for the branches slows the twin, too, so the rates alone would hide it. The share of the processors that the
+    lakebase takes at rest, beyond what the twin takes, is therefore deducted from its rate. Its use of the disk is printed.
+    """
+    sides = (lakebase, twin)
+    rates: tuple[list[float], list[float]] = ([], [])
+    at_rest = [Usage(), Usage()]
+    for turn in range(2 * COMMIT_ROUNDS):
+        # The order 0 1 1 0 gives each side the same predecessors.
+        side = (turn + 1) // 2 % 2
+        before = of_processes(process_ids(sides[1 - side]))
+        rates[side].extend(commit_rates(sides[side], 1, COMMIT_SECONDS))
+        at_rest[1 - side] += of_processes(process_ids(sides[1 - side])) - before
+    print(f"  commits each second: the parent {rates[0]}, its twin {rates[1]}")
+    print(*table({"the parent at rest": at_rest[0], "its twin at rest": at_rest[1]}), sep="\n", flush=True)
+    available_seconds = COMMIT_ROUNDS * COMMIT_SECONDS * len(os.sched_getaffinity(0))
+    background = max(0, (at_rest[0] - at_rest[1]).cpu_seconds) / available_seconds
+    return [(rate * (1 - background), reference) for rate, reference in zip(*rates, strict=True)]
 
 
 def measure_requests() -> list[Row]:
@@ -98,7 +127,7 @@ def measure_fixture() -> list[Row]:
 
 
 def _waits_of_tests(host: api.Lakebase, test_seconds: float) -> float:
-    """The median time that a test spends in the fixture and on its first row."""
+    """The time that a test spends in the fixture and on its first row. The mean, since branches get ready in pairs."""
     supply, seconds = _Supply(host), list[float]()
     branch = supply.take()
     for _ in range(TESTS):
@@ -109,7 +138,7 @@ def _waits_of_tests(host: api.Lakebase, test_seconds: float) -> float:
         seconds.append(_first_row_seconds(began_at, branch.dsn))
     supply.discard(branch)
     supply.close()
-    return statistics.median(seconds)
+    return statistics.mean(seconds)
 
 
 def _first_row_seconds(began_at: float, dsn: str, database: str = "postgres") -> float:
