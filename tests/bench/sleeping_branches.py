@@ -22,6 +22,7 @@ from lakebase_operator.platform.branch_list_poll import calm_seconds
 from lakebase_testing.kms_policy import kms_policy
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import StockServer, number
+from lakebase_testing.s3 import end_s3
 from lakebase_testing.waiting import hold, wait_for
 
 COMMIT_ROUNDS = 50
@@ -106,7 +107,10 @@ def _commit_pairs(lakebase: LocalLakebase, twin: LocalLakebase) -> list[tuple[fl
 
 def measure_requests() -> list[Row]:
     """What a sleeping branch costs at object storage, once the pauses between requests have reached their longest."""
-    look, count = _requests_per_look_and_count()
+    try:
+        look, count = _requests_per_look_and_count()
+    finally:
+        end_s3()
     print(f"  requests: {look} in a look, {count} in a count")
     requests = (look / _LOOK_SECONDS + count / calm_seconds(_LOOK_SECONDS, 0)) * _HOUR_SECONDS
     return [fact("R-requests", "requests to object storage for a sleeping branch, in an hour", "", requests, 3.0)]
