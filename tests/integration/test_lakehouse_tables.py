@@ -319,18 +319,31 @@ def test_locked_index_does_not_stop_replay(world: Scene) -> None:
     world.check("t")
 
 
-@pytest.mark.parametrize("damage", [b"", b"\xff\x00", b'{"1": 2}'])
-def test_damaged_progress_file_is_written_again(world: Scene, damage: bytes) -> None:
-    """Regression: it stopped all tables until somebody deleted it."""
+@pytest.mark.parametrize(("old", "new"), [(b"{", b""), (b'"', b"\xff"), (b'"resume":', b'"resume":9')])
+def test_damaged_progress_file_is_written_again(world: Scene, old: bytes, new: bytes) -> None:
+    """Regression: it stopped all tables until somebody deleted it, and with a wrong digit the mirror skipped changes."""
     world.check("t")
     (progress,) = world.root.glob("lake/_lakebase/*.json")
-    progress.write_bytes(damage)
+    assert old in progress.read_bytes()
+    progress.write_bytes(damaged := progress.read_bytes().replace(old, new))
     world.run("delete from t where id = 1")
+    world.await_standby()
     world.restart()
 
     world.check("t")
 
-    assert progress.read_bytes() != damage
+    assert progress.read_bytes() != damaged
+
+
+@pytest.mark.parametrize("damage", [b"\xff", b"(/"])
+def test_damaged_note_of_a_first_copy_is_replaced(world: Scene, damage: bytes) -> None:
+    """Its text begins the names of the table's files."""
+    world.directory("t").mkdir(parents=True)
+    (world.directory("t") / "first-copy").write_bytes(damage)
+
+    world.check("t")
+
+    assert {it.name.partition("-")[0].isalnum() for it in world.directory("t").glob("data/*")} == {True}
 
 
 def test_lost_file_is_repaired_by_the_next_process(world: Scene) -> None:

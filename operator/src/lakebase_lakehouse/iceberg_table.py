@@ -81,8 +81,11 @@ class IcebergTable:
             self.store.delete(note)
             return self.loaded.metadata.properties[_OWNER]
         # All attempts at a first copy share it, so that a sweep finds what they have left.
-        self.store.put(note, io.BytesIO(uuid.uuid4().hex[:12].encode()), if_absent=True)
-        return self.store.get(note).decode()
+        fresh = uuid.uuid4().hex[:12].encode()
+        self.store.put(note, io.BytesIO(fresh), if_absent=True)
+        if not re.fullmatch(rb"[0-9a-f]{12}", owner := self.store.get(note)):
+            self.store.put(note, io.BytesIO(owner := fresh))
+        return owner.decode()
 
     def forget_files(self) -> None:
         """Has the next commit begin without files. For a snapshot whose manifests are lost."""

@@ -16,7 +16,6 @@ from functools import cache
 import psycopg
 import requests
 from adbc_driver_manager import Error as SourceError
-from pydantic import TypeAdapter, ValidationError
 from pyiceberg.exceptions import CommitFailedException
 
 from lakebase_lakehouse.catalogs import Key
@@ -24,6 +23,7 @@ from lakebase_lakehouse.changes import Changes, Cursor, WalGone
 from lakebase_lakehouse.checksums import Checksum
 from lakebase_lakehouse.mirrored_table import Lake, MirroredTable
 from lakebase_lakehouse.postgres_tables import SourceTable, read_tables
+from lakebase_lakehouse.progress_file import Progress, decode_progress, encode_progress
 from lakebase_lakehouse.source import ReadFailed, Source, TableProblem, is_lock_timeout, session_of, words_of
 from lakebase_lakehouse.store import StoreFailed
 from lakebase_operator.api.lakehouse import INSPECTION_DATABASE, Selection, TableReport, TableState, Verdict, label
@@ -39,7 +39,6 @@ _LOCKED = "a transaction has locked it exclusively"
 _LOCKED_SECONDS = 10.0
 """The pause after a lock was waited for in vain, which has held up the other tables."""
 _SWEEPS_PER_PERIOD = 4
-_PROGRESS = TypeAdapter(dict[int, Cursor])
 
 
 class ReplicaFailed(Exception):
@@ -105,7 +104,7 @@ class Mirror:
         self._missing: list[str] = []
         self._began_at, self._listed_at = time.monotonic(), -math.inf
         """All tables that were created before this time are known."""
-        self._progress: dict[int, Cursor] | None = None
+        self._progress: Progress | None = None
         """By the ID of a table's snapshot: a later cursor at which that snapshot was still current."""
         self._verdicts: dict[Key, Verdict] | None = None
 
@@ -325,10 +324,10 @@ class Mirror:
     def _load(self, key: Key) -> MirroredTable:
         if self._progress is None:
             try:
-                self._progress = _PROGRESS.validate_json(self._lake.store.get(self._progress_location))
+                self._progress = decode_progress(self._lake.store.get(self._progress_location))
             except FileNotFoundError:
                 self._progress = {}
-            except ValidationError:
+            except ValueError:
                 # The file only saves work: each table's snapshot has a cursor, too.
                 _log.warning("%s is damaged: the tables are compared again", self._progress_location)
                 self._progress = {}
@@ -339,14 +338,14 @@ class Mirror:
 
     def _save_progress(self) -> None:
         """A table without changes gets no commit. Without this note, the next process would have to compare all its blocks."""
-        progress: dict[int, Cursor] = {}
+        progress: Progress = {}
         for table in self._tables.values():
             snapshot = table.mirrored and table.mirrored.iceberg.snapshot
             if snapshot and (cursor := table.reached or (self._progress or {}).get(snapshot.snapshot_id)):
                 progress[snapshot.snapshot_id] = cursor
         if self._progress is not None and progress != self._progress:
             try:
-                self._lake.store.put(self._progress_location, io.BytesIO(_PROGRESS.dump_json(progress)))
+                self._lake.store.put(self._progress_location, io.BytesIO(encode_progress(progress)))
                 self._progress = progress
             except StoreFailed as error:
                 _log.warning("the progress of the tables is not saved: %s", error)
