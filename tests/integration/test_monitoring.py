@@ -32,8 +32,8 @@ def wait_well(lakebase: LocalLakebase) -> None:
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase with a replica, a pooler and a lakehouse for all tests."""
     with LocalLakebase(replicas=1, up=False) as lakebase:
-        # Low limits, which the tests of alerts can reach quickly.
         lakebase.change(lakehouse={"to": {"url": (lakebase.root / "lake").as_uri()}})
+        # Low limits, which the tests of alerts can reach quickly.
         lakebase.change(pooler={}, postgres={"parameters": PARAMETERS})
         lakebase.up()
         with lakebase.connect() as connection:
