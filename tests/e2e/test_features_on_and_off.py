@@ -128,6 +128,7 @@ def test_client_wakes_a_lakebase_that_was_told_to_sleep(lakebase: Lakebase, clie
     with declared(lakebase, "compute.sleepAfter", "5s"):
         wait_true(lakebase, "Asleep")
         assert client(_WORK) == _ROWS
+    lakebase.wait_recorded()
     assert typed_status(lakebase).failovers[0].cause is FailoverCause.WAKE
 
     lakebase.wait_ready()

@@ -144,6 +144,8 @@ def test_a_release_that_is_removed_leaves_lakebases_as_they_are(lakebase: Lakeba
     writer.wait_goes_on(len(writer.acknowledged()))
     install(USUAL)
 
+    # Until an operator leads, the status is the one from before the removal.
+    wait_for_new_leader()
     lakebase.wait_ready()
     writer.stop_and_judge()
     assert {name: uid for name, uid in pods(lakebase).items() if name in before} == before

@@ -60,10 +60,20 @@ def test_a_primary_leaves_a_cordoned_node_by_a_switchover(lakebase: Lakebase) ->
     assert new.node != old.node
     by_label = ["get", "pods", "--selector=lakebase.dev/postgres=primary", "--output=name"]
     wait_for("the labels follow", lambda: lakebase.namespace.kubectl(*by_label).strip() == f"pod/{new.name}", 30)
-    computes = lakebase.namespace.kubectl("get", "compute", old.name, new.name, "--no-headers")
-    # The old primary restarts as a replica, on any node.
-    for name, role, node in ((old.name, "replica", r"[\w-]+"), (new.name, "primary", new.node)):
-        assert re.search(rf"^{name} +{lakebase.name} +{role} +runs +\w+ +{node} ", computes, re.MULTILINE), computes
+
+    def computes() -> str:
+        return lakebase.namespace.kubectl("get", "compute", old.name, new.name, "--no-headers")
+
+    def shows_both() -> bool:
+        shown = computes()
+        # The old primary restarts as a replica, on any node.
+        return all(
+            re.search(rf"^{name} +{lakebase.name} +{role} +runs +\w+ +{node} ", shown, re.MULTILINE)
+            for name, role, node in ((old.name, "replica", r"[\w-]+"), (new.name, "primary", new.node))
+        )
+
+    # The operator writes the members' statuses in the background, after that of the lakebase.
+    wait_for("the computes' statuses follow", shows_both, 60, computes)
 
 
 def test_partitioned_primary_acknowledges_nothing_after_the_failover(lakebase: Lakebase) -> None:

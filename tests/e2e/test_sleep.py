@@ -66,8 +66,9 @@ def test_a_hundred_connections_wake_one_compute(lakebase: Lakebase, client: Clie
     said = client(f"for _ in $(seq {CLIENTS}); do {_READ} 2>&1 & done; wait")
 
     assert said.splitlines() == ["7"] * CLIENTS
-    assert cast("Document", lakebase.failovers()[0]["to"])["term"] == term + 1
     assert len(lakebase.pods("compute")) == 1
+    lakebase.wait_recorded()
+    assert cast("Document", lakebase.failovers()[0]["to"])["term"] == term + 1
 
 
 def test_scaling_does_not_wake_and_a_reader_does(lakebase: Lakebase, client: Client) -> None:
@@ -83,6 +84,7 @@ def test_scaling_does_not_wake_and_a_reader_does(lakebase: Lakebase, client: Cli
     row, seconds = client(f"TIMEFORMAT=%R; {{ time PGHOST=demo-ro {_READ}; }} 2>&1").split()
     print(f"first row after {seconds} s")
     assert row == "7"
+    lakebase.wait_recorded()
     wait_for("the replica follows", lakebase.replicas, 60)
     lakebase.namespace.kubectl("scale", "lakebase/demo", "--replicas=0")
 

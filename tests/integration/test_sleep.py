@@ -50,7 +50,8 @@ def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None
     assert "asleep until a client connects" in up
     assert "asleep: " in shown
     assert "no compute during sleep" in killed.stderr
-    after = lakebase.wait_status("health", lambda status: status.holds("Ready"))
+    # `Ready` needs only a majority of the safekeepers, and the last one may still be starting.
+    after = lakebase.wait_status("health", lambda status: status.holds("Ready") and not status.holds("Degraded"))
     assert (after.term, after.phase, lakebase.computes()) == (before.term, "Asleep", [])
 
 
@@ -101,8 +102,15 @@ def test_short_sessions_keep_it_awake(lakebase: LocalLakebase) -> None:
     """They begin and end between two polls, as those of a web application without a pool do."""
     dsn = lakebase.dsn()
     assert has_the_row(dsn)
-    term, until = lakebase.status().term, time.monotonic() + SLEEP_SECONDS + 2
+    term = lakebase.status().term
 
+    def is_in_use() -> bool:
+        assert has_the_row(dsn)
+        return lakebase.status().sleep is None and lakebase.condition("Asleep") == "False/InUse"
+
+    # The first client is served before the wake is recorded, and the operator polls the activity only after that.
+    wait_for("the operator to see the sessions", is_in_use)
+    until = time.monotonic() + SLEEP_SECONDS + 2
     while time.monotonic() < until:
         assert has_the_row(dsn)
         hold(0.5)
@@ -158,6 +166,8 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
     with psycopg.connect(branch.dsn()) as connection:
         assert connection.execute("table own").fetchall() == [("of the branch",)]
     branch.delete()
+    # The page servers may be asleep again by now, and start for the removal only after the command has returned.
+    lakebase.wait_status("the removal of the branch", lambda it: not it.branches and not it.removing)
     wait_stopped()
     assert (lakebase.status().term, lakebase.status().removing, lakebase.status().branches) == (before.term, (), ())
     assert has_the_row(lakebase.dsn(pooler=True))

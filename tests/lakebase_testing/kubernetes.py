@@ -261,6 +261,10 @@ class Lakebase:
         """Returns the finished changes of the writer, the latest first."""
         return cast("list[Document]", self.status().get("failovers", []))
 
+    def wait_recorded(self) -> None:
+        """Waits until a change of the writer that has begun is in `failovers`. Its primary serves clients a round earlier."""
+        wait_for("the record of the change", lambda: not self.status().get("failover"), 60, lambda: str(self.status()))
+
     def succession(self, primary: str) -> Document:
         """Returns the latest change that replaced this primary. On busy nodes, further changes may have followed."""
         return next(each for each in self.failovers() if cast("dict[str, str]", each["from"])["primary"] == primary)

@@ -57,6 +57,8 @@ _LOG_LINES = 40
 _DOWN_SECONDS = 200
 # Some commands wait for up to a minute, and then name the reason themselves.
 _COMMAND_SECONDS = 120
+# The forwarder holds a client for 30 s while the lakebase wakes, and then names the reason itself.
+_WAKE_SECONDS = 60
 
 
 class LocalLakebase:
@@ -301,7 +303,14 @@ class LocalLakebase:
 
     def connect(self, *, read_only: bool = False) -> Connection:
         """Opens a connection in autocommit mode through an endpoint."""
-        return psycopg.connect(f"{self.dsn(read_only=read_only)}?connect_timeout=5", autocommit=True)
+        seconds = _WAKE_SECONDS if self.may_sleep else 5
+        return psycopg.connect(f"{self.dsn(read_only=read_only)}?connect_timeout={seconds}", autocommit=True)
+
+    @property
+    def may_sleep(self) -> bool:
+        """Whether the manifest has `sleepAfter`, so that any connection may have to wait for a cold start."""
+        spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
+        return bool(spec.get("compute", {}).get("sleepAfter"))
 
     def direct(self, compute: str) -> str:
         """The connection string of one compute's own port, without the forwarder, which resets connections when the primary
@@ -363,7 +372,7 @@ class LocalLakebase:
 
     def wait_asleep(self) -> ClusterStatus:
         """Waits until the lakebase sleeps, and its computes are gone."""
-        return self.wait_status("sleep", lambda status: status.is_asleep and status.holds("Asleep"))
+        return self.wait_status("sleep", lambda it: it.is_asleep and it.holds("Asleep") and not self.computes())
 
     def computes(self) -> list[str]:
         """The names of the computes that have files, whether or not they run."""
@@ -486,7 +495,8 @@ class LocalBranch:
 
     def connect(self) -> Connection:
         """Opens a connection in autocommit mode through the read-write endpoint."""
-        return psycopg.connect(f"{self.dsn()}?connect_timeout=15", autocommit=True)
+        seconds = _WAKE_SECONDS if self._lakebase.may_sleep else 15
+        return psycopg.connect(f"{self.dsn()}?connect_timeout={seconds}", autocommit=True)
 
     def superuser(self, database: str = "app") -> str:
         """The connection string of the superuser, through the Unix socket of the primary."""
