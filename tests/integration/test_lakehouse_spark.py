@@ -17,6 +17,7 @@ from pydantic import TypeAdapter
 
 from lakebase_lakehouse.store import Store
 from lakebase_operator.api.lakehouse import TableReport, TableState
+from lakebase_testing.catalog_front import CREDENTIAL, MARK, TOKEN, catalog_front
 from lakebase_testing.lake import allow_s3, difference, in_lake, in_postgres
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.ports import free_port
@@ -128,6 +129,17 @@ class Scene:
         assert self.spark(query) == expected, f"{table} where {where}"
 
 
+@dataclass(frozen=True)
+class Catalog:
+    """A running REST catalog without authentication, whose tables are on the S3 server."""
+
+    port: int
+    to: Mapping[str, str]
+    """The value of `spec.lakehouse.to`."""
+    access: Mapping[str, str]
+    """The properties with which Iceberg's Java library reaches that server."""
+
+
 def test_spark_reads_what_postgres_has_through_changes_merges_and_expiry(scene: Scene) -> None:
     """The mirror writes manifests and position deletes itself, and Iceberg's Java library is the reference for both."""
     tables = "kinds", "keyless", "parted"
@@ -234,12 +246,56 @@ def test_spark_reads_a_directory_without_a_catalog_server(tmp_path: Path) -> Non
         assert scene.number("select count(*) from lake.public.kinds.delete_files")
 
 
+def test_mirror_logs_in_at_the_catalog_and_shows_no_secret(catalog: Catalog) -> None:
+    """A revoked token and a wrong credential stop the table, and the message's advice helps. OAuth2's tokens are renewed."""
+    variables = {"LAKEHOUSE_CATALOG_TOKEN": TOKEN}
+    with catalog_front(catalog.port) as front, LocalLakebase(shards=1, up=False, environment=variables) as lakebase:
+
+        def problem_after_insert() -> str:
+            with lakebase.connect() as connection:
+                connection.execute("create table if not exists guarded (id serial); insert into guarded default values")
+                result = lakebase.command("lakehouse", "sync", "--json", check=False)
+                (report,) = _REPORTS.validate_json(result.stdout)
+                assert report.problem or not difference(in_lake(report.metadata), in_postgres(connection, "guarded"))
+            assert MARK not in result.stdout + result.stderr + lakebase.report()
+            return report.problem
+
+        def restart_with(credential: str) -> None:
+            lakebase.command("down")
+            lakebase.environment = {"LAKEHOUSE_CATALOG_CREDENTIAL": credential}
+            lakebase.up()
+
+        lakebase.change(lakehouse={"to": catalog.to, "catalog": {"url": front.url}, "every": "1s"})
+        lakebase.up()
+        assert not problem_after_insert()
+        front.tokens.clear()
+        assert "refuses the token" in problem_after_insert()
+        restart_with(f"{CREDENTIAL}x")
+        lakebase.wait_status("the cause in the status", lambda status: "invalid_client" in str(status.conditions))
+        assert "refuses the credential" in problem_after_insert()
+        restart_with(CREDENTIAL)
+        assert not problem_after_insert()
+        front.tokens.clear()
+        assert not problem_after_insert()
+
+
 @pytest.fixture(scope="module")
-def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
+def scene(catalog: Catalog, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     """A lakehouse on the S3 server, with a REST catalog."""
-    directory, url, port = tmp_path_factory.mktemp("spark"), f"{s3_url()}/lake-{uuid.uuid4().hex}", free_port()
+    address = f"http://127.0.0.1:{catalog.port}"
+    lakehouse = {"to": catalog.to, "catalog": {"url": address}}
+    with _scene(
+        lakehouse, {"type": "rest", "uri": address, **catalog.access}, tmp_path_factory.mktemp("spark")
+    ) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def catalog(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Catalog]:
+    """Iceberg's own catalog, which all tests share."""
+    directory, url, port = tmp_path_factory.mktemp("catalog"), f"{s3_url()}/lake-{uuid.uuid4().hex}", free_port()
     allow_s3()
-    endpoint, address = os.environ["AWS_ENDPOINT_URL"], f"http://127.0.0.1:{port}"
+    endpoint = os.environ["AWS_ENDPOINT_URL"]
     access = {
         "io-impl": "org.apache.iceberg.aws.s3.S3FileIO",
         "s3.endpoint": endpoint,
@@ -258,9 +314,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             "the catalog", lambda: "is ready" in catalog.log.read_text() or not catalog.is_running, _ANSWER_SECONDS
         )
         assert catalog.is_running, catalog.log.read_text()
-        lakehouse = {"to": {"url": url, "endpoint": endpoint}, "catalog": {"url": address}}
-        with _scene(lakehouse, {"type": "rest", "uri": address, **access}, directory) as made:
-            yield made
+        yield Catalog(port, {"url": url, "endpoint": endpoint}, access)
     finally:
         if catalog.is_running:
             catalog.kill()

@@ -2,20 +2,30 @@
 
 import io
 import re
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+import time
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from copy import copy
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from hashlib import sha256
 from typing import Protocol
 
+from pydantic import ValidationError
 from pyiceberg.catalog.rest import RestCatalog
-from pyiceberg.exceptions import CommitFailedException, NoSuchNamespaceError, NoSuchTableError
+from pyiceberg.catalog.rest.auth import AuthManager, NoopAuthManager
+from pyiceberg.exceptions import (
+    CommitFailedException,
+    ForbiddenError,
+    NoSuchNamespaceError,
+    NoSuchTableError,
+    RESTError,
+)
 from pyiceberg.schema import Schema
 from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata, TableMetadataUtil, TableMetadataV1
 from pyiceberg.table.update import AddSchemaUpdate, TableRequirement, TableUpdate, update_table_metadata
-from requests import Session
+from requests import RequestException, Session
 
 from lakebase_lakehouse.store import Store
 
@@ -27,6 +37,18 @@ _VERSION = re.compile(r"/v(\d+)\.metadata\.json$")
 _PLAIN = re.compile(r"[A-Za-z0-9][A-Za-z0-9_]*")
 _ATTEMPTS_MAX = 3
 _REQUEST_SECONDS = 30
+_MESSAGE_CHARACTERS = 400
+_OAUTH_CODE = re.compile(r"invalid_(request|client|grant|scope)|unauthorized_client|unsupported_grant_type")
+"""RFC 6749, section 5.2."""
+_SET_SECRET = (
+    "set a valid `token`, or a `credential` as CLIENT_ID:SECRET, in the Secret of spec.lakehouse.catalog.credentials and delete "
+    "the mirror's pod; on one machine, set LAKEHOUSE_CATALOG_TOKEN or LAKEHOUSE_CATALOG_CREDENTIAL and run `down` and `up`"
+)
+_CHECK_ENDPOINT = "check `oauth2-server-uri` and `scope` in spec.lakehouse.catalog.properties"
+
+
+class CatalogFailed(Exception):
+    """A REST catalog has not carried out a request, or has not said so. The text has no secret."""
 
 
 @dataclass(frozen=True)
@@ -121,29 +143,33 @@ class VersionFiles:
         self._store.put(self._hint(key), io.BytesIO(str(version).encode()))
 
 
-class _RestWithTimeout(RestCatalog):
-    def _create_session(self) -> Session:
-        """pyiceberg would wait for ever."""
-        session = super()._create_session()
-        session.request = partial(session.request, timeout=_REQUEST_SECONDS)  # pyright: ignore[reportAttributeAccessIssue]  # It passes keywords.
-        return session
+class _RestClient(RestCatalog):
+    def _create_legacy_oauth2_auth_manager(self, session: Session) -> AuthManager:
+        """Gets each new session before its first request, for whose answer pyiceberg would wait for ever."""
+        # In the same session, the request for a new token would bear the expired one.
+        token_session = copy(session)
+        for it in (session, token_session):
+            it.request = partial(it.request, timeout=_REQUEST_SECONDS)  # pyright: ignore[reportAttributeAccessIssue]  # It passes keywords.
+        if self.properties.keys().isdisjoint(("token", "credential")):
+            # pyiceberg would send `Bearer None`.
+            return NoopAuthManager()
+        return super()._create_legacy_oauth2_auth_manager(token_session)
 
 
 class Rest:
-    """A REST catalog. It is first contacted when it is needed."""
+    """A REST catalog. It is first contacted when it is needed. `load` and `commit` may raise CatalogFailed."""
 
     def __init__(self, store: Store, properties: Mapping[str, str]) -> None:
         self._store = store
         # The mirror has keys of its own, and asks for none.
         self._properties = {"header.X-Iceberg-Access-Delegation": "", **properties}
-
-    @cached_property
-    def _client(self) -> RestCatalog:
-        return _RestWithTimeout("lakehouse", **self._properties)
+        self._client: RestCatalog | None = None
+        self._problem, self._connect_at = "", 0.0
 
     def load(self, key: Key) -> Loaded | None:
         try:
-            table = self._client.load_table(key)
+            with self._connected() as client:
+                table = client.load_table(key)
         except (NoSuchTableError, NoSuchNamespaceError):
             return None
         return Loaded(table.metadata, table.metadata_location)
@@ -151,18 +177,68 @@ class Rest:
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
     ) -> Loaded:
-        if base is None:
-            # Staged, so that no reader finds the table without its rows.
-            schema = next(update.schema_ for update in updates if isinstance(update, AddSchemaUpdate))
-            self._client.create_namespace_if_not_exists(key[:1])
-            staged = self._client.create_table_transaction(key, schema, location_of(self._store, key))
-            base = Loaded(staged.table_metadata, "")
-        table = Table(key, base.metadata, base.location, self._store, self._client)
-        answer = self._client.commit_table(table, tuple(needed), tuple(updates))
+        with self._connected() as client:
+            if base is None:
+                # Staged, so that no reader finds the table without its rows.
+                schema = next(update.schema_ for update in updates if isinstance(update, AddSchemaUpdate))
+                client.create_namespace_if_not_exists(key[:1])
+                staged = client.create_table_transaction(key, schema, location_of(self._store, key))
+                base = Loaded(staged.table_metadata, "")
+            table = Table(key, base.metadata, base.location, self._store, client)
+            answer = client.commit_table(table, tuple(needed), tuple(updates))
         return Loaded(answer.metadata, answer.metadata_location)
 
     def forget_old_versions(self, key: Key) -> None:
         """The server does, by the table's properties."""
+
+    @contextmanager
+    def _connected(self) -> Generator[RestCatalog]:
+        if not re.fullmatch(r"[ -~]*", self._properties.get("token", "")):
+            # The error of http.client would quote the token.
+            raise CatalogFailed(f"the catalog's token has a line break or another invalid character: {_SET_SECRET}")
+        if (began_at := time.monotonic()) < self._connect_at:
+            raise CatalogFailed(self._problem)
+        try:
+            self._client = self._client or _RestClient("lakehouse", **self._properties)
+            yield self._client
+        except (RESTError, RequestException, ValidationError) as error:
+            if self._client is None:
+                # A pause as long as the attempt, so that a round does not wait for one timeout per table.
+                self._connect_at = time.monotonic() + (time.monotonic() - began_at)
+            # The next client gets a new token. pyiceberg asks for one only after the statuses 401 and 419.
+            self._client, self._problem = None, _described(error)
+            raise CatalogFailed(self._problem) from None
+
+
+def _described(error: Exception) -> str:
+    """Returns the cause and the remedy. A server may quote a secret, so the text of a refused login is left out."""
+    failed = error.__cause__ if isinstance(error, RESTError) else error
+    if not isinstance(failed, RequestException):
+        if isinstance(error, ValidationError) and error.title == "TokenResponse":
+            return f"the catalog's token endpoint answers without a token: {_CHECK_ENDPOINT}"
+        what = error.title if isinstance(error, ValidationError) else "answer"
+        return f"the catalog has sent an invalid {what}: check spec.lakehouse.catalog.url"
+    request, answer = failed.request, failed.response
+    is_for_token = request is not None and "urlencoded" in str(request.headers.get("Content-type"))
+    if answer is None:
+        cause: BaseException = failed
+        while cause.__context__ is not None:
+            cause = cause.__context__
+        if is_for_token:
+            return f"the catalog's token endpoint does not answer ({cause}): {_CHECK_ENDPOINT}"
+        return f"the catalog of spec.lakehouse.catalog.url does not answer: {cause}"
+    status = answer.status_code
+    if is_for_token:
+        code = found[0] if (found := _OAUTH_CODE.search(answer.text)) else f"HTTP {status}"
+        if status in {400, 401, 403} and code != "invalid_scope":
+            return f"the catalog's token endpoint refuses the credential ({code}): {_SET_SECRET}"
+        return f"the catalog's token endpoint gives no token ({code}): {_CHECK_ENDPOINT}"
+    token = str(answer.request.headers.get("Authorization", "")).removeprefix("Bearer ")
+    if status in {401, 419}:
+        return f"the catalog {'refuses the' if token else 'needs a'} token (HTTP {status}): {_SET_SECRET}"
+    text = " ".join((str(error).replace(token, "…") if token else str(error)).split())[:_MESSAGE_CHARACTERS]
+    advice = ": check the mirror's token, and its privileges there" if isinstance(error, ForbiddenError) else ""
+    return f"the catalog answers HTTP {status} ({text}){advice}"
 
 
 def _version_of(location: str) -> int:

@@ -54,10 +54,10 @@ def use_store_variables(config: Config) -> None:
 
 
 def catalog_secrets() -> dict[str, str]:
-    """Returns the catalog's properties that the environment has."""
+    """Returns the catalog's properties that the environment has. An empty variable counts as unset."""
     found = (
         (name.removeprefix(CATALOG_PREFIX), text)
         for name, text in os.environ.items()
         if name.startswith(CATALOG_PREFIX)
     )
-    return {name.lower(): text.strip() for name, text in found}
+    return {name.lower(): text.strip() for name, text in found if text.strip()}

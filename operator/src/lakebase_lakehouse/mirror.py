@@ -14,11 +14,10 @@ from dataclasses import dataclass
 from functools import cache
 
 import psycopg
-import requests
 from adbc_driver_manager import Error as SourceError
 from pyiceberg.exceptions import CommitFailedException
 
-from lakebase_lakehouse.catalogs import Key
+from lakebase_lakehouse.catalogs import CatalogFailed, Key
 from lakebase_lakehouse.changes import Changes, Cursor, WalGone
 from lakebase_lakehouse.checksums import Checksum
 from lakebase_lakehouse.mirrored_table import Lake, MirroredTable
@@ -371,22 +370,15 @@ class Mirror:
             )
             _unload(table)
         except Exception as error:  # noqa: BLE001  # Catalogs raise errors of many libraries; only this table stops.
-            problem = _described(error)
+            problem = (
+                str(error) if isinstance(error, StoreFailed | CatalogFailed) else f"{type(error).__name__}: {error}"
+            )
             _log.debug("%s has failed", label(*table.source.key), exc_info=True)
             _unload(table)
         if not table.failures:
             _log.warning("%s has stopped: %s", label(*table.source.key), problem)
         table.problem, table.needs_user, table.failures = problem, needs_user, min(table.failures + 1, 10)
         table.retry_at = time.monotonic() + pause_seconds
-
-
-def _described(error: Exception) -> str:
-    if isinstance(error, requests.ConnectionError | requests.Timeout):
-        cause: BaseException = error
-        while cause.__context__ is not None:
-            cause = cause.__context__
-        return f"the catalog of spec.lakehouse.catalog.url does not answer: {cause}"
-    return str(error) if isinstance(error, StoreFailed) else f"{type(error).__name__}: {error}"
 
 
 def _batches(due: Sequence[_Table]) -> Iterator[list[_Table]]:
