@@ -64,6 +64,10 @@ class Store(FileIO):
                     obstore.put(self._objects, key, content, mode="create" if if_absent else "overwrite")
             except (AlreadyExistsError, FileExistsError):
                 return False
+            except FileNotFoundError as error:
+                raise StoreFailed(
+                    f"{self.url}: its bucket, container or directory does not exist: create it"
+                ) from error
         return True
 
     def names(self, directory: str) -> Iterator[str]:
