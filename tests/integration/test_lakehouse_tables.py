@@ -7,15 +7,18 @@ from dataclasses import replace
 from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
+import pyarrow.parquet as pq
 import pytest
 from pyiceberg.table import StaticTable
 from pyroaring import BitMap
 
+from lakebase_lakehouse.catalogs import Rest
 from lakebase_lakehouse.lake_rows import Limits
 from lakebase_lakehouse.mirror import ReplicaFailed
 from lakebase_lakehouse.postgres_tables import Heap
 from lakebase_lakehouse.source import Source
 from lakebase_operator.api.lakehouse import Selection, TableState
+from lakebase_testing.catalog_front import TOKEN, catalog_front
 from lakebase_testing.lake import in_lake, reader
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
 
@@ -335,6 +338,49 @@ def test_damaged_progress_file_is_written_again(world: Scene, old: bytes, new: b
     assert progress.read_bytes() != damaged
 
 
+def test_wrong_digit_in_a_tables_cursor_skips_no_change(world: Scene) -> None:
+    """Without the progress file, the cursor in the table's properties counts."""
+    world.check("t")
+    shutil.rmtree(world.root / "lake/_lakebase")
+    (metadata,) = world.directory("t").glob("metadata/*.json")
+    before, key, after = metadata.read_text().partition(r"\"resume\":")
+    metadata.write_text(f"{before}{key}9{after}")
+    world.run("delete from t where id = 1")
+    world.await_standby()
+    world.restart()
+
+    world.check("t")
+
+
+@pytest.mark.parametrize("damage", ["emptied", "cut short", "a wrong bit"])
+def test_damaged_data_file_is_replaced_by_the_next_process(world: Scene, damage: str) -> None:
+    """Regression: a short file counted as an outage of the store, and stopped its table for ever."""
+    world.check("t")
+    (file,) = world.directory("t").glob("data/*")
+    content, group = bytearray(file.read_bytes()), pq.read_metadata(file).row_group(0)
+    xmins = group.column(group.num_columns - 1)
+    content[xmins.data_page_offset + xmins.total_compressed_size - 1] ^= 1
+    file.write_bytes({"emptied": b"", "cut short": content[:100], "a wrong bit": content}[damage])
+    world.run("delete from t where id = 1")
+    world.restart()
+
+    world.check("t")
+
+    tasks = StaticTable.from_metadata(world.report("t").metadata).scan().plan_files()
+    assert file.as_uri() not in [it.file.file_path for it in tasks]
+
+
+def test_nothing_is_uploaded_for_a_table_that_the_catalog_will_not_create(world: Scene) -> None:
+    """Regression: each attempt left a whole copy in the bucket."""
+    with catalog_front() as front:
+        world.catalog = Rest(world.store, {"uri": front.url, "token": TOKEN})
+        world.restart()
+        world.settle()
+
+    assert "the catalog answers HTTP 404" in world.report("t").problem
+    assert not world.directory("t").exists()
+
+
 @pytest.mark.parametrize("damage", [b"\xff", b"(/"])
 def test_damaged_note_of_a_first_copy_is_replaced(world: Scene, damage: bytes) -> None:
     """Its text begins the names of the table's files."""
@@ -385,6 +431,7 @@ def test_verify_finds_damage_and_repairs_it(world: Scene) -> None:
     (damaged,), (other,) = (world.directory(name).glob("data/*") for name in "ab")
     shutil.copy(other, damaged)
     assert [it.problem for it in world.mirror.verify()] == ["values differ; it is copied again", "", ""]
+    assert (world.report("a").state, world.report("a").position) == (TableState.COPYING, 0)
     other.unlink()
 
     assert [it.problem[:23] for it in world.mirror.verify()] == ["", "the lake cannot be read", ""]

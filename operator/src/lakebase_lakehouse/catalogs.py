@@ -66,6 +66,9 @@ class Catalog(Protocol):
         """Returns the current metadata; None if there is no such table."""
         ...
 
+    def check_creation(self, key: Key, schema: Schema) -> None:
+        """Raises: CatalogFailed if the creation of this table would be refused."""
+
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
     ) -> Loaded:
@@ -104,6 +107,9 @@ class VersionFiles:
             # The last writer ended between its commit and the hint.
             self._write_hint(key, versions[-1])
         return loaded
+
+    def check_creation(self, key: Key, schema: Schema) -> None:
+        """The keys that write the data files can write the metadata, too."""
 
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
@@ -157,7 +163,7 @@ class _RestClient(RestCatalog):
 
 
 class Rest:
-    """A REST catalog. It is first contacted when it is needed. `load` and `commit` may raise CatalogFailed."""
+    """A REST catalog. It is first contacted when it is needed. Its requests may raise CatalogFailed."""
 
     def __init__(self, store: Store, properties: Mapping[str, str]) -> None:
         self._store = store
@@ -174,22 +180,27 @@ class Rest:
             return None
         return Loaded(table.metadata, table.metadata_location)
 
+    def check_creation(self, key: Key, schema: Schema) -> None:
+        self._stage(key, schema)
+
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
     ) -> Loaded:
+        base = base or self._stage(key, next(it.schema_ for it in updates if isinstance(it, AddSchemaUpdate)))
         with self._connected() as client:
-            if base is None:
-                # Staged, so that no reader finds the table without its rows.
-                schema = next(update.schema_ for update in updates if isinstance(update, AddSchemaUpdate))
-                client.create_namespace_if_not_exists(key[:1])
-                staged = client.create_table_transaction(key, schema, location_of(self._store, key))
-                base = Loaded(staged.table_metadata, "")
             table = Table(key, base.metadata, base.location, self._store, client)
             answer = client.commit_table(table, tuple(needed), tuple(updates))
         return Loaded(answer.metadata, answer.metadata_location)
 
     def forget_old_versions(self, key: Key) -> None:
         """The server does, by the table's properties."""
+
+    def _stage(self, key: Key, schema: Schema) -> Loaded:
+        """Prepares a new table, which no reader finds before its first commit."""
+        with self._connected() as client:
+            client.create_namespace_if_not_exists(key[:1])
+            staged = client.create_table_transaction(key, schema, location_of(self._store, key))
+        return Loaded(staged.table_metadata, "")
 
     @contextmanager
     def _connected(self) -> Generator[RestCatalog]:

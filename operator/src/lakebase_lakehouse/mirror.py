@@ -278,24 +278,27 @@ class Mirror:
                 mirrored.publish(replica.changes.cursor)
                 _note_current(table, replica)
                 if expected is not None:
-                    self._judge(table.source, mirrored, expected)
+                    self._judge(table, mirrored, expected)
         if is_broken:
             source.close()
             replica.source = self._open_source(replica.changes)
         return has_more
 
-    def _judge(self, table: SourceTable, mirrored: MirroredTable, expected: Checksum) -> None:
+    def _judge(self, table: _Table, mirrored: MirroredTable, expected: Checksum) -> None:
         assert self._verdicts is not None, "only `verify` asks for checksums"
+        key = table.source.key
         try:
             found = mirrored.checksum_of_lake()
             problem = "values differ" if found.rows == expected.rows else f"the lake has {found.rows} rows"
         except (OSError, ValueError) as error:
             found, problem = None, f"the lake cannot be read: {str(error).splitlines()[0]}"
         if found != expected:
-            _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*table.key), problem)
+            _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*key), problem)
             mirrored.copy_again()
+            # `sync` and the sleep wait for the new copy.
+            table.reached, table.position = None, 0
         problem = "" if found == expected else f"{problem}; it is copied again"
-        self._verdicts[table.key] = Verdict(label(*table.key), expected.rows, problem)
+        self._verdicts[key] = Verdict(label(*key), expected.rows, problem)
 
     def _keep_up(self) -> None:
         """Merges files, and removes old ones."""

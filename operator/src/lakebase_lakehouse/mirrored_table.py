@@ -10,6 +10,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
+from zlib import crc32
 
 import pyarrow as pa
 from pydantic import TypeAdapter
@@ -33,7 +34,7 @@ from lakebase_operator.api.quantities import format_lsn
 
 _log = logging.getLogger("lakebase.lakehouse")
 
-_PROPERTY = "lakebase.state"
+_PROPERTY, _CHECKSUM_PROPERTY = "lakebase.state", "lakebase.state-crc32"
 _STATE = TypeAdapter(State)
 
 
@@ -134,11 +135,15 @@ class MirroredTable:
         """
         if self._rows is not None:
             return
+        shape, stays = follow(self._shape, self._origin, table)
+        if self.iceberg.loaded is None:
+            # Otherwise each attempt would upload a whole copy, and only a table that exists is swept.
+            self._lake.catalog.check_creation(self._key, schemas(shape, table)[0])
         try:
             files = list(self.iceberg.files().values())
             if self.iceberg.loaded is not None and self._committed is not None:
                 self._commit(Operation.REPLACE, self.iceberg.loaded.metadata.schema(), files, self._committed)
-            if follow(self._shape, self._origin, table)[1]:
+            if stays:
                 self._rows = self._new_rows(files)
                 return
         except (FileNotFoundError, pa.ArrowInvalid) as error:
@@ -200,11 +205,16 @@ class MirroredTable:
     def _read_state(self) -> State | None:
         if self.iceberg.loaded is None:
             return None
-        text = self.iceberg.loaded.metadata.properties.get(_PROPERTY)
+        properties = self.iceberg.loaded.metadata.properties
+        text = properties.get(_PROPERTY, "")
         state = _STATE.validate_json(text) if text else None
         if state is None or state.lakebase != self._lake.lakebase:
             owner = f"the lakebase {state.lakebase}" if state else "another program"
             raise TableProblem(f"{self.iceberg.location} is a table of {owner}: remove it, or write to another place")
+        if properties.get(_CHECKSUM_PROPERTY) != str(crc32(text.encode())):
+            # With a wrong digit in the cursor, changes would be skipped.
+            _log.warning("%s is copied again: its property %s is damaged", label(*self._key), _PROPERTY)
+            return replace(state, shape=replace(state.shape, origin=""))
         # Files that another program has written do not name their rows' versions.
         return state if self.iceberg.is_own else replace(state, shape=replace(state.shape, oid=0))
 
@@ -250,5 +260,7 @@ class MirroredTable:
 
     def _commit(self, operation: Operation, schema: Schema, files: list[DataFile], state: State) -> None:
         notes = {"lakebase.lsn": format_lsn(state.cursor.position)}
-        self.iceberg.commit(operation, schema, files, notes, {_PROPERTY: _STATE.dump_json(state).decode()})
+        text = _STATE.dump_json(state)
+        properties = {_PROPERTY: text.decode(), _CHECKSUM_PROPERTY: str(crc32(text))}
+        self.iceberg.commit(operation, schema, files, notes, properties)
         self._committed = state

@@ -14,7 +14,7 @@ from pyiceberg.conversions import to_bytes
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.typedef import Record
 
-from lakebase_lakehouse.store import RangeReader, Store
+from lakebase_lakehouse.store import RangeReader, Store, StoreFailed
 
 GROUP_ROWS = 1 << 17
 _GROUP_BYTES = 32 << 20
@@ -56,6 +56,7 @@ class FileWriter:
             column_encoding=rising,
             # Readers would skip groups that match: Spark compares UUIDs with a sign, and statistics leave out NaN.
             write_statistics=[it.name for it in schema if it.type != pa.uuid() and not pa.types.is_floating(it.type)],
+            write_page_checksum=True,
             store_schema=False,
             store_decimal_as_integer=True,
         )
@@ -132,9 +133,25 @@ def read_file(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bool 
     """Yields the rows of a file in their order, with the fields of `schema`. A field that is younger than the file is NULL.
 
     by_name: fetches only these columns, whose names must never have changed.
+    Raises: FileNotFoundError; ArrowInvalid if the file is damaged; StoreFailed.
     """
+    try:
+        yield from _read_groups(store, file, schema, by_name=by_name)
+    except StoreFailed as error:
+        # A store refuses a range behind the end like any other bad request.
+        if (size := store.size(file.file_path)) == file.file_size_in_bytes:
+            raise
+        raise pa.ArrowInvalid(f"{file.file_path} has {size} bytes instead of {file.file_size_in_bytes}") from error
+    except FileNotFoundError:
+        raise
+    except OSError as error:
+        # pyarrow's error for a page that it cannot decode. Those of the store are StoreFailed.
+        raise pa.ArrowInvalid(f"{file.file_path}: {error}") from error
+
+
+def _read_groups(store: Store, file: DataFile, schema: pa.Schema, *, by_name: bool) -> Iterator[pa.RecordBatch]:
     source: Any = RangeReader(store, file.file_path, file.file_size_in_bytes)
-    with pq.ParquetFile(source, pre_buffer=False) as parquet:
+    with pq.ParquetFile(source, pre_buffer=False, page_checksum_verification=True) as parquet:
         for number in range(parquet.num_row_groups):
             group = parquet.read_row_group(number, schema.names if by_name else None, use_threads=False)
             found = {field_id_of(field): values for field, values in zip(group.schema, group.columns, strict=True)}
