@@ -3,6 +3,7 @@
 import io
 import json
 import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -15,7 +16,7 @@ from lakebase_testing.local import LocalLakebase, load
 from lakebase_testing.majors import upgradable_environment
 from lakebase_testing.postgres import value
 from lakebase_testing.s3 import s3_url
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import hold, wait_for
 
 _TABLE = "acknowledged"
 
@@ -103,6 +104,46 @@ def test_sleep_waits_for_the_lake_and_commits_do_not(tmp_path: Path) -> None:
         _check(lakebase)
         # A comparison of all blocks would begin with a commit, too.
         assert set(lake.glob("public/still/*/*")) <= before
+
+
+@pytest.mark.soak
+def test_sleep_waits_for_the_round_that_finds_the_first_table(tmp_path: Path) -> None:
+    """Regression: a mirror without tables counted as current, however long ago it had looked for some."""
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        lakebase.change_compute(sleepAfter="5s")
+        lakebase.change(lakehouse={"to": {"url": tmp_path.as_uri()}, "every": "20s"})
+        lakebase.up()
+        with lakebase.connect() as connection:
+            lakebase.command("lakehouse", "sync")
+            hold(1)  # The last round that `sync` has asked for may follow its answer.
+            connection.execute("create table first as select 1 as id")
+
+        lakebase.wait_asleep()
+
+        assert in_lake(str(tmp_path / "public/first"))[1] == {(1,): 1}
+
+
+@pytest.mark.soak
+def test_sleep_waits_for_verify_and_for_its_repair(tmp_path: Path) -> None:
+    """Regression: a comparison that took longer than `sleepAfter` ended with the removal of the mirror."""
+    with ThreadPoolExecutor(1) as thread, LocalLakebase(shards=1, up=False) as lakebase:
+        lakebase.change_compute(sleepAfter="5s")
+        _start(lakebase, tmp_path.as_uri())
+        with lakebase.connect():
+            _check(lakebase)
+            # The comparison stands still at this pipe until the test opens the other end.
+            (file,) = tmp_path.glob("public/still/data/*")
+            file.unlink()
+            os.mkfifo(file)
+            verify = thread.submit(lakebase.command, "lakehouse", "verify", check=False)
+
+        _await_condition(lakebase, "Asleep", "False/LakehouseVerifying")
+        with file.open("wb"):
+            assert "it is copied again" in verify.result().stdout
+
+        file.unlink()
+        lakebase.wait_asleep()
+        assert in_lake(str(tmp_path / "public/still"))[1].total() == 1000
 
 
 @pytest.mark.soak

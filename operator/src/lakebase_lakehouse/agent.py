@@ -82,7 +82,9 @@ class Agent(Collector):
 
     def report(self) -> MirrorReport:
         """Sums up the tables."""
-        tables = self._mirror.reports() if self._mirror else []
+        # In this order: a round that runs meanwhile may find a first table, or a table that differs.
+        is_verifying = self._verification is not None
+        listed, tables = (self._mirror.listed, self._mirror.reports()) if self._mirror else (0, [])
         moving = [it for it in tables if it.position is not None]
         troubled = sorted((it for it in tables if it.problem), key=lambda it: it.state is not TableState.STOPPED)
         states = Counter(it.state for it in tables)
@@ -94,7 +96,8 @@ class Agent(Collector):
             stopped=states[TableState.STOPPED],
             first_problem=f"{troubled[0].table}: {troubled[0].problem}" if troubled else "",
             lag_seconds=max((it.lag_seconds or 0 for it in moving), default=unknown_seconds),
-            position=min((it.position or 0 for it in moving), default=None),
+            position=min((it.position or 0 for it in moving), default=listed),
+            is_verifying=is_verifying,
         )
 
     def collect(self) -> Iterator[Metric]:

@@ -192,5 +192,7 @@ class MirrorReport:
     first_problem: str = ""
     """That of the first table that has stopped, or else of one that waits; it begins with the table's name."""
     lag_seconds: float = 0
-    position: int | None = None
-    """The largest lag and the least position of the tables that have a position; None without such tables."""
+    """The largest lag of the tables that have a position."""
+    position: int = 0
+    """The lake has all commits up to here, but for the tables that wait for the user."""
+    is_verifying: bool = False

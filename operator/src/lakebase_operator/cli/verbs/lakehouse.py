@@ -21,7 +21,7 @@ _START_SECONDS = 120.0
 
 def show(target: Target, person: Person, *, as_json: bool) -> None:
     """Prints each table's state, lag and location."""
-    _wake(target)
+    _check_target(target)
     _tell(
         target,
         person,
@@ -32,7 +32,7 @@ def show(target: Target, person: Person, *, as_json: bool) -> None:
 
 def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> None:
     """Waits until the lake has all commits from before the command. Raises: CommandFailed if a table has stopped."""
-    _wake(target)
+    _check_target(target)
     tables = _await_tables(target, person, timeout)
     _tell(target, person, tables, as_json=as_json)
     if stopped := [_printable(it.table) for it in tables if it.state is TableState.STOPPED]:
@@ -41,9 +41,8 @@ def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> No
 
 def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> None:
     """Compares all values of both sides. Raises: CommandFailed unless all tables are equal."""
-    _wake(target)
-    _await_tables(target, person, timeout)
-    verdicts = _VERDICTS.validate_json(target.call_mirror("POST", "/v1/verify", None))
+    _check_target(target)
+    verdicts = _await_verdicts(target, person, timeout)
     if as_json:
         person.tell_json(verdicts)
     for it in () if as_json else verdicts:
@@ -54,16 +53,32 @@ def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> 
         raise CommandFailed(f"not found equal: {', '.join(others)}")
 
 
-def _wake(target: Target) -> None:
+def _check_target(target: Target) -> None:
     only_lakebase(target, "lakehouse")
     if target.declared_spec().lakehouse is None:
         raise CommandFailed(
             f"{target.name} has no lakehouse: add spec.lakehouse to its manifest (docs/guides/lakehouse.md)"
         )
     target.check_running()
+
+
+def _wake(target: Target) -> None:
+    """Comes before each attempt: the lakebase may fall asleep at any moment of a command."""
     if target.read_status().sleep is not None:
         with target.primary_shell():
             return
+
+
+def _await_verdicts(target: Target, person: Person, seconds: float) -> list[Verdict]:
+    """A comparison keeps the lakebase awake, but only once the operator has heard of it."""
+    deadline = person.seconds() + seconds
+    while True:
+        _await_tables(target, person, seconds)
+        try:
+            return _VERDICTS.validate_json(target.call_mirror("POST", "/v1/verify", None))
+        except CommandFailed:
+            if target.read_status().sleep is None or person.seconds() > deadline:
+                raise
 
 
 def _await_tables(target: Target, person: Person, seconds: float) -> list[TableReport]:
@@ -83,6 +98,7 @@ def _end_of_log(target: Target, person: Person, deadline: float) -> int:
     """Returns a position that no acknowledged commit lies behind. Waits through a failover."""
     while True:
         try:
+            _wake(target)
             with target.superuser() as ask:
                 return int(ask("postgres", "SELECT (pg_current_wal_flush_lsn() - '0/0')::int8::text"))
         except CommandFailed as error:
@@ -97,6 +113,7 @@ def _ask(target: Target, person: Person, call: str, answer: TypeAdapter[Answer],
     method, path = call.split()
     while True:
         try:
+            _wake(target)
             return answer.validate_json(target.call_mirror(method, path, _ANSWER_SECONDS))
         except CommandFailed as error:
             why = next((it.message for it in target.read_status().conditions if it.type == "Lakehouse"), "") or str(

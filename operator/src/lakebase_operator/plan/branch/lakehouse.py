@@ -50,7 +50,13 @@ def lacks_commits(draft: Draft, log: Log) -> bool:
     if draft.spec.lakehouse is None:
         return False
     report = _report(draft)
-    return report is None or bool(report.problem) or (report.position is not None and report.position < log.commit_lsn)
+    return report is None or bool(report.problem) or report.position < log.commit_lsn
+
+
+def is_verifying(draft: Draft) -> bool:
+    """Whether `lakehouse verify` runs. Its session is on the mirror's replica, whose activity does not count as use."""
+    report = _report(draft)
+    return report is not None and report.is_verifying
 
 
 def _report(draft: Draft) -> MirrorReport | None:

@@ -12,7 +12,7 @@ from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS, door_name, endpoints_for, shared_door, usable_door
 from lakebase_operator.plan.branch.fence import fence_to_nobody
-from lakebase_operator.plan.branch.lakehouse import lacks_commits
+from lakebase_operator.plan.branch.lakehouse import is_verifying, lacks_commits
 from lakebase_operator.plan.branch.roles import pending_entries
 from lakebase_operator.plan.branch.terms import is_known_as_main, is_term_taken, known_term, record
 from lakebase_operator.plan.client_model import ActivityReport
@@ -119,6 +119,8 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
             )
     if not log.majority_answers() or not has_primary(draft):
         yield Awake("Unavailable", "the primary or a majority of the safekeepers does not answer")
+    if is_verifying(draft):
+        yield Awake("LakehouseVerifying", "`lakehouse verify` compares the tables")
     if lacks_commits(draft, log):
         yield Awake("LakehouseBehind", "the lakehouse is yet to get the last commits")
     if not draft.site.forwarder and not usable_door(draft):
