@@ -200,7 +200,7 @@ class LakeRows(LakeFiles):
 
     def _size(self, file: DataFile, dead: int) -> Size:
         share = max(file.record_count / self._limits.file_rows, file.file_size_in_bytes / self._limits.file_bytes)
-        return Size(file.record_count, dead, is_full=share >= 0.5)
+        return Size(file.record_count, dead, file.file_size_in_bytes, is_full=share >= 0.5)
 
     def _append(self, arrays: Sequence["pa.Array[Any]"]) -> None:
         if self._open is None:

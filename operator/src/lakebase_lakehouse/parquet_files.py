@@ -46,11 +46,14 @@ class FileWriter:
         self._schema, self._described = schema, described
         # Numbers that mostly rise, as keys, times and positions do, take a few bits each as differences.
         rising = {it.name: "DELTA_BINARY_PACKED" for it in list(schema)[len(described) :] if pa.types.is_int64(it.type)}
+        # Aggregates read numbers, and DuckDB spends a quarter of such a query on zstd. Text has most of the bytes.
+        numbers = {it.name for it in schema if pa.types.is_primitive(it.type) or pa.types.is_decimal(it.type)}
+        quick = numbers - rising.keys()
+        codecs = {_path_of(it): "snappy" if it.name in quick else "zstd" for it in schema}
         self._writer = pq.ParquetWriter(
             self._file,
             schema,
-            compression="zstd",
-            compression_level=1,
+            compression=codecs,  # pyright: ignore[reportArgumentType]  # A mapping works.
             use_dictionary=[it.name for it in schema if it.name not in rising],  # pyright: ignore[reportArgumentType]  # A list works.
             dictionary_pagesize_limit=_DICTIONARY_BYTES,
             column_encoding=rising,
@@ -168,6 +171,11 @@ def plain_type(kind: pa.DataType) -> pa.DataType:
     if pa.types.is_temporal(kind):
         return pa.int32() if kind.bit_width == 32 else pa.int64()
     return pa.binary(16) if kind == pa.uuid() else kind
+
+
+def _path_of(field: "pa.Field[Any]") -> str:
+    """Returns the name of the Parquet column that has a field's values."""
+    return f"{field.name}.list.element" if isinstance(field.type, pa.ListType) else field.name
 
 
 def _has_bounds(kind: iceberg.IcebergType) -> bool:

@@ -8,8 +8,10 @@ File = TypeVar("File")
 
 _SMALL_FILES_MAX = 8
 _MERGED_MIN = 4
-_DELETED_SHARE_GOOD = 1 / 128
-"""DuckDB takes twice as long for a file of which a hundredth is deleted. One file above this share is written in each round."""
+_DELETED_SHARE_GOOD = 1 / 512
+"""DuckDB takes twice as long for a file of which 1/256 is deleted. One file above this share is written in each round."""
+_UPLOAD_BYTES_PER_DELETE = 8 << 10
+"""That rewrite waits until it costs at most this for each deleted row, as much as the page that PostgreSQL writes for it."""
 _DELETED_SHARE_MAX = 1 / 16
 """Files above this share are written as fast as they come."""
 _NEWEST_SNAPSHOTS = 10
@@ -23,6 +25,7 @@ class Size:
     rows: int
     dead: int
     """Rows that have no effect any more."""
+    bytes: int
     is_full: bool
 
 
@@ -33,7 +36,8 @@ def next_data_merge(files: Mapping[File, Size]) -> list[File]:
 
 def spare_data_merge(files: Mapping[File, Size]) -> list[File]:
     """Returns a large data file whose readers would gain if it were written anew."""
-    return _most_worn({name: size for name, size in files.items() if size.is_full}, _DELETED_SHARE_GOOD)
+    cheap = {name: it for name, it in files.items() if it.is_full and it.bytes <= it.dead * _UPLOAD_BYTES_PER_DELETE}
+    return _most_worn(cheap, _DELETED_SHARE_GOOD)
 
 
 def next_delete_merge(files: Mapping[File, Size]) -> list[File]:
