@@ -124,7 +124,7 @@ def test_sleep_waits_for_the_round_that_finds_the_first_table(tmp_path: Path) ->
 
 
 @pytest.mark.soak
-def test_sleep_waits_for_verify_and_for_its_repair(tmp_path: Path) -> None:
+def test_sleep_waits_for_verify(tmp_path: Path) -> None:
     """Regression: a comparison that took longer than `sleepAfter` ended with the removal of the mirror."""
     with ThreadPoolExecutor(1) as thread, LocalLakebase(shards=1, up=False) as lakebase:
         lakebase.change_compute(sleepAfter="5s")
@@ -139,7 +139,7 @@ def test_sleep_waits_for_verify_and_for_its_repair(tmp_path: Path) -> None:
 
         _await_condition(lakebase, "Asleep", "False/LakehouseVerifying")
         with file.open("wb"):
-            assert "it is copied again" in verify.result().stdout
+            assert "public.acknowledged: equal" in verify.result().stdout
 
         file.unlink()
         lakebase.wait_asleep()

@@ -257,7 +257,8 @@ def test_mirror_logs_in_at_the_catalog_and_shows_no_secret(catalog: Catalog) -> 
                 result = lakebase.command("lakehouse", "sync", "--json", check=False)
                 (report,) = _REPORTS.validate_json(result.stdout)
                 assert report.problem or not difference(in_lake(report.metadata), in_postgres(connection, "guarded"))
-            assert MARK not in result.stdout + result.stderr + lakebase.report()
+            log = (lakebase.directory.members / _MIRROR / "log").read_text()
+            assert MARK not in result.stdout + result.stderr + lakebase.report() + log
             return report.problem
 
         def restart_with(credential: str) -> None:

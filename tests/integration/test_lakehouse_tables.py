@@ -357,7 +357,7 @@ def test_damaged_data_file_is_replaced_by_the_next_process(world: Scene, damage:
     """Regression: a short file counted as an outage of the store, and stopped its table for ever."""
     world.check("t")
     (file,) = world.directory("t").glob("data/*")
-    content, group = bytearray(file.read_bytes()), pq.read_metadata(file).row_group(0)
+    content, group = bytearray(file.read_bytes()), pq.ParquetFile(file).metadata.row_group(0)
     xmins = group.column(group.num_columns - 1)
     content[xmins.data_page_offset + xmins.total_compressed_size - 1] ^= 1
     file.write_bytes({"emptied": b"", "cut short": content[:100], "a wrong bit": content}[damage])
@@ -368,6 +368,34 @@ def test_damaged_data_file_is_replaced_by_the_next_process(world: Scene, damage:
 
     tasks = StaticTable.from_metadata(world.report("t").metadata).scan().plan_files()
     assert file.as_uri() not in [it.file.file_path for it in tasks]
+
+
+def test_damage_that_a_merge_finds_is_repaired_also_after_a_restart(world: Scene) -> None:
+    """Regression: the merge failed in each round, and files piled up."""
+    world.check("t")
+    (file,) = world.directory("t").glob("data/*")
+    content = bytearray(file.read_bytes())
+    content[100] ^= 1  # In the first column, which the index does not need.
+    file.write_bytes(content)
+    world.run("delete from t where id % 2 = 0")
+
+    world.settle()
+
+    assert (world.report("t").state, world.report("t").position) == (TableState.COPYING, 0)
+    world.restart()
+    world.check("t")
+
+
+def test_lost_manifests_are_replaced_by_the_next_process(world: Scene) -> None:
+    """No snapshot can name the old files any more."""
+    world.check("t")
+    shutil.rmtree(world.directory("t") / "manifests")
+    world.run("delete from t where id = 1")
+    world.restart()
+
+    world.check("t")
+
+    assert world.report("t").state is TableState.CURRENT, world.report("t")
 
 
 def test_nothing_is_uploaded_for_a_table_that_the_catalog_will_not_create(world: Scene) -> None:
@@ -454,6 +482,16 @@ def test_bounds_let_readers_skip_files_and_hide_no_row(pair: Servers) -> None:
             assert len(list(table.scan(row_filter=condition).plan_files())) == 1
         for condition in ("id = 1999", "price = 1999", "day = '2026-01-02'", f"name = '{'z' * 20}9'", "x > 5"):
             assert in_lake(str(world.directory("t")), condition)[1].total() == 1, condition
+
+
+def test_each_column_is_compressed(world: Scene) -> None:
+    """pyarrow silently leaves a column uncompressed whose path it was not given."""
+    world.run("""create table kinds as select 1 as "a.b", 'x' as word, array[1] as list""")
+    world.check("kinds")
+
+    (file,) = world.directory("kinds").glob("data/*")
+    group = pq.ParquetFile(file).metadata.row_group(0)
+    assert [group.column(it).compression for it in range(group.num_columns)] == ["SNAPPY", *["ZSTD"] * 5]
 
 
 def test_files_stay_few_and_replaced_ones_go(world: Scene) -> None:

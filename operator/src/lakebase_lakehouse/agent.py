@@ -82,7 +82,7 @@ class Agent(Collector):
 
     def report(self) -> MirrorReport:
         """Sums up the tables."""
-        # In this order: a round that runs meanwhile may find a first table, or a table that differs.
+        # In this order: a round that runs meanwhile may find a new table, or a table that differs.
         is_verifying = self._verification is not None
         listed, tables = (self._mirror.listed, self._mirror.reports()) if self._mirror else (0, [])
         moving = [it for it in tables if it.position is not None]
@@ -96,7 +96,7 @@ class Agent(Collector):
             stopped=states[TableState.STOPPED],
             first_problem=f"{troubled[0].table}: {troubled[0].problem}" if troubled else "",
             lag_seconds=max((it.lag_seconds or 0 for it in moving), default=unknown_seconds),
-            position=min((it.position or 0 for it in moving), default=listed),
+            position=min([listed, *(it.position or 0 for it in moving)]),
             is_verifying=is_verifying,
         )
 

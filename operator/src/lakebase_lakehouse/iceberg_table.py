@@ -5,6 +5,7 @@ nothing about PostgreSQL, or about what is in the files.
 """
 
 import io
+import logging
 import re
 import time
 import uuid
@@ -33,6 +34,8 @@ from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
 from lakebase_lakehouse.catalogs import VERSIONS_KEPT, Catalog, Key, location_of
 from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_lakehouse.upkeep import expired
+
+_log = logging.getLogger("lakebase.lakehouse")
 
 _MANIFEST_FILES = 32
 """A manifest with so many files is written again only when one of them goes."""
@@ -177,8 +180,13 @@ class IcebergTable:
         if expiry := self._expiry():
             self._commit(expiry)
         metadata, history = self.loaded.metadata, self._history()
-        roots = {it.snapshot_id: it for it in metadata.snapshots if it not in history[1:] or it == self.snapshot}
-        needed = {location for snapshot in roots.values() for location in self._locations(snapshot)}
+        needed = set(self._locations(self.snapshot))
+        try:
+            for snapshot in (it for it in metadata.snapshots if it not in history[1:] and it != self.snapshot):
+                needed.update(self._locations(snapshot))
+        except FileNotFoundError:
+            _log.warning("%s: an old snapshot has lost a manifest; no file is removed until it expires", self.location)
+            return
         own = re.compile(rf"/(?:data|manifests)/{self._owner}-(\d+)-[^/]+$")
         for location in self.store.names(self.location):
             found = own.search(location)

@@ -278,27 +278,23 @@ class Mirror:
                 mirrored.publish(replica.changes.cursor)
                 _note_current(table, replica)
                 if expected is not None:
-                    self._judge(table, mirrored, expected)
+                    self._judge(table.source, mirrored, expected)
         if is_broken:
             source.close()
             replica.source = self._open_source(replica.changes)
         return has_more
 
-    def _judge(self, table: _Table, mirrored: MirroredTable, expected: Checksum) -> None:
+    def _judge(self, table: SourceTable, mirrored: MirroredTable, expected: Checksum) -> None:
         assert self._verdicts is not None, "only `verify` asks for checksums"
-        key = table.source.key
         try:
             found = mirrored.checksum_of_lake()
             problem = "values differ" if found.rows == expected.rows else f"the lake has {found.rows} rows"
         except (OSError, ValueError) as error:
             found, problem = None, f"the lake cannot be read: {str(error).splitlines()[0]}"
         if found != expected:
-            _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*key), problem)
-            mirrored.copy_again()
-            # `sync` and the sleep wait for the new copy.
-            table.reached, table.position = None, 0
+            mirrored.copy_again(problem)
         problem = "" if found == expected else f"{problem}; it is copied again"
-        self._verdicts[key] = Verdict(label(*key), expected.rows, problem)
+        self._verdicts[table.key] = Verdict(label(*table.key), expected.rows, problem)
 
     def _keep_up(self) -> None:
         """Merges files, and removes old ones."""
@@ -413,19 +409,19 @@ def _unload(table: _Table) -> None:
 
 def _report(table: _Table) -> TableReport:
     mirrored = table.mirrored
+    # `sync` and the sleep wait for the new copy of a damaged table.
+    position = 0 if mirrored and mirrored.is_damaged else table.position
     if table.problem:
         state = TableState.STOPPED
     elif table.wait:
         state = TableState.WAITING
     else:
-        state = (
-            TableState.COPYING if table.reached is None or (mirrored and mirrored.is_copying) else TableState.CURRENT
-        )
+        state = TableState.COPYING if not position or (mirrored and mirrored.is_copying) else TableState.CURRENT
     return TableReport(
         table=label(*table.source.key),
         state=state,
         lag_seconds=round(time.monotonic() - table.current_at, 1),
-        position=None if table.problem and table.needs_user else table.position,
+        position=None if table.problem and table.needs_user else position,
         location=table.locations[0],
         metadata=table.locations[1],
         problem=table.problem or table.wait,

@@ -13,7 +13,7 @@ from pathlib import Path
 from zlib import crc32
 
 import pyarrow as pa
-from pydantic import TypeAdapter
+from pydantic import TypeAdapter, ValidationError
 from pyiceberg.manifest import DataFile
 from pyiceberg.schema import Schema
 from pyiceberg.table.snapshots import Operation
@@ -36,6 +36,7 @@ _log = logging.getLogger("lakebase.lakehouse")
 
 _PROPERTY, _CHECKSUM_PROPERTY = "lakebase.state", "lakebase.state-crc32"
 _STATE = TypeAdapter(State)
+_DAMAGE = (FileNotFoundError, pa.ArrowInvalid)
 
 
 @dataclass(frozen=True)
@@ -77,6 +78,8 @@ class MirroredTable:
         self._compares_all = False
         self._chunks_min, self._marked, self._compared = 1, 0, 0
         self.has_upkeep = False
+        self.is_damaged = False
+        """Whether the committed rows were found to be wrong or unreadable."""
 
     def close(self) -> None:
         """Forgets all that is not committed."""
@@ -117,11 +120,15 @@ class MirroredTable:
         """Has all blocks compared."""
         self._compares_all = True
 
-    def copy_again(self) -> None:
-        """Has all rows replaced, also by the next process. Call it only while all rows are committed."""
+    def copy_again(self, why: object) -> None:
+        """Has all rows replaced, also by the next process unless the manifests are lost."""
         assert self._committed is not None, "there are rows to replace"
-        self._shape = replace(self._shape, oid=0)
-        self._commit_rows(Operation.REPLACE, replace(self._committed, shape=self._shape))
+        _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*self._key), str(why).splitlines()[0])
+        self._shape, self.is_damaged, self.has_upkeep = replace(self._shape, oid=0), True, False
+        try:
+            self._commit_state(replace(self._committed, shape=self._shape))
+        except FileNotFoundError:
+            self.iceberg.forget_files()
 
     def is_due(self, table: SourceTable) -> bool:
         """Whether the lake may differ from this table."""
@@ -140,17 +147,13 @@ class MirroredTable:
             # Otherwise each attempt would upload a whole copy, and only a table that exists is swept.
             self._lake.catalog.check_creation(self._key, schemas(shape, table)[0])
         try:
-            files = list(self.iceberg.files().values())
-            if self.iceberg.loaded is not None and self._committed is not None:
-                self._commit(Operation.REPLACE, self.iceberg.loaded.metadata.schema(), files, self._committed)
+            if self._committed is not None:
+                self._commit_state(self._committed)
             if stays:
-                self._rows = self._new_rows(files)
+                self._rows = self._new_rows(list(self.iceberg.files().values()))
                 return
-        except (FileNotFoundError, pa.ArrowInvalid) as error:
-            _log.error(
-                "%s differs from PostgreSQL, and is copied again: %s", label(*self._key), str(error).splitlines()[0]
-            )
-            self.iceberg.forget_files()
+        except _DAMAGE as error:
+            self.copy_again(error)
         self._shape, self._rows = replace(self._shape, oid=0), self._new_rows([])
 
     def compare(self, source: Source, table: SourceTable, deadline: float) -> bool:
@@ -180,13 +183,17 @@ class MirroredTable:
         """Commits the rows, which have reached the snapshot of this cursor. Raises: CommitFailedException."""
         if self.has_uncommitted:
             self._commit_rows(Operation.OVERWRITE, State(self._lake.lakebase, self._shape, cursor))
-            self.has_upkeep = True
+            self.has_upkeep, self.is_damaged = True, False
 
     def tidy(self, deadline: float) -> None:
         """Merges files until none needs it, or the time is up. Call it only while all rows are committed."""
         assert self._rows is not None, "only a writer has upkeep"
         assert self._committed is not None, "only a commit makes upkeep due"
-        self.has_upkeep = self._rows.tidy(deadline)
+        try:
+            self.has_upkeep = self._rows.tidy(deadline)
+        except _DAMAGE as error:
+            self.copy_again(error)
+            return
         if self._rows.is_changed:
             self._commit_rows(Operation.REPLACE, self._committed)
 
@@ -207,14 +214,17 @@ class MirroredTable:
             return None
         properties = self.iceberg.loaded.metadata.properties
         text = properties.get(_PROPERTY, "")
-        state = _STATE.validate_json(text) if text else None
+        try:
+            state = _STATE.validate_json(text) if text else None
+        except ValidationError:
+            raise TableProblem(f"{self.iceberg.location} has an unreadable {_PROPERTY}: remove the table") from None
         if state is None or state.lakebase != self._lake.lakebase:
             owner = f"the lakebase {state.lakebase}" if state else "another program"
             raise TableProblem(f"{self.iceberg.location} is a table of {owner}: remove it, or write to another place")
         if properties.get(_CHECKSUM_PROPERTY) != str(crc32(text.encode())):
             # With a wrong digit in the cursor, changes would be skipped.
             _log.warning("%s is copied again: its property %s is damaged", label(*self._key), _PROPERTY)
-            return replace(state, shape=replace(state.shape, origin=""))
+            return replace(state, shape=Shape())
         # Files that another program has written do not name their rows' versions.
         return state if self.iceberg.is_own else replace(state, shape=replace(state.shape, oid=0))
 
@@ -251,6 +261,12 @@ class MirroredTable:
 
     def _new_rows(self, files: list[DataFile]) -> LakeRows:
         return LakeRows(self.iceberg, files, self._lake.index, self._lake.scratch, self._lake.limits)
+
+    def _commit_state(self, state: State) -> None:
+        """Commits a snapshot with the files of the last one."""
+        assert self.iceberg.loaded is not None, "a table with a state exists"
+        files = list(self.iceberg.files().values())
+        self._commit(Operation.REPLACE, self.iceberg.loaded.metadata.schema(), files, state)
 
     def _commit_rows(self, operation: Operation, state: State) -> None:
         assert self._rows is not None, "only a writer commits"
