@@ -6,10 +6,12 @@ import re
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
+from timeit import timeit
 from urllib.request import urlopen
 
 import psycopg
@@ -183,32 +185,26 @@ def measure_large() -> Iterator[Row]:
         pair.replace_standby()
         with ProcessPoolExecutor(1, get_context("spawn")) as process:
             few = _rounds(small, process, _SHORT_ROUNDS)
-        table = f"iceberg_scan('{large.directory('pgbench_accounts')}')"
+        # A second lake stays fresh. The machine's speed drifts twofold, so all three queries are timed in turn.
         with ProcessPoolExecutor(1, get_context("spawn")) as process:
-            print(f"  the first copy: {_rounds(large, process, 0)[0][0]:.0f} s", flush=True)
-            in_postgres = _seconds(
-                lambda: large.connection.execute(_AGGREGATE.format("pgbench_accounts").encode()).fetchall()
-            )
-            fresh = _seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall())
-            yield compare(
-                "I-large-query",
-                "an aggregate over 6.4 GiB in DuckDB ÷ in PostgreSQL",
-                "1/s",
-                [(1 / fresh, 1 / in_postgres)],
-                10,
-                "higher",
-            )
-            many, aged = list[tuple[float, float]](), list[float]()
+            process.submit(_round, large.root / "fresh", pair.standby.dsn(), large.database).result()
+        queries = [
+            lambda: large.connection.execute(_AGGREGATE.format("pgbench_accounts").encode()).fetchall(),
+            partial(_aggregate_in_lake, large.root / "fresh"),
+            partial(_aggregate_in_lake, large.root),
+        ]
+        many, readings = list[tuple[float, float]](), list[list[float]]()
+        with ProcessPoolExecutor(1, get_context("spawn")) as process:
             # DuckDB slows as position deletes gather and speeds up at each rewrite of the data files, so it is timed repeatedly.
             for _ in range(_READINGS):
                 many += _rounds(large, process, ROUNDS // _READINGS)[1:]
-                aged.append(_seconds(lambda: reader().execute(_AGGREGATE.format(table)).fetchall()))
-                print(f"  after {len(many)} rounds: {aged[-1]:.2f} s", flush=True)
-        expected = large.connection.execute(_AGGREGATE.format("pgbench_accounts").encode()).fetchall()
-        assert reader().execute(_AGGREGATE.format(table)).fetchall() == expected
-    yield compare(
-        "I-large-aged", f"DuckDB's slowest within {ROUNDS:,} rounds ÷ fresh", "s", [(max(aged), fresh)], 2, "lower"
-    )
+                readings.append(_seconds(queries))
+                print(f"  after {len(many)} rounds, seconds in PostgreSQL, fresh and aged: {readings[-1]}", flush=True)
+        assert queries[0]() == queries[-1]()
+    rates = [(1 / fresh, 1 / postgres) for postgres, fresh, _ in readings]
+    yield compare("I-large-query", "an aggregate over 6.4 GiB in DuckDB ÷ in PostgreSQL", "1/s", rates, 10, "higher")
+    slowest = max(((aged, fresh) for _, fresh, aged in readings), key=lambda it: it[0] / it[1])
+    yield compare("I-large-aged", f"DuckDB's slowest within {ROUNDS:,} rounds ÷ fresh", "s", [slowest], 2, "lower")
     means = [statistics.mean(seconds for seconds, _ in rounds) for rounds in (many, few[1:])]
     what = f"a round of {ROUND_ROWS:,} updates with its upkeep, 50 ÷ 5 million rows"
     yield compare("I-large-round", what, "s", [(means[0], means[1])], 2, "lower")
@@ -229,11 +225,11 @@ def _rounds(world: Scene, process: ProcessPoolExecutor, count: int) -> list[tupl
     return found
 
 
-def _seconds(query: Callable[[], object]) -> float:
-    """The median of three runs."""
-    times: list[float] = []
-    for _ in range(3):
-        began_at = time.monotonic()
-        query()
-        times.append(time.monotonic() - began_at)
-    return statistics.median(times)
+def _aggregate_in_lake(root: Path) -> object:
+    return reader().execute(_AGGREGATE.format(f"iceberg_scan('{root}/lake/public/pgbench_accounts')")).fetchall()
+
+
+def _seconds(queries: Sequence[Callable[[], object]]) -> list[float]:
+    """Runs the queries in turn, five times, and returns the median of each."""
+    turns = [[timeit(query, number=1) for query in queries] for _ in range(5)]
+    return [round(statistics.median(times), 3) for times in zip(*turns, strict=True)]
