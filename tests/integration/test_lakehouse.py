@@ -139,7 +139,7 @@ def test_sleep_waits_for_verify(tmp_path: Path) -> None:
 
         _await_condition(lakebase, "Asleep", "False/LakehouseVerifying")
         with file.open("wb"):
-            assert "public.acknowledged: equal" in verify.result().stdout
+            assert "public.still: the lake cannot be read" in verify.result().stdout
 
         file.unlink()
         lakebase.wait_asleep()

@@ -468,6 +468,19 @@ def test_verify_finds_damage_and_repairs_it(world: Scene) -> None:
     world.check("b")
 
 
+def test_verify_reports_damage_that_a_new_process_meets_first(world: Scene) -> None:
+    """Regression: after a wake, `verify` repaired the table and called it equal."""
+    world.check("t")
+    (file,) = world.directory("t").glob("data/*")
+    file.write_bytes(b"")
+    world.restart()
+
+    (verdict,) = world.mirror.verify()
+
+    assert f"{file.name} has 0 bytes" in verdict.problem
+    world.check("t")
+
+
 def test_bounds_let_readers_skip_files_and_hide_no_row(pair: Servers) -> None:
     """Long texts are cut, and NaN is larger than all numbers in DuckDB."""
     with scene(pair, Limits(chunk_blocks=5, file_rows=100)) as world:

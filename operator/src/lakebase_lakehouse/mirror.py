@@ -232,11 +232,18 @@ class Mirror:
                     continue
                 table.follows, table.mirrored.cursor = True, replica.changes.cursor
                 if table.mirrored.is_due(source) or (self._verdicts is not None and source.key not in self._verdicts):
-                    table.mirrored.claim(source)
+                    self._claim(source, table.mirrored)
                     due.append(table)
                 else:
                     _note_current(table, replica)
         return sorted(due, key=lambda it: (it.mirrored.is_copying, it.mirrored.backlog) if it.mirrored else ())
+
+    def _claim(self, table: SourceTable, mirrored: MirroredTable) -> None:
+        """Building the index may find damage, which would be repaired before `verify` compares the table."""
+        if not mirrored.is_writer:
+            mirrored.claim(table)
+            if mirrored.damage and self._verdicts is not None:
+                self._verdicts[table.key] = _verdict(table, mirrored)
 
     def _compare(self, replica: _Replica, due: Sequence[_Table]) -> bool:
         source, has_more, is_broken = replica.source, False, False
@@ -288,13 +295,14 @@ class Mirror:
         assert self._verdicts is not None, "only `verify` asks for checksums"
         try:
             found = mirrored.checksum_of_lake()
-            problem = "values differ" if found.rows == expected.rows else f"the lake has {found.rows} rows"
         except (OSError, ValueError) as error:
-            found, problem = None, f"the lake cannot be read: {str(error).splitlines()[0]}"
-        if found != expected:
-            mirrored.copy_again(problem)
-        problem = "" if found == expected else f"{problem}; it is copied again"
-        self._verdicts[table.key] = Verdict(label(*table.key), expected.rows, problem)
+            mirrored.copy_again(error)
+        else:
+            if found != expected:
+                mirrored.copy_again(
+                    "values differ" if found.rows == expected.rows else f"the lake has {found.rows} rows"
+                )
+        self._verdicts[table.key] = _verdict(table, mirrored, expected.rows)
 
     def _keep_up(self) -> None:
         """Merges files, and removes old ones."""
@@ -380,6 +388,10 @@ class Mirror:
         table.retry_at = time.monotonic() + pause_seconds
 
 
+def _verdict(table: SourceTable, mirrored: MirroredTable, rows: int = 0) -> Verdict:
+    return Verdict(label(*table.key), rows, mirrored.damage and f"{mirrored.damage}; it is copied again")
+
+
 def _batches(due: Sequence[_Table]) -> Iterator[list[_Table]]:
     batch: list[_Table] = []
     locks = 0
@@ -410,7 +422,7 @@ def _unload(table: _Table) -> None:
 def _report(table: _Table) -> TableReport:
     mirrored = table.mirrored
     # `sync` and the sleep wait for the new copy of a damaged table.
-    position = 0 if mirrored and mirrored.is_damaged else table.position
+    position = 0 if mirrored and mirrored.damage else table.position
     if table.problem:
         state = TableState.STOPPED
     elif table.wait:

@@ -78,8 +78,8 @@ class MirroredTable:
         self._compares_all = False
         self._chunks_min, self._marked, self._compared = 1, 0, 0
         self.has_upkeep = False
-        self.is_damaged = False
-        """Whether the committed rows were found to be wrong or unreadable."""
+        self.damage = ""
+        """What was found wrong with the committed rows."""
 
     def close(self) -> None:
         """Forgets all that is not committed."""
@@ -120,11 +120,12 @@ class MirroredTable:
         """Has all blocks compared."""
         self._compares_all = True
 
-    def copy_again(self, why: object) -> None:
+    def copy_again(self, why: str | Exception) -> None:
         """Has all rows replaced, also by the next process unless the manifests are lost."""
         assert self._committed is not None, "there are rows to replace"
-        _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*self._key), str(why).splitlines()[0])
-        self._shape, self.is_damaged, self.has_upkeep = replace(self._shape, oid=0), True, False
+        self.damage = why if isinstance(why, str) else f"the lake cannot be read: {str(why).splitlines()[0]}"
+        _log.error("%s differs from PostgreSQL, and is copied again: %s", label(*self._key), self.damage)
+        self._shape, self.has_upkeep = replace(self._shape, oid=0), False
         try:
             self._commit_state(replace(self._committed, shape=self._shape))
         except FileNotFoundError:
@@ -140,8 +141,7 @@ class MirroredTable:
 
         Then reads the index, which may take long. Raises: CommitFailedException.
         """
-        if self._rows is not None:
-            return
+        assert self._rows is None, "it is not the writer yet"
         shape, stays = follow(self._shape, self._origin, table)
         if self.iceberg.loaded is None:
             # Otherwise each attempt would upload a whole copy, and only a table that exists is swept.
@@ -183,7 +183,7 @@ class MirroredTable:
         """Commits the rows, which have reached the snapshot of this cursor. Raises: CommitFailedException."""
         if self.has_uncommitted:
             self._commit_rows(Operation.OVERWRITE, State(self._lake.lakebase, self._shape, cursor))
-            self.has_upkeep, self.is_damaged = True, False
+            self.has_upkeep, self.damage = True, ""
 
     def tidy(self, deadline: float) -> None:
         """Merges files until none needs it, or the time is up. Call it only while all rows are committed."""
