@@ -319,8 +319,7 @@ def test_members_outlive_supervisor_and_operator_and_are_adopted(lakebase: Local
     before = {name: lakebase.state(name).instance for name in names}
     with lakebase.connect() as connection:
         operator = lakebase.process("operator")
-        lakebase.kill_supervisor()
-        procfs.send(operator, signal.SIGKILL)
+        lakebase.kill_supervisor_and_operator()
         connection.execute("create table adopted ()")
 
         lakebase.up()

@@ -460,6 +460,13 @@ class LocalLakebase:
         wait_for("the supervisor to be gone", lambda: running_supervisor(self.directory.supervisor) != pid)
         return pid
 
+    def kill_supervisor_and_operator(self) -> None:
+        """Kills both. Each would restart the other, so the operator is frozen first."""
+        operator = self.process("operator")
+        assert procfs.send(operator, signal.SIGSTOP)
+        self.kill_supervisor()
+        procfs.send(operator, signal.SIGKILL)
+
     def postgres(self, member: str) -> list[procfs.Process]:
         """All processes of a member's PostgreSQL."""
         below = procfs.descendants(self.process(member).pid)

@@ -223,8 +223,7 @@ def start(lakebase: LocalLakebase, version: Version) -> None:
 def roll(lakebase: LocalLakebase, version: Version) -> None:
     """Replaces the operator, and then one member after the other in the order of a rollout on Kubernetes."""
     status = lakebase.wait_ready()
-    lakebase.kill_supervisor()
-    lakebase.kill(OPERATOR)
+    lakebase.kill_supervisor_and_operator()
     choose(lakebase, version)
     lakebase.up()
 
