@@ -94,10 +94,18 @@ impl Backups {
             true => format!("old backups stay until their lock ends: {error}"),
             false => format!("old backups are not removed: {error}"),
         });
+        // Only two backups at the same moment need the condition, so a store without it gets its backups, and a warning.
+        let unfenced = (record.summary().number == 1 && copier.copied_bytes() > 0)
+            .then(|| remote_storage::block_on(self.storage.require_conditions(&self.cluster.to_string())).err());
         Ok(Created {
             record,
             copied_bytes: copier.copied_bytes(),
-            warnings: copier.warnings().chain(unmarked).chain(failure).collect(),
+            warnings: copier
+                .warnings()
+                .chain(unmarked)
+                .chain(failure)
+                .chain(unfenced.flatten().map(|error| error.to_string()))
+                .collect(),
         })
     }
 

@@ -105,6 +105,7 @@ impl Backups {
         let Restore { storage, cluster, branch, shards, copying, scratch } = restore;
         let description = ClusterDescription { cluster, ..record.snapshot.description.of_branch(&branch) };
         let log = description.log();
+        block_on(storage.require_conditions(&cluster.to_string())).map_err(ShardError::from)?;
         let named: BTreeSet<LayerId> =
             shards.iter().flat_map(|shard| &shard.manifest.layers).map(|layer| layer.id).collect();
         let copies = record.copies().filter(|copy| named.contains(&copy.name.layer)).collect();
@@ -195,7 +196,7 @@ impl Loan {
         // Page servers sweep the directories of removed branches, and so find layers that were copied after their compaction.
         let lists = BranchLists::new(self.storage.clone(), self.cluster);
         for branch in self.writers() {
-            let stored = ask(&self.storage, |_| lists.stored())?;
+            let stored = block_on(lists.stored())?;
             block_on(lists.take_step(&BranchStep::Remove { branch, stored }))?;
         }
         ask(&self.storage, |storage| Borrowed::delete(storage, self.cluster))?;

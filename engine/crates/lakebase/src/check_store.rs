@@ -1,11 +1,10 @@
 //! The hidden command `lakebase check-store`, which `lakebase drill` runs beside a page server.
 //!
-//! It times small writes and reads, and tries to create an object twice. No member can notice a store that ignores the condition
-//! of a write until two of them race, and then it is too late (`docs/formats/object-store.md`). Prints JSON.
+//! It times small writes and reads, and asks whether the store honours conditional writes. Prints JSON.
 
 use std::time::Instant;
 
-use remote_storage::{PutNew, RemoteStorage, StorageError, block_on};
+use remote_storage::{RemoteStorage, StorageError, block_on};
 
 use crate::CommandResult;
 
@@ -29,10 +28,9 @@ struct Findings {
 
 pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     let storage = RemoteStorage::open(&arguments.object_storage)?;
-    let contested = format!("check-{}", uuid::Uuid::new_v4());
-    let mut keys: Vec<String> = (0..OBJECTS).map(|number| format!("{contested}-{number}")).collect();
-    let findings = block_on(check(&storage, &contested, &keys));
-    keys.push(contested);
+    let name = format!("check-{}", uuid::Uuid::new_v4());
+    let keys: Vec<String> = (0..OBJECTS).map(|number| format!("{name}-{number}")).collect();
+    let findings = block_on(check(&storage, &keys));
     let deleted = block_on(storage.delete(keys));
     let findings = findings?;
     deleted?;
@@ -40,11 +38,9 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
     Ok(())
 }
 
-async fn check(storage: &RemoteStorage, contested: &str, timed: &[String]) -> Result<Findings, StorageError> {
-    // These calls come first, because they also open the connection.
-    storage.put_new(contested, vec![1_u8]).await?;
-    let second = storage.put_new(contested, vec![2_u8]).await?;
-    let conditional_writes = second == PutNew::AlreadyThere { same: false };
+async fn check(storage: &RemoteStorage, timed: &[String]) -> Result<Findings, StorageError> {
+    // This call comes first, because it also opens the connection.
+    let conditional_writes = storage.honours_conditions("").await?;
     let mut findings = Findings { conditional_writes, write_seconds: Vec::new(), read_seconds: Vec::new() };
     for key in timed {
         let begun = Instant::now();

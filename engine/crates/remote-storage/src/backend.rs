@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use object_store::{
     GetOptions, MultipartId, ObjectStore, ObjectStoreExt, PutMode, PutOptions, PutPayload,
+    list::PaginatedListStore,
     multipart::{MultipartStore, PartId},
     path::Path,
 };
@@ -13,7 +14,6 @@ use object_store::{
 #[cfg(debug_assertions)]
 use crate::faults::Faults;
 use crate::{
-    LISTED_MAX, ObjectInfo,
     error::AttemptError,
     local::{LocalDirectory, Mode, Source},
 };
@@ -22,9 +22,12 @@ use crate::{
 pub(crate) enum Writes {
     /// To a directory of this machine.
     Local(Arc<LocalDirectory>),
-    /// To a service. The `MultipartStore` is there only if the service can refuse to join parts where an object exists already
-    /// (S3).
-    Service(Option<Arc<dyn MultipartStore>>),
+    /// To a service.
+    Service {
+        pages: Arc<dyn PaginatedListStore>,
+        /// Only if the service can refuse to join parts where an object exists already (S3).
+        parts: Option<Arc<dyn MultipartStore>>,
+    },
 }
 
 pub(crate) struct Backend {
@@ -36,17 +39,17 @@ pub(crate) struct Backend {
     pub(crate) faults: Faults,
 }
 
-/// A directory has more than [`LISTED_MAX`] objects.
-pub(crate) struct TooMany;
-
 impl Backend {
-    fn path(&self, key: &str) -> Result<Path, AttemptError> {
+    pub(crate) fn path(&self, key: &str) -> Result<Path, AttemptError> {
         let key = Path::parse(key).map_err(|error| AttemptError::Rejected(error.to_string()))?;
         Ok(self.prefix.parts().chain(key.parts()).collect())
     }
 
     /// Makes one attempt. Builds with debug assertions add the faults that a test has asked for.
-    async fn faulty<T>(&self, attempt: impl Future<Output = Result<T, AttemptError>>) -> Result<T, AttemptError> {
+    pub(crate) async fn faulty<T>(
+        &self,
+        attempt: impl Future<Output = Result<T, AttemptError>>,
+    ) -> Result<T, AttemptError> {
         #[cfg(debug_assertions)]
         return self.faults.around(attempt).await;
         #[cfg(not(debug_assertions))]
@@ -105,7 +108,7 @@ impl Backend {
         let directory = path.parent();
         // Services list keys in order and can start behind a given key: start just before the object, so that few keys come
         // before it. A local directory has no order.
-        let has_order = matches!(self.writes, Writes::Service(_));
+        let has_order = !self.is_local();
         let mut before = path.to_string();
         before.pop();
         let before = Path::parse(before).unwrap_or_default();
@@ -127,7 +130,7 @@ impl Backend {
                     let (directory, path) = (directory.clone(), path.to_string());
                     unblock(move || directory.write(&path, &Source::Bytes(&bytes), mode)).await?;
                 }
-                Writes::Service(_) => {
+                Writes::Service { .. } => {
                     let mode = match mode {
                         Mode::Overwrite => PutMode::Overwrite,
                         Mode::Create => PutMode::Create,
@@ -149,47 +152,6 @@ impl Backend {
         };
         let (directory, file) = (directory.clone(), file.to_owned());
         Some(self.faulty(unblock(move || directory.write(&path, &Source::File(&file), Mode::Create))).await)
-    }
-
-    /// Lists the objects below a directory, unordered: all of them, or at least the first `enough`.
-    pub(crate) async fn list(
-        &self,
-        directory: &str,
-        enough: usize,
-    ) -> Result<Result<Vec<ObjectInfo>, TooMany>, AttemptError> {
-        let path = self.path(directory)?;
-        // Services list keys in order, page by page. A local directory has no order, so all of it must be read.
-        let enough = if matches!(self.writes, Writes::Local(_)) { usize::MAX } else { enough };
-        self.faulty(async {
-            let mut listed = self.store.list(Some(&path));
-            let mut objects = Vec::new();
-            while objects.len() < enough
-                && let Some(object) = listed.next().await
-            {
-                let object = object?;
-                if objects.len() >= LISTED_MAX {
-                    return Ok(Err(TooMany));
-                }
-                let Some(parts) = object.location.prefix_match(&self.prefix) else { continue };
-                let key = parts.collect::<Path>().to_string();
-                let tag = object.e_tag.unwrap_or_default();
-                let version = format!("{} {}", object.last_modified.timestamp_micros(), tag.trim_matches('"'));
-                objects.push(ObjectInfo { key, bytes: object.size, version });
-            }
-            Ok(Ok(objects))
-        })
-        .await
-    }
-
-    /// Names of the directories directly below a directory.
-    pub(crate) async fn list_directories(&self, directory: &str) -> Result<Vec<String>, AttemptError> {
-        let path = self.path(directory)?;
-        self.faulty(async {
-            let listed = self.store.list_with_delimiter(Some(&path)).await?;
-            let name = |path: &Path| path.filename().map(str::to_owned);
-            Ok(listed.common_prefixes.iter().filter_map(name).collect())
-        })
-        .await
     }
 
     /// Deletes objects. Missing ones are no error, and one that is refused does not keep the others.
@@ -224,6 +186,11 @@ impl Backend {
         unblock(move || local.remove_staged(&end)).await
     }
 
+    /// Whether writes go to a directory of this machine.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self.writes, Writes::Local(_))
+    }
+
     /// Whether large objects may be uploaded in parts.
     pub(crate) fn takes_parts(&self) -> bool {
         self.service().is_ok()
@@ -231,7 +198,7 @@ impl Backend {
 
     fn service(&self) -> Result<&Arc<dyn MultipartStore>, AttemptError> {
         match &self.writes {
-            Writes::Service(Some(service)) => Ok(service),
+            Writes::Service { parts: Some(service), .. } => Ok(service),
             _ => Err(AttemptError::Rejected("this store takes no parts".to_owned())),
         }
     }

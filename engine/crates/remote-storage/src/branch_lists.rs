@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use futures_util::future::try_join_all;
 use layers::{LayerId, Manifest, ShardGeneration};
 use pgtypes::{BranchId, ClusterId, LogId};
 use shardstore::{BranchList, BranchStep, BranchStepError};
@@ -26,6 +27,9 @@ const READS_MAX: u32 = 10;
 
 /// How often other steps may come first. Each page server takes one step at a time.
 const ATTEMPTS_MAX: u32 = 200;
+
+/// Directories of removed branches that are listed at the same time.
+const LISTS_AT_ONCE: usize = 32;
 
 /// Why the branch list cannot be read or changed.
 #[derive(Debug, Error)]
@@ -121,10 +125,26 @@ impl BranchLists {
     /// The branches that have any object, listed or not.
     ///
     /// # Errors
-    /// See [`StorageError`].
-    pub async fn stored(&self) -> Result<Vec<BranchId>, StorageError> {
+    /// The list is damaged, or see [`StorageError`].
+    pub async fn stored(&self) -> Result<Vec<BranchId>, ShardError> {
         let directories = self.storage.list_directories(&keys::lakebase(self.cluster)).await?;
-        Ok(directories.iter().filter_map(|name| name.parse().ok()).collect())
+        let mut stored: Vec<BranchId> = directories.iter().filter_map(|name| name.parse().ok()).collect();
+        // An empty local directory does count, so that a sweep removes it.
+        if self.storage.is_local() {
+            return Ok(stored);
+        }
+        // Some services keep a directory after its last object: Azure with a hierarchical namespace, SeaweedFS with versioning.
+        let removed = self.newest().await?.map(|list| list.removed).unwrap_or_default();
+        let doubted: Vec<BranchId> = stored.iter().copied().filter(|branch| removed.contains(branch)).collect();
+        for branches in doubted.chunks(LISTS_AT_ONCE) {
+            let directories: Vec<String> =
+                branches.iter().map(|branch| LogId { cluster: self.cluster, branch: *branch }.to_string()).collect();
+            let firsts = try_join_all(directories.iter().map(|name| self.storage.list_first(name, 1))).await?;
+            for (emptied, _) in branches.iter().zip(firsts).filter(|(_, first)| first.is_empty()) {
+                stored.retain(|branch| branch != emptied);
+            }
+        }
+        Ok(stored)
     }
 
     /// For each branch of `list`, the bytes of the layer files that it names and no other branch does. Reads the newest manifest

@@ -45,6 +45,12 @@ pub enum StorageError {
     /// The local file of an upload or download cannot be read or written.
     #[error("{path}: {source}", path = path.display())]
     File { path: PathBuf, source: io::Error },
+    /// The store created an object again although it was told to do so only if there is none.
+    #[error(
+        "{url} ignores conditional writes (If-None-Match), without which two servers could overwrite each other's data: \
+         use another store, or a newer version of it. Some stores ignore them only in buckets with versioning"
+    )]
+    IgnoresConditions { url: String },
     /// A directory has more than [`crate::LISTED_MAX`] objects.
     #[error("{directory} has more than {max} objects", max = crate::LISTED_MAX)]
     TooManyObjects { directory: String },
@@ -115,6 +121,10 @@ const NO_OBJECT: [&str; 4] = ["NoSuchKey", "BlobNotFound", "NoSuchUpload", "NoSu
 /// Error codes that mean "no such bucket". `object_store` does not distinguish this failure of a list from others, so the code in
 /// the text decides.
 const NO_BUCKET: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
+/// Error codes that no further attempt changes: the store lacks a feature, such as conditional writes, or is in another region.
+const NEVER: [&str; 2] = ["NotImplemented", "AuthorizationHeaderMalformed"];
+/// The words of `object_store` for Amazon's `PermanentRedirect`, whose text it drops.
+const OTHER_REGION: &str = "Received redirect without LOCATION";
 const FULL: [&str; 4] = ["QuotaExceeded", "InsufficientStorage", "XMinioStorageFull", "XMinioAdminBucketQuotaExceeded"];
 const ARCHIVED: [&str; 3] = ["InvalidObjectState", "BlobArchived", "BlobBeingRehydrated"];
 /// Words of Google, Azure and S3 for a locked object. Of Azure's answer to a batch, `object_store` passes on no code.
@@ -138,8 +148,11 @@ impl From<object_store::Error> for AttemptError {
         // S3 answers a deletion with a code for each key, which `object_store` quotes without its element.
         let of_deletion = || Some(text.split_once("(code: ")?.1.split_once(')')?.0);
         let code = element(&text, "Code");
-        if code.is_some_and(|code| NO_BUCKET.contains(&code)) {
+        if code.is_some_and(|code| NO_BUCKET.contains(&code) || NEVER.contains(&code)) {
             return AttemptError::Rejected(shortened(&text));
+        }
+        if text.contains(OTHER_REGION) {
+            return AttemptError::Rejected("the bucket is in another region: set AWS_REGION to that one".to_owned());
         }
         for (obstacle, codes) in [(Obstacle::Full, &FULL[..]), (Obstacle::Archived, &ARCHIVED)] {
             if code.is_some_and(|code| codes.contains(&code)) {

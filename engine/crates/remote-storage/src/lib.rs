@@ -9,6 +9,7 @@
 //! decide when one is made or removed: the crate `shardstore` does. Read next: `storage.rs`, `shard_store.rs`.
 #![forbid(unsafe_code)]
 
+mod added_headers;
 mod archive;
 mod backend;
 mod block_on;
@@ -17,11 +18,13 @@ mod branch_json;
 mod branch_lists;
 mod claim;
 mod cluster;
+mod conditions;
 mod environment;
 mod error;
 #[cfg(debug_assertions)]
 mod faults;
 mod keys;
+mod listing;
 mod local;
 mod metrics;
 mod open;
@@ -29,11 +32,11 @@ mod read_only;
 mod remove_lakebase;
 mod requests;
 mod retry;
-mod s3_requests;
 mod shard_maps;
 mod shard_store;
 mod storage;
 mod transfer;
+mod writes_under_way;
 
 #[cfg(debug_assertions)]
 pub use faults::{Faults, FaultsError};

@@ -38,6 +38,10 @@ impl Operation {
         Operation::Download,
     ];
 
+    pub(crate) const fn is_write(self) -> bool {
+        matches!(self, Operation::Put | Operation::PutNew | Operation::PutPart | Operation::Upload)
+    }
+
     /// The name as a metric label.
     pub const fn name(self) -> &'static str {
         match self {

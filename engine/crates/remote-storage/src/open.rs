@@ -7,6 +7,7 @@ use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     azure::{AzureConfigKey, MicrosoftAzureBuilder},
     gcp::{GoogleCloudStorageBuilder, GoogleConfigKey},
+    list::PaginatedListStore,
     local::LocalFileSystem,
     multipart::MultipartStore,
     path::Path,
@@ -17,11 +18,11 @@ use thiserror::Error;
 #[cfg(debug_assertions)]
 use crate::faults::Faults;
 use crate::{
+    added_headers,
     backend::{Backend, Writes},
     environment::Environment,
     local::LocalDirectory,
     read_only::ReadOnly,
-    s3_requests::S3Requests,
 };
 
 /// Why a URL could not be opened as a store.
@@ -102,7 +103,7 @@ pub(crate) fn open(full_url: &str, environment: &Environment) -> Result<Backend,
             return Err(malformed());
         }
         let (store, writes) = service(scheme, bucket, full_url, environment)?;
-        (store, Writes::Service(writes), prefix)
+        (store, writes, prefix)
     };
     let prefix = Path::parse(prefix).map_err(|_| malformed())?;
     Ok(Backend {
@@ -131,7 +132,7 @@ pub(crate) fn open_read_only(url: &str, writes: &std::path::Path) -> Result<Back
     })
 }
 
-fn local(path: &std::path::Path) -> Result<(Arc<dyn ObjectStore>, Writes), OpenError> {
+fn local(path: &std::path::Path) -> Result<Opened, OpenError> {
     let failed = |source| OpenError::Directory { path: path.to_owned(), source };
     let directory = LocalDirectory::open(path).map_err(failed)?;
     let store =
@@ -139,17 +140,18 @@ fn local(path: &std::path::Path) -> Result<(Arc<dyn ObjectStore>, Writes), OpenE
     Ok((Arc::new(store), Writes::Local(Arc::new(directory))))
 }
 
-type Service = (Arc<dyn ObjectStore>, Option<Arc<dyn MultipartStore>>);
+type Opened = (Arc<dyn ObjectStore>, Writes);
 
-fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> Result<Service, OpenError> {
-    fn in_parts<T: ObjectStore + MultipartStore>(store: T) -> Service {
+fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> Result<Opened, OpenError> {
+    fn in_parts<T: ObjectStore + PaginatedListStore + MultipartStore>(store: T) -> Opened {
         let store = Arc::new(store);
-        (store.clone(), Some(store))
+        (store.clone(), Writes::Service { pages: store.clone(), parts: Some(store) })
     }
     // Google joins parts even if the object exists, and `object_store` cannot add a condition to the requests that it signs for
     // Azure.
-    fn whole<T: ObjectStore>(store: T) -> Service {
-        (Arc::new(store), None)
+    fn whole<T: ObjectStore + PaginatedListStore>(store: T) -> Opened {
+        let store = Arc::new(store);
+        (store.clone(), Writes::Service { pages: store, parts: None })
     }
     let failed = |error: &dyn Display| OpenError::Settings { url: url.to_owned(), cause: error.to_string() };
     if let Some(cause) = wrong_environment(scheme, environment) {
@@ -157,12 +159,11 @@ fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> 
     }
     match scheme {
         "s3" => build(|http_only| {
-            let mut builder =
-                s3(environment).with_bucket_name(bucket).with_retry(one_attempt()).with_http_connector(S3Requests);
+            let mut builder = s3(environment).with_bucket_name(bucket).with_retry(one_attempt());
             for (key, value) in client_settings(http_only) {
                 builder = builder.with_config(AmazonS3ConfigKey::Client(key), value);
             }
-            builder.build()
+            added_headers::s3(builder)
         })
         .map(in_parts),
         "gs" => build(|http_only| {
@@ -170,7 +171,7 @@ fn service(scheme: &str, bucket: &str, url: &str, environment: &Environment) -> 
             for (key, value) in client_settings(http_only) {
                 builder = builder.with_config(GoogleConfigKey::Client(key), value);
             }
-            builder.build()
+            added_headers::google(builder)
         })
         .map(whole),
         "az" => build(|http_only| {

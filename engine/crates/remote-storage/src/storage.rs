@@ -21,6 +21,7 @@ use crate::{
     metrics::{Metrics, Operation},
     open::{self, OpenError},
     retry::{Attempts, RetryPolicies, RetryPolicy},
+    writes_under_way::WritesUnderWay,
 };
 
 /// Operations that run at the same time. Further ones wait in the channel.
@@ -69,6 +70,7 @@ pub struct RemoteStorage {
     /// Transfers wait here, not in the channel, so that they do not hold up small operations.
     transfers: Arc<Semaphore>,
     metrics: Arc<Metrics>,
+    writes: Arc<WritesUnderWay>,
     url: Arc<str>,
 }
 
@@ -141,17 +143,22 @@ impl RemoteStorage {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(OpenError::Thread)?;
         let metrics = Arc::new(Metrics::default());
         let (jobs, waiting) = mpsc::channel(WAITING_MAX);
-        let context = Arc::new(Context { backend, policies, metrics: metrics.clone() });
+        let writes = Arc::new(WritesUnderWay::default());
+        let context = Arc::new(Context { backend, policies, metrics: metrics.clone(), writes: writes.clone() });
         std::thread::Builder::new()
             .name("object-store".to_owned())
             .spawn(move || runtime.block_on(serve(waiting, context)))
             .map_err(OpenError::Thread)?;
-        Ok(RemoteStorage { jobs, transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)), metrics, url: url.into() })
+        Ok(RemoteStorage { jobs, transfers: Arc::new(Semaphore::new(TRANSFERS_MAX)), metrics, writes, url: url.into() })
     }
 
     /// The URL that the store was opened with. Contains no secret.
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.url.starts_with("file:")
     }
 
     /// The URL of an object, for messages.
@@ -162,6 +169,12 @@ impl RemoteStorage {
     /// Counters since the store was opened.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
+    }
+
+    /// The oldest running write that is being repeated, or whose answer is overdue: for how long it has run, and the cause. A
+    /// write goes on for minutes before it returns an error.
+    pub fn failing_write(&self) -> Option<(Duration, String)> {
+        self.writes.failing(Instant::now())
     }
 
     /// Runs a job on the store's thread.
@@ -298,7 +311,7 @@ impl RemoteStorage {
     /// # Errors
     /// The object is missing, the file cannot be written, or see [`StorageError`].
     pub async fn download(&self, key: &str, file: &Path) -> Result<u64, StorageError> {
-        let is_local = self.url().starts_with("file:");
+        let is_local = self.is_local();
         let (key, file) = (key.to_owned(), file.to_owned());
         let _transfer = self.transfers.acquire().await;
         self.run(move |context| async move { context.download(&key, &file, is_local).await }).await
@@ -325,6 +338,7 @@ pub(crate) struct Context {
     pub(crate) backend: Backend,
     pub(crate) policies: RetryPolicies,
     pub(crate) metrics: Arc<Metrics>,
+    writes: Arc<WritesUnderWay>,
 }
 
 impl Context {
@@ -341,6 +355,8 @@ impl Context {
         F: Future<Output = Result<T, AttemptError>>,
     {
         let mut attempts = Attempts::begin(policy, Instant::now());
+        // A quarter of the time limit: 5 s for a small object, and for a large one the time that it takes at 1 MB/s.
+        let write = operation.is_write().then(|| self.writes.begin(Instant::now(), policy.attempt_timeout / 4));
         loop {
             let result = match tokio::time::timeout(policy.attempt_timeout, attempt(attempts.made)).await {
                 Ok(result) => result,
@@ -362,6 +378,9 @@ impl Context {
                 Err(AttemptError::File(path, source)) => return Err(StorageError::File { path, source }),
                 Err(AttemptError::AlreadyThere(cause) | AttemptError::Temporary(cause)) => cause,
             };
+            if let Some(write) = &write {
+                write.failed(&cause);
+            }
             let Some(pause) = attempts.next_pause(Instant::now(), jitter()) else {
                 return Err(StorageError::Unavailable { operation, key: key(), attempts: attempts.made, cause });
             };
@@ -453,35 +472,19 @@ impl Context {
         Ok(result)
     }
 
-    /// Whether an object seems to exist. Fails if the store denies access.
+    /// Whether an object seems to exist. Fails if the store denies access, or is silent: a large write would wait for minutes.
     async fn is_there(&self, key: &str) -> Result<bool, AttemptError> {
-        match self.backend.length(key).await {
-            Ok(_) => Ok(true),
-            Err(error @ AttemptError::Denied(_)) => Err(error),
+        let limit = self.policies.read.attempt_timeout;
+        match tokio::time::timeout(limit, self.backend.length(key)).await {
+            Ok(Ok(_)) => Ok(true),
+            Ok(Err(error @ AttemptError::Denied(_))) => Err(error),
             // Ignore other errors here: the write will report them.
-            Err(_) => Ok(false),
+            Ok(Err(_)) => Ok(false),
+            Err(_) => Err(AttemptError::temporary(format_args!("no answer in {limit:?}"))),
         }
     }
 
-    async fn list(&self, directory: &str, count: usize) -> Result<Vec<ObjectInfo>, StorageError> {
-        let attempts =
-            self.try_for(Operation::List, directory, self.policies.read, |_| self.backend.list(directory, count));
-        let listed = self.counted(Operation::List, attempts).await?;
-        let mut objects = listed.map_err(|_| StorageError::TooManyObjects { directory: directory.to_owned() })?;
-        objects.sort_unstable();
-        objects.truncate(count);
-        Ok(objects)
-    }
-
-    async fn list_directories(&self, directory: &str) -> Result<Vec<String>, StorageError> {
-        let attempts =
-            self.try_for(Operation::List, directory, self.policies.read, |_| self.backend.list_directories(directory));
-        let mut names = self.counted(Operation::List, attempts).await?;
-        names.sort_unstable();
-        Ok(names)
-    }
-
-    async fn delete(&self, keys: &[String]) -> Result<(), StorageError> {
+    pub(crate) async fn delete(&self, keys: &[String]) -> Result<(), StorageError> {
         for keys in keys.chunks(DELETED_MAX) {
             let attempts =
                 self.try_for(Operation::Delete, &keys[0], self.policies.write, |_| self.backend.delete(keys));

@@ -32,6 +32,18 @@ const PARTS_MAX: u64 = 9_000;
 /// Parts of one transfer that are sent or received at the same time.
 const PARTS_AT_ONCE: usize = 2;
 
+/// How often the parts of one file are sent. After that the upload fails, as when the store is away.
+const UPLOADS_MAX: u32 = 3;
+
+/// How the joining of parts has ended.
+enum Joined {
+    Done(PutNew),
+    /// There is no object, and these parts will not become one: S3 drops them after a conflict with another request (409).
+    Dropped {
+        cause: String,
+    },
+}
+
 /// Number, offset and length of each part of an upload.
 fn parts(length: u64) -> impl Iterator<Item = (usize, u64, usize)> {
     parts_of(length, PART_BYTES.max(length.div_ceil(PARTS_MAX)))
@@ -66,12 +78,8 @@ impl Context {
         self.policies.transfer.times(u32::try_from(length.div_ceil(PART_BYTES).max(1)).unwrap_or(u32::MAX))
     }
 
-    fn is_local(&self) -> bool {
-        matches!(self.backend.writes, crate::backend::Writes::Local(_))
-    }
-
     async fn upload_whole(&self, key: &str, file: &Path, length: u64) -> Result<PutNew, StorageError> {
-        if !self.is_local() {
+        if !self.backend.is_local() {
             let bytes = read_file(file.to_owned(), 0, length as usize).await.map_err(|error| of_file(file, error))?;
             return self.create(key, bytes, self.policy_of(length)).await;
         }
@@ -118,25 +126,37 @@ impl Context {
 
     async fn upload_parts(&self, key: &str, file: &Path, length: u64) -> Result<PutNew, StorageError> {
         let policy = self.policies.transfer;
-        // Joining the parts fails if the object exists. Look before, to save sending all of them.
-        let there = self.try_for(Operation::Upload, key, policy, |_| self.backend.length(key)).await;
-        match there {
-            Err(StorageError::NotFound { .. }) => {}
-            Err(error) => return Err(error),
-            Ok(_) => return Ok(PutNew::AlreadyThere { same: self.is_same(key, file, length).await? }),
-        }
-        let id = self.try_for(Operation::PutPart, key, policy, |_| self.backend.begin_parts(key)).await?;
-        let result = self.put_parts(key, file, length, &id).await;
-        if !matches!(result, Ok(PutNew::Created)) {
-            // The leftover parts are invisible, and the bucket's lifecycle rule removes them.
-            if let Err(error) = self.backend.abort_parts(key, &id).await {
-                tracing::debug!(key, ?error, "object store: parts of a failed upload stay");
+        let mut cause = String::new();
+        for _ in 0..UPLOADS_MAX {
+            // Joining the parts fails if the object exists. Look before, to save sending all of them.
+            let there = self.try_for(Operation::Upload, key, policy, |_| self.backend.length(key)).await;
+            match there {
+                Err(StorageError::NotFound { .. }) => {}
+                Err(error) => return Err(error),
+                Ok(_) => return Ok(PutNew::AlreadyThere { same: self.is_same(key, file, length).await? }),
+            }
+            let id = self.try_for(Operation::PutPart, key, policy, |_| self.backend.begin_parts(key)).await?;
+            let joined = self.put_parts(key, file, length, &id).await;
+            if !matches!(joined, Ok(Joined::Done(PutNew::Created))) {
+                // The leftover parts are invisible, and the bucket's lifecycle rule removes them.
+                if let Err(error) = self.backend.abort_parts(key, &id).await {
+                    tracing::debug!(key, ?error, "object store: parts of a failed upload stay");
+                }
+            }
+            match joined? {
+                Joined::Done(result) => return Ok(result),
+                Joined::Dropped { cause: last } => cause = last,
             }
         }
-        result
+        Err(StorageError::Unavailable {
+            operation: Operation::Upload,
+            key: key.to_owned(),
+            attempts: UPLOADS_MAX,
+            cause,
+        })
     }
 
-    async fn put_parts(&self, key: &str, file: &Path, length: u64, id: &MultipartId) -> Result<PutNew, StorageError> {
+    async fn put_parts(&self, key: &str, file: &Path, length: u64, id: &MultipartId) -> Result<Joined, StorageError> {
         let policy = self.policies.transfer;
         let sent: Vec<PartId> = stream::iter(parts(length))
             .map(async |(part, offset, bytes)| {
@@ -152,7 +172,7 @@ impl Context {
             .await?;
         self.try_for(Operation::PutPart, key, self.policy_of(length), async |made| {
             let error = match self.backend.end_parts(key, id, sent.clone()).await {
-                Ok(()) => return Ok(PutNew::Created),
+                Ok(()) => return Ok(Joined::Done(PutNew::Created)),
                 Err(error @ (AttemptError::AlreadyThere(_) | AttemptError::NotFound)) => error,
                 Err(error) if made == 0 => return Err(error),
                 Err(error) => error,
@@ -160,10 +180,16 @@ impl Context {
             // Either another client created the object first, or the parts were joined before: by an attempt that seemed to have
             // failed, or by a proxy that sends a request twice. In both cases the parts are gone, so compare the object with the
             // file.
-            match self.is_same(key, file, length).await {
-                Ok(true) if made > 0 => Ok(PutNew::Created),
-                Ok(same) => Ok(PutNew::AlreadyThere { same }),
-                Err(_) => Err(error),
+            match (self.is_same(key, file, length).await, error) {
+                (Ok(true), _) if made > 0 => Ok(Joined::Done(PutNew::Created)),
+                (Ok(same), _) => Ok(Joined::Done(PutNew::AlreadyThere { same })),
+                (Err(StorageError::NotFound { .. }), AttemptError::AlreadyThere(cause)) => {
+                    Ok(Joined::Dropped { cause })
+                }
+                (Err(StorageError::NotFound { .. }), AttemptError::NotFound) => {
+                    Ok(Joined::Dropped { cause: "the store no longer has the parts".to_owned() })
+                }
+                (Err(_), error) => Err(error),
             }
         })
         .await

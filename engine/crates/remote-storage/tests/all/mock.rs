@@ -20,6 +20,8 @@ pub enum ServerBehaviour {
     DeniesMissing,
     /// Every write is refused as conflicting, with an error text of the store.
     InConflict,
+    /// Lists name a directory after its last object has gone, as Azure does with a hierarchical namespace.
+    KeepsDirectories,
 }
 
 /// With [`ServerBehaviour::DeniesMissing`], objects whose keys end like this exist but may not be read.
@@ -30,7 +32,8 @@ pub fn serve(behaviour: ServerBehaviour) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
-        let bucket = Arc::new(Mutex::new(Bucket { behaviour, objects: BTreeMap::new(), parts: BTreeMap::new() }));
+        let bucket = Bucket { behaviour, objects: BTreeMap::new(), parts: BTreeMap::new(), deleted: Vec::new() };
+        let bucket = Arc::new(Mutex::new(bucket));
         for client in listener.incoming() {
             let (mut client, bucket) = (BufReader::new(client.unwrap()), bucket.clone());
             // Each connection carries one request.
@@ -125,6 +128,7 @@ struct Bucket {
     objects: BTreeMap<String, Vec<u8>>,
     /// Parts of the only upload in progress, by part number.
     parts: BTreeMap<u32, Vec<u8>>,
+    deleted: Vec<String>,
 }
 
 impl Bucket {
@@ -132,7 +136,9 @@ impl Bucket {
         let Request { method, key, query, body, .. } = request;
         let part = query.get("partNumber").map(|number| number.parse().unwrap());
         match method.as_str() {
+            "GET" if query.contains_key("delimiter") => self.list_directories(&query["prefix"]),
             "GET" if key.is_empty() => self.list(query),
+            "POST" if query.contains_key("delete") => self.delete(&String::from_utf8_lossy(body)),
             "GET" | "HEAD" => self.get(request),
             "PUT" if self.lacks_checksum(request) => Answer::error(
                 "400 Bad Request",
@@ -193,6 +199,25 @@ impl Bucket {
         let (first, last): (usize, usize) = (first.parse().unwrap(), last.parse().unwrap());
         let headers = format!("content-range: bytes {first}-{last}/{}\r\n", object.len());
         Answer { status: "206 Partial Content", headers, body: object[first..=last].to_vec() }
+    }
+
+    fn delete(&mut self, request: &str) -> Answer {
+        let mut text = "<DeleteResult>".to_owned();
+        for (key, _) in request.split("<Key>").skip(1).filter_map(|rest| rest.split_once("</Key>")) {
+            self.objects.remove(key);
+            self.deleted.push(key.to_owned());
+            write!(text, "<Deleted><Key>{key}</Key></Deleted>").unwrap();
+        }
+        Answer::ok(text + "</DeleteResult>")
+    }
+
+    fn list_directories(&self, prefix: &str) -> Answer {
+        let kept = self.deleted.iter().filter(|_| self.behaviour == ServerBehaviour::KeepsDirectories);
+        let mut text = "<ListBucketResult>".to_owned();
+        for (name, _) in self.objects.keys().chain(kept).filter_map(|key| key.strip_prefix(prefix)?.split_once('/')) {
+            write!(text, "<CommonPrefixes><Prefix>{prefix}{name}/</Prefix></CommonPrefixes>").unwrap();
+        }
+        Answer::ok(text + "</ListBucketResult>")
     }
 
     fn list(&self, query: &BTreeMap<String, String>) -> Answer {

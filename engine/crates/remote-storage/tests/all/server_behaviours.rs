@@ -3,13 +3,16 @@
 use std::fs;
 
 use layers::ShardGeneration;
+use pgtypes::{BranchId, LogId};
 use remote_storage::{
-    ClaimNonce, PARTS_ABOVE_BYTES, PutNew, RemoteStorage, RetryPolicies, RetryPolicy, ShardStore, StorageError,
-    block_on,
+    BranchLists, ClaimNonce, PARTS_ABOVE_BYTES, PutNew, RemoteStorage, RetryPolicies, RetryPolicy, ShardStore,
+    StorageError, block_on,
 };
+use shardstore::BranchStep;
 
 use crate::{
     mock::{ServerBehaviour, UNREADABLE, serve},
+    shards::description,
     support::{LOG, SHARD, Scratch, again, impatient, is_child, layer_id, manifest},
 };
 
@@ -123,4 +126,27 @@ fn refusal_text_of_the_store_reaches_the_user() {
         assert!(matches!(error, StorageError::Unavailable { .. }), "{error:?}");
         assert!(error.to_string().contains("OperationAborted: The bucket is being moved."), "{error}");
     }
+}
+
+/// Regression: each removed branch stayed in the branch list for ever, and every sweep looked into its directories.
+#[test]
+fn removed_branch_with_an_empty_directory_has_no_objects() {
+    const TEST: &str = "removed_branch_with_an_empty_directory_has_no_objects";
+    if !is_child() {
+        with(ServerBehaviour::KeepsDirectories, TEST);
+        return;
+    }
+    let (storage, branch) = (storage(), BranchId([9; 16]));
+    let (lists, key) = (BranchLists::new(storage.clone(), LOG.cluster), format!("{}/a/b", LogId { branch, ..LOG }));
+    block_on(async {
+        description().put(&storage).await.unwrap();
+        storage.put(&key, "x").await.unwrap();
+        lists.take_step(&BranchStep::Remove { branch, stored: vec![branch] }).await.unwrap();
+        assert_eq!([branch], lists.stored().await.unwrap()[..]);
+
+        storage.delete(vec![key]).await.unwrap();
+
+        assert!(storage.list_directories(&LOG.cluster.to_string()).await.unwrap().contains(&branch.to_string()));
+        assert!(lists.stored().await.unwrap().is_empty());
+    });
 }

@@ -331,7 +331,7 @@ fn own(owner: &ShardOwner, scratch: &Scratch, written: &AtomicU64) -> Option<Vec
     None
 }
 
-fn description() -> ClusterDescription {
+pub fn description() -> ClusterDescription {
     ClusterDescription {
         version: 1,
         cluster: LOG.cluster,

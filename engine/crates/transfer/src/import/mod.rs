@@ -138,6 +138,7 @@ pub fn run(import: &Import, storage: &RemoteStorage, progress: &dyn Progress) ->
     if objects > 0 {
         return Err(ImportError::Leftovers { log: import.log, objects });
     }
+    block_on(storage.require_conditions(&cluster.to_string()))?;
     let scratch = Scratch::create(&import.scratch, cluster)?;
     let nonce = ClaimNonce::random().map_err(|cause| ImportError::Random(cause.to_string()))?;
     let importer = Importer { import, storage, progress, scratch: scratch.path(), nonce };
