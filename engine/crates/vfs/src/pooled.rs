@@ -22,7 +22,9 @@ use core::{
 use postgres::{INVALID_VALUE, NOT_SUPPORTED, Postgres, Source, report};
 use statements::Statements;
 use std::{ffi::CString, hash::DefaultHasher};
-use switch::{LOGIN, REPORTED, SEARCH_PATH, SESSION_USER, STATE, Switch, UNREPORTED, distinct};
+use switch::{
+    APPLICATION_NAME, DEFAULT_MARK, LOGIN, REPORTED, SEARCH_PATH, SESSION_USER, STATE, Switch, UNREPORTED, distinct,
+};
 
 /// Begins the pooler's `server_reset_query`. Alone it stands for `DISCARD ALL`, which an engine without this module must not run:
 /// PgBouncer would not notice the loss of `search_path`.
@@ -155,16 +157,27 @@ impl Session {
         match self.query.take() {
             Some(Query::Connect) => {
                 self.is_unused = true;
+                for name in UNREPORTED.into_iter().filter(|name| postgres.reports(name)) {
+                    report_default(name, &postgres.value(name));
+                }
                 let state = format!("{NEW} {} {}", std::process::id(), crate::futex::boottime_ns());
                 return report(STATE, state.as_bytes());
             }
-            Some(Query::Reset { discards }) => postgres.in_transaction(|| self.reset(discards)),
+            Some(Query::Reset { discards }) => {
+                postgres.in_transaction(|| self.reset(discards));
+                self.report_application_name();
+            }
             Some(Query::Switch(switch)) => {
                 postgres.set_cancel(false);
                 postgres.in_transaction(|| self.switch(&switch));
+                self.report_application_name();
                 is_state_due = true;
             }
             Some(Query::Ordinary) | None => {}
+        }
+        let user = postgres.value(SESSION_USER);
+        if user != postgres.reset_value(SESSION_USER) {
+            report(SESSION_USER.to_bytes(), &distinct(SESSION_USER, user.to_bytes()));
         }
         self.statements.report_changes(report);
         let unreported = &mut self.settings[..UNREPORTED.len()];
@@ -180,6 +193,15 @@ impl Session {
             // Clients that differ in one of these values differ in their state too, which marks the switch between them.
             let told: Vec<_> = unreported.iter().map(|setting| &setting.told).collect();
             report(STATE, BuildHasherDefault::<DefaultHasher>::new().hash_one(told).to_string().as_bytes());
+        }
+    }
+
+    /// Follows PostgreSQL's own report with one that has a digest. Only for a reset or a switch, whose reports reach no client:
+    /// JDBC gives the reported name to its program.
+    fn report_application_name(&self) {
+        let name = self.postgres.value(APPLICATION_NAME);
+        if !name.is_empty() {
+            report(APPLICATION_NAME.to_bytes(), &distinct(APPLICATION_NAME, name.to_bytes()));
         }
     }
 
@@ -241,10 +263,13 @@ impl Setting {
                      ALTER ROLE ... SET"
                 ));
             }
-            let wanted = value.filter(|&it| it != LONG_DEFAULT);
+            let is_default = value.is_some_and(|it| it.to_bytes().ends_with(DEFAULT_MARK));
+            let wanted = value.filter(|&it| it != LONG_DEFAULT && !is_default);
             postgres.set(name, wanted.or(self.default.as_deref()), Source::Session);
             self.told = None;
-            if value.is_some() && UNREPORTED.contains(&name) {
+            if is_default {
+                report_default(name, &postgres.value(name));
+            } else if value.is_some() && UNREPORTED.contains(&name) {
                 self.tell(postgres, postgres.value(name));
             }
         }
@@ -291,4 +316,11 @@ impl Setting {
     fn login_name(&self) -> Vec<u8> {
         [LOGIN, self.name.to_bytes()].concat()
     }
+}
+
+/// Reports a value as the default. PgBouncer gives new clients what their pool's first session has reported at its start: without
+/// the mark, they would keep that value after `ALTER ROLE ... SET`, and a login that differs only in case would count as equal.
+fn report_default(name: &CStr, value: &CStr) {
+    let shown = if value.count_bytes() <= REPORT_BYTES_MAX { value } else { LONG_DEFAULT };
+    report(name.to_bytes(), &[shown.to_bytes(), DEFAULT_MARK].concat());
 }

@@ -1,7 +1,7 @@
 //! Connects a pooled [`Session`] with PostgreSQL, through functions and hooks that the server exports to extensions.
 #![allow(unsafe_code, reason = "calls PostgreSQL's functions, and sets three of its hooks")]
 
-use super::Session;
+use super::{Session, switch::UNREPORTED};
 use core::{
     ffi::{CStr, c_char, c_int, c_void},
     mem::transmute,
@@ -22,6 +22,8 @@ const ANY_USER: c_int = 6;
 const LOG: c_int = 15;
 const LOG_SERVER_ONLY: c_int = 16;
 const ERROR: c_int = 21;
+/// `GUC_REPORT` (guc.h).
+const IS_REPORTED: c_int = 0x40;
 /// Values of SQLSTATE.
 pub const INVALID_VALUE: &str = "22023";
 pub const NOT_SUPPORTED: &str = "0A000";
@@ -132,6 +134,7 @@ symbols! {
     interrupt_pending = c"InterruptPending": &'static AtomicI32,
     value = c"GetConfigOption": unsafe extern "C" fn(*const c_char, bool, bool) -> *const c_char,
     reset_value = c"GetConfigOptionResetString": unsafe extern "C" fn(*const c_char) -> *const c_char,
+    flags = c"GetConfigOptionFlags": unsafe extern "C" fn(*const c_char, bool) -> c_int,
     set = c"set_config_option":
         unsafe extern "C" fn(*const c_char, *const c_char, c_int, Source, c_int, bool, c_int, bool) -> c_int,
     report_changes = c"ReportChangedGUCOptions": unsafe extern "C" fn(),
@@ -210,6 +213,8 @@ unsafe extern "C" fn put_message(kind: u8, body: *const u8, length: usize) -> c_
         b'1' | b'2' | b't' | b'T' | b'D' => _ = with_session(|session| session.handle_statement(kind)),
         b'C' | b'I' => _ = with_session(Session::handle_result),
         b'E' if with_session(Session::handle_result) == Some(true) => return 0,
+        // SAFETY: the caller's message.
+        b'S' if is_left_to_library(unsafe { slice::from_raw_parts(body, length) }) => return 0,
         // SAFETY: the body of ReadyForQuery is one byte.
         b'Z' if unsafe { *body } == b'I' => _ = with_session(Session::handle_idle),
         _ => {}
@@ -222,6 +227,11 @@ unsafe extern "C" fn put_message(kind: u8, body: *const u8, length: usize) -> c_
         report(b"pooler.awaits_bind", b"on");
     }
     result
+}
+
+/// Whether PostgreSQL's `ParameterStatus` is about a setting that only the library may report.
+fn is_left_to_library(body: &[u8]) -> bool {
+    UNREPORTED.iter().any(|name| body.starts_with(name.to_bytes_with_nul()))
 }
 
 /// PostgreSQL calls this before it logs. A path such as `tenant-1` would otherwise log a syntax error at each switch.
@@ -356,6 +366,12 @@ impl Postgres {
     pub fn reset_value(&self, name: &CStr) -> CString {
         // SAFETY: as in `value`. It reads no catalog for a setting that every user may see.
         unsafe { CStr::from_ptr((self.reset_value)(name.as_ptr())) }.to_owned()
+    }
+
+    /// Whether PostgreSQL has reported the setting at the session's start.
+    pub fn reports(&self, name: &CStr) -> bool {
+        // SAFETY: as in `value`.
+        (unsafe { (self.flags)(name.as_ptr(), false) }) & IS_REPORTED != 0
     }
 
     /// Sets or resets a setting with the rights of any user, within [`Self::in_transaction`]. A bad value refuses the client.
