@@ -107,6 +107,7 @@ def test_the_documented_metrics_are_served_also_while_a_table_is_locked(lakebase
     assert served == {(name.removesuffix("_total"), labels) for name, labels in of_postgresql().items()}
     assert by_label(found, "pg_exporter_last_scrape_error") == {"": 0}
     assert by_label(found, "pg_replication_slots_active", "slot_name") == {"reader": 1}
+    assert by_label(found, "pg_replication_slots_safe_wal_size_bytes", "slot_type").keys() == {"physical"}
     assert by_label(found, "pg_stat_user_tables_table_size_bytes", "relname").keys() == {"large", "secrets"}
     sessions = [sample for sample in found if sample.name == "pg_stat_activity_count" and sample.value]
     assert {"datname": "app", "state": "idle in transaction"} in [sample.labels for sample in sessions]
