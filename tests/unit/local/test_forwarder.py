@@ -411,6 +411,29 @@ def test_a_request_to_cancel_reaches_every_replica(tmp_path: Path) -> None:
     run(tmp_path, story)
 
 
+def test_a_request_to_cancel_reaches_the_primary_that_keeps_its_readers(tmp_path: Path) -> None:
+    """Regression: a client that had woken the lakebase at the read-only port could not cancel once there was a replica."""
+
+    async def story(it: Scene) -> None:
+        heard: asyncio.Queue[bytes] = asyncio.Queue()
+
+        async def cancelled(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            heard.put_nowait(await reader.read(100))
+            writer.close()
+
+        await it.set([it.a.target], [it.a.target])
+        assert await it.name(Port.READ_ONLY) == "a"
+        await it.set([it.a.target], [it.b.target])
+        it.b.dies = True
+        async with await asyncio.start_server(cancelled, it.a.target.host, it.a.target.port):
+            reader, writer = await it.connect(Port.READ_ONLY)
+            writer.write(CANCEL)
+            assert await reader.read(-1) == b""
+            assert heard.get_nowait() == CANCEL
+
+    run(tmp_path, story)
+
+
 def test_sessions_outlive_the_forwarder(tmp_path: Path) -> None:
     """The supervisor starts another forwarder a moment later, without an effect on open sessions."""
 

@@ -4,12 +4,14 @@ import struct
 
 import pytest
 
-from lakebase_operator.door.refuse_client import cancel_request, unanswered
+from lakebase_operator.door.refuse_client import begins_login, cancel_request, unanswered
 
 SSL = struct.pack("!II", 8, 80877103)
 GSS = struct.pack("!II", 8, 80877104)
 START = struct.pack("!II", 15, 196608) + b"user\0\0\0"
 CANCEL = struct.pack("!IIII", 16, 80877102, 7, 1234)
+# Protocol 3.2: PostgreSQL 18 makes keys of 32 bytes, and takes up to 256.
+CANCELS = (CANCEL, *(struct.pack("!III", 12 + count, 80877102, 7) + bytes(range(count)) for count in (32, 256)))
 
 
 @pytest.mark.parametrize(
@@ -31,7 +33,7 @@ CANCEL = struct.pack("!IIII", 16, 80877102, 7, 1234)
         (SSL + b"\x16\x03\x01", 1, None),
         # These messages get no answer: the closed connection is the answer.
         (b"\x16\x03\x01", 0, None),
-        (CANCEL, 0, None),
+        *((cancel, 0, None) for cancel in CANCELS),
         (b"GET / HTTP/1.1\r\n\r\n", 0, None),
         (START[:-1], 0, None),
     ],
@@ -41,6 +43,14 @@ def test_the_next_server_gets_only_unanswered_messages(read: bytes, bytes_sent: 
     assert unanswered(read, bytes_sent) == expected
 
 
-def test_a_request_to_cancel_is_known_behind_a_refusal_of_encryption() -> None:
+@pytest.mark.parametrize("cancel", CANCELS, ids=len)
+def test_a_request_to_cancel_is_known_behind_a_refusal_of_encryption(cancel: bytes) -> None:
     """libpq requests encryption first, also on a connection for a cancel request."""
-    assert [cancel_request(read) for read in (CANCEL, SSL + CANCEL, SSL, START)] == [CANCEL, CANCEL, None, None]
+    assert [cancel_request(before + cancel) for before in (b"", SSL, GSS + SSL)] == [cancel] * 3
+    assert [cancel_request(read) for read in (cancel[:-1], SSL, START)] == [None] * 3
+
+
+@pytest.mark.parametrize("cancel", CANCELS, ids=len)
+def test_a_request_to_cancel_is_no_login(cancel: bytes) -> None:
+    """Regression: one of protocol 3.2 woke a sleeping lakebase. The door looks only at a waiting client's first bytes."""
+    assert [begins_login(first) for first in (cancel, cancel[:64], START)] == [False, False, True]

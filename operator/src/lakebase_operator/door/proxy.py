@@ -290,7 +290,8 @@ class Door:
                 server.try_at = 0.0
                 self._serve_waiting()
         if offer.read and client.cancelling is None and (request := cancel_request(offer.read)) is not None:
-            others = [other.target for other in self._servers[client.port] if other is not server]
+            servers = (*self._servers[client.port], *self._retired[client.port])
+            others = [other.target for other in servers if other is not server]
             client.cancelling = asyncio.ensure_future(_cancel(request, others))
         if offer.has_ended:
             self._end(client, server, offer)

@@ -15,7 +15,6 @@ _TLS_REQUEST = struct.pack("!II", 8, 80877103)
 _REQUESTS = (_TLS_REQUEST, struct.pack("!II", 8, 80877104))
 _REQUEST_BYTES = 8
 _CANCEL_CODE = 80877102
-_CANCEL_BYTES = 16
 # How long a client that will be refused may take to send its startup packet.
 _GREETING_SECONDS = 5.0
 
@@ -23,7 +22,7 @@ _GREETING_SECONDS = 5.0
 def begins_login(first: bytes) -> bool:
     """Whether a client that sent these bytes first wants a session, unlike a health check, a probe or a cancel request."""
     # Every packet begins with a small length. 0x16 begins a handshake, with `sslnegotiation=direct`.
-    return first.startswith((b"\0", b"\x16")) and cancel_request(first) is None and first != PROBE
+    return first.startswith((b"\0", b"\x16")) and _header(first)[1] != _CANCEL_CODE and first != PROBE
 
 
 def unanswered(read: bytes, bytes_sent: int) -> bytes | None:
@@ -34,9 +33,8 @@ def unanswered(read: bytes, bytes_sent: int) -> bytes | None:
     Encryption requests come first, and each is answered with one byte. A plain startup packet after it shows that the answer was
     no.
     """
-    requests, rest = 0, read
-    while rest[:_REQUEST_BYTES] in _REQUESTS:
-        requests, rest = requests + 1, rest[_REQUEST_BYTES:]
+    rest = _behind_requests(read)
+    requests = (len(read) - len(rest)) // _REQUEST_BYTES
     if not rest:
         return read[-_REQUEST_BYTES:] if bytes_sent == max(0, requests - 1) else None
     return rest if bytes_sent == requests and _is_start(rest) else None
@@ -44,17 +42,29 @@ def unanswered(read: bytes, bytes_sent: int) -> bytes | None:
 
 def _is_start(packet: bytes) -> bool:
     """Whether the bytes are a complete startup packet, which a server always answers."""
-    if len(packet) < _REQUEST_BYTES:
-        return False
-    length, code = struct.unpack_from("!II", packet)
-    return length == len(packet) <= _START_BYTES_MAX and code != _CANCEL_CODE
+    length, code = _header(packet)
+    return _REQUEST_BYTES <= length == len(packet) <= _START_BYTES_MAX and code != _CANCEL_CODE
 
 
 def cancel_request(read: bytes) -> bytes | None:
-    """Returns the cancel request at the end of the bytes that a server read; None if there is none."""
-    packet = read[-_CANCEL_BYTES:]
-    is_cancel = len(packet) == _CANCEL_BYTES and struct.unpack_from("!II", packet) == (_CANCEL_BYTES, _CANCEL_CODE)
-    return packet if is_cancel else None
+    """Returns the complete cancel request in the bytes that a server read; None if there is none.
+
+    Its key has 4 bytes in protocol 3.0, and up to 256 in 3.2.
+    """
+    packet = _behind_requests(read)
+    return packet if _header(packet) == (len(packet), _CANCEL_CODE) else None
+
+
+def _behind_requests(read: bytes) -> bytes:
+    """Returns what follows the client's requests for encryption."""
+    while read.startswith(_REQUESTS):
+        read = read[_REQUEST_BYTES:]
+    return read
+
+
+def _header(packet: bytes) -> tuple[int, int]:
+    """Returns a packet's length, and its code or protocol version; zeros if too few bytes have arrived."""
+    return struct.unpack_from("!II", packet) if len(packet) >= _REQUEST_BYTES else (0, 0)
 
 
 def error_response(message: str, code: str) -> bytes:
