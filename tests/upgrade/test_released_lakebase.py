@@ -45,6 +45,10 @@ def test_a_released_lakebase_opens_and_can_go_back_until_it_splits() -> None:
         start(lakebase, released)
         sql(lakebase, "alter system set work_mem = '7MB'")
         write_table(lakebase, 0)
+        choose(lakebase, today)
+        manifest = lakebase.directory.manifest_file.read_bytes()
+        assert "another version of Lakebase" in lakebase.up(check=False).stderr
+        assert lakebase.directory.manifest_file.read_bytes() == manifest
         lakebase.command("down")
 
         start(lakebase, today)

@@ -15,6 +15,7 @@ from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
+from lakebase_operator.platform.local.operator_version import check_operator_version
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.password_check import is_serving
@@ -50,6 +51,7 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
 
     Raises: CommandFailed, NotReady.
     """
+    check_operator_version(directory)
     branches, person = LocalBranches(directory), Person(_POLL_SECONDS)
     deadline = person.seconds() + seconds
     for manifest in check_branches(directory, branches.lakebase, manifests):
@@ -135,6 +137,8 @@ class LocalBranches:
         return read_branch(self._directory.of_branch(name)).manifest
 
     def replace(self, branch: Branch, seconds: float) -> None:
+        # A refusal must come before the old branch is deleted.
+        check_operator_version(self._directory)
         own = self._directory.of_branch(branch.metadata.name)
         ports = {own.endpoint_name(it): own.endpoint(it) for it in (READ_WRITE, READ_ONLY)}
         secrets = {file.name: file.read_text() for file in own.secrets.glob("*.json")}

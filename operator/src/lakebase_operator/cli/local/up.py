@@ -51,6 +51,7 @@ from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_operator.platform.local.lakehouse import check_copied_lakehouse, check_lakehouse
 from lakebase_operator.platform.local.manifests import Wish, read_wish
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
+from lakebase_operator.platform.local.operator_version import check_operator_version, operator_revision
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pgbouncer_for, pooler_port
 from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
@@ -93,6 +94,7 @@ def bring_up(
     Raises: NotReady if the machine, the directory or the manifest is unusable; CommandFailed if a branch in the file is not made.
     """
     with claim_setup(directory.root) as claim:
+        check_operator_version(directory)
         wish = read_wish(directory, file)
         wish = wish if lakehouse is None else wish.with_lakehouse(lakehouse)
         is_new, was_there = not directory.exists, directory.root.exists()
@@ -100,7 +102,8 @@ def bring_up(
             directory.check_unused()
             check_free_space(directory.root)
         imports = wish.manifest.spec.bootstrap.import_ is not None and (is_new or not _bootstrap(directory).declared)
-        engine = find_engine(_major(directory, wish))
+        major = _major(directory, wish)
+        engine = find_engine(major)
         settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
@@ -119,7 +122,7 @@ def bring_up(
                 allow_branches(directory)
                 _choose_ports(directory, port)
                 generation = declare(directory, wish.completed(directory, settings.object_storage_url))
-                _print_location(directory, wish, settings)
+                _print_location(directory, wish, settings, knows_major=major is not None)
                 for path in drawn:
                     print(f"  {path} does not exist, and gets a random password")
                 _use_engine(directory, engine)
@@ -131,6 +134,8 @@ def bring_up(
         except BaseException as error:
             clean_up(directory, error, is_new=is_new, was_there=was_there)
             raise
+    if major is None and (bin_dir := engine.bin_dir(present_status(directory).postgres_major)):
+        print(f"  {replace(engine, postgres_bin_dir=bin_dir).describe_postgres()}")
     print_how_to_connect(directory)
     if address := ui_address(directory):
         print(f"  in a browser: {address}")
@@ -257,8 +262,9 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
 def declare(directory: Directory, declared: LakebaseCluster) -> int:
     """Writes the manifest, and wakes the operator; returns its generation, which grows when the spec has changed.
 
-    Raises: NotReady if the change is not allowed.
+    Raises: NotReady if the change is not allowed, or the operator is of another version.
     """
+    check_operator_version(directory)
     generation = 1
     if directory.manifest_file.exists():
         known = read_manifest(directory)
@@ -289,9 +295,10 @@ def _bootstrap(directory: Directory) -> Bootstrap:
     return Bootstrap(log_created=True, declared=True)
 
 
-def _print_location(directory: Directory, wish: Wish, settings: Settings) -> None:
+def _print_location(directory: Directory, wish: Wish, settings: Settings, *, knows_major: bool) -> None:
     print(f"lakebase {settings.name} in {directory.root}")
-    print(f"  {settings.engine.describe_postgres()}")
+    if knows_major:
+        print(f"  {settings.engine.describe_postgres()}")
     if wish.storage_url not in (None, settings.object_storage_url):
         print(f"  pages go to {settings.object_storage_url} instead of {wish.storage_url} (--object-storage)")
     if wish.manifest.spec.object_storage.kms_key and not settings.object_storage_url.startswith("s3://"):
@@ -338,7 +345,7 @@ def _start(directory: Directory, ui: bool | None) -> None:
             directory=os.fspath(directory.root),
             log=os.fspath(directory.logs / f"{name}.log"),
             incarnation=1 if wanted is None else wanted.incarnation + (wanted.command != command),
-            revision="",
+            revision=operator_revision(),
             restart=True,
             stop_order=order,
             has_backup_keys=name == OPERATOR,

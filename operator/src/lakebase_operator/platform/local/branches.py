@@ -37,6 +37,7 @@ from lakebase_operator.platform.local.files import (
     sync_directory,
     write_durably,
 )
+from lakebase_operator.platform.local.operator_version import check_operator_version
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.wake import wake
 
@@ -108,8 +109,10 @@ def create_branch(
 
     ports, secrets: the endpoints and the password files of a deleted branch, which this one takes over.
 
-    Raises: NotReady if the name is taken or unusable, or the lakebase has too many branches; OSError.
+    Raises: NotReady if the name is taken or unusable, there are too many branches, or the operator is of another version;
+    OSError.
     """
+    check_operator_version(host)
     settings, name = host.settings(), manifest.metadata.name
     directory = host.of_branch(name)
     if name == settings.name:
@@ -151,8 +154,10 @@ def create_branch(
 def change_branch(directory: Directory, known: StoredBranch, manifest: Branch) -> StoredBranch:
     """Replaces the manifest `known`, and wakes the operator. The generation grows if the spec has changed.
 
-    Raises: NotReady if the change is not allowed, or another command was faster; FileDamaged, StatusUnreadable, OSError.
+    Raises: NotReady if the change is not allowed, another command was faster, or the operator is of another version;
+    FileDamaged, StatusUnreadable, OSError.
     """
+    check_operator_version(directory)
     before, found = known.manifest, read_status(directory)
     is_prepared = found is not None and found.status.bootstrap.is_prepared
     if problems := check_branch_change(before.spec, manifest.spec, is_prepared=is_prepared):
