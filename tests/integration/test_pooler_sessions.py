@@ -32,8 +32,8 @@ LOGINS: tuple[dict[str, str], ...] = (
     {"search_path": "büro", "client_encoding": "LATIN1"},
     {"search_path": "büro,tenant"},
     {"timezone": "Asia/Tokyo", "datestyle": "ISO,DMY", "default_transaction_read_only": "on"},
-    {"role": "reader", "statement_timeout": "1min", "extra_float_digits": "0"},
-    {"role": "Reader"},
+    {"role": "reader", "statement_timeout": "1min", "extra_float_digits": "0", "application_name": "shop"},
+    {"role": "Reader", "application_name": "Shop"},
     {"search_path": "s," * 51 + '"tenant"'},
 )
 STEPS = (
