@@ -98,8 +98,11 @@ pub struct Status {
     pub first_faults: Vec<String>,
     /// Current problems of background tasks, by what fails.
     pub troubles: BTreeMap<String, String>,
-    /// The problem among them that concerns object storage.
+    /// The problem among them that concerns object storage, or a write that has been failing for ten seconds.
     pub storage_trouble: Option<StorageTrouble>,
+    /// Whether object storage refuses to replace an object when it is told so. `None` for the first seconds, and on every shard
+    /// but the main branch's with hash 0.
+    pub has_conditional_writes: Option<bool>,
     #[serde(default)]
     pub standing: Standing,
     /// The newest shard map that the page server has read; `None` if it knows of no split or merge.

@@ -56,6 +56,7 @@ mod start;
 mod start_error;
 mod state;
 mod storage;
+mod store_health;
 mod stored;
 mod subscriptions;
 mod tasks;

@@ -3,7 +3,11 @@
 //! Each part keeps its fields private to its module. The owner's own methods are the work that needs several parts. Read next:
 //! `positions.rs`, `ingest.rs` (WAL in), `flush.rs` and `storage.rs` (layers out), `read.rs` (pages), `compaction.rs`.
 
-use std::{cell::RefCell, rc::Rc, sync::Arc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    sync::Arc,
+};
 
 use layers::{HashRange, KeyRange, ShardGeneration, ShardId, Striping};
 use pgtypes::{LogId, Lsn, PgMajor, SystemId};
@@ -59,6 +63,8 @@ pub struct Owner {
     pub warm_up: WarmUp,
     pub borrowing: Borrowing,
     pub load: RefCell<Load>,
+    /// See [`crate::api::Status::has_conditional_writes`].
+    pub has_conditional_writes: Cell<Option<bool>>,
 }
 
 /// The parts that other parts build on. Each constructor takes those that it needs.
@@ -117,6 +123,7 @@ impl Owner {
             warm_up: WarmUp::default(),
             borrowing: Borrowing::default(),
             load: RefCell::default(),
+            has_conditional_writes: Cell::default(),
             intake,
             store,
             process: shared.process,

@@ -26,7 +26,7 @@ use crate::{
     process::{JOBS_MAX, Job, Process},
     progress, routes, server,
     start_error::{StartError, doing},
-    storage, warm,
+    storage, store_health, warm,
 };
 
 /// Time that connections have to send their last message when the process stops.
@@ -115,6 +115,7 @@ async fn serve(
     driver::spawn(storage::resharding::start_heirs(owner.clone()));
     driver::spawn(warm::warm_up(owner.clone()));
     driver::spawn(borrowing::copy_borrowed(owner.clone()));
+    driver::spawn(store_health::try_conditions(owner.clone()));
     driver::spawn(run_jobs(owner.clone(), waiting));
     tracing::info!(
         shard = process.config.shard,
