@@ -44,10 +44,10 @@ pub fn reason(log: &str, was_ready: bool) -> Option<String> {
         } else if let Some((_, text)) = line.split_once("LOG:  ") {
             // A process such as the startup process has ended. PostgreSQL logs no such line for a session that ends in this way
             // (`LogChildExit`, postmaster.c).
-            let is_crash = text.contains(" process (PID ");
-            if crash.is_none() && is_crash && text.contains(") exited with exit code ") {
+            if crash.is_none() && text.contains(" process (PID ") && text.contains(") exited with exit code ") {
                 crash = fatal.or(Some(text));
-            } else if crash.is_none() && is_crash && text.contains(") was terminated by signal ") {
+            } else if crash.is_none() && text.contains(" (PID ") && text.contains(") was terminated by signal ") {
+                // This is a crash of any child. PostgreSQL 18 calls a session "client backend", not "server process".
                 crash = Some(text);
             }
             before = text;
@@ -131,6 +131,11 @@ mod tests {
                 login.clone() + &line(&format!("LOG:  {killed}")),
                 true,
                 Some("server process was terminated by signal 9: Killed"),
+            ),
+            (
+                line("LOG:  client backend (PID 41) was terminated by signal 9: Killed"),
+                true,
+                Some("client backend was terminated by signal 9: Killed"),
             ),
             (
                 line("PANIC:  could not write to file \"pg_wal/xlogtemp.29\": No space left on device")

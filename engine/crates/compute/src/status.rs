@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use compute_cache::CacheView;
@@ -99,6 +99,15 @@ pub struct SlotStatus {
     pub confirmed_lsn: String,
 }
 
+/// An end of PostgreSQL that the agent has not asked for, after PostgreSQL had taken connections.
+#[derive(Clone, Debug)]
+pub struct Crash {
+    /// Counts the crashes since the agent's start.
+    pub number: u32,
+    pub message: String,
+    pub at: Instant,
+}
+
 /// The part of the status that changes.
 #[derive(Clone, Debug, Default)]
 pub struct StatusFields {
@@ -120,6 +129,8 @@ pub struct StatusFields {
     pub failed_starts: u32,
     /// The reason of the last failed start; `None` after a good start.
     pub start_error: Option<String>,
+    /// The last crash. Unlike `last_error`, it stays when PostgreSQL is back.
+    pub crash: Option<Crash>,
     /// The record that the engine does not support, and because of which PostgreSQL was killed.
     pub unsupported_record: Option<String>,
     /// The newest shard map outside which no shard is needed any more, if the page service is used.
@@ -202,6 +213,7 @@ pub struct StatusBody<'a> {
     #[serde(default)]
     failed_starts: u32,
     start_error: Option<&'a str>,
+    crash: Option<CrashBody<'a>>,
     unsupported_record: Option<&'a str>,
     safekeepers: Vec<SafekeeperBody>,
     kept_for_replicas: KeptRowsBody<'a>,
@@ -215,6 +227,13 @@ pub struct StatusBody<'a> {
     shard_map: Option<&'a ShardMap>,
     #[serde(skip_serializing_if = "Option::is_none")]
     page_service: Option<PageServiceBody>,
+}
+
+#[derive(Debug, Serialize, JsonSchema)]
+struct CrashBody<'a> {
+    number: u32,
+    message: &'a str,
+    age_ms: u64,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -361,6 +380,11 @@ impl Status {
             last_error: fields.last_error.as_deref(),
             failed_starts: fields.failed_starts,
             start_error: fields.start_error.as_deref(),
+            crash: fields.crash.as_ref().map(|crash| CrashBody {
+                number: crash.number,
+                message: &crash.message,
+                age_ms: u64::try_from(crash.at.elapsed().as_millis()).unwrap_or(u64::MAX),
+            }),
             unsupported_record: fields.unsupported_record.as_deref(),
             safekeepers: self.proposer.members().into_iter().map(member).collect(),
             kept_for_replicas: KeptRowsBody {

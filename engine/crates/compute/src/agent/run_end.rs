@@ -8,6 +8,7 @@ use std::{
 use compute_postgres::{Ended, Postgres, exit_reason};
 
 use super::{Agent, IMMEDIATE_LIMIT, Outcome, demotion::DemoteReply};
+use crate::status::Crash;
 
 /// How long the last lines of PostgreSQL's log may take from its pipe to the file.
 const LOG_DRAIN_LIMIT: Duration = Duration::from_millis(200);
@@ -109,12 +110,19 @@ impl RunEnd {
 }
 
 impl Agent {
-    /// Why PostgreSQL ended by itself, as a text for the operator. `was_ready` says whether it had taken connections.
+    /// Why PostgreSQL ended by itself, as a text for the operator. `was_ready` says whether it had taken connections; then
+    /// sessions have ended, and the status keeps the text as the last crash.
     pub(super) fn describe_exit(&self, how: Ended, was_ready: bool) -> String {
-        match how {
+        let message = match how {
             Ended::Exited(status) => format!("PostgreSQL ended with status {status}{}", self.logged_reason(was_ready)),
             Ended::Signaled(signal) => format!("PostgreSQL was ended by signal {signal}"),
+        };
+        if was_ready && how != Ended::Exited(0) {
+            let mut fields = self.status.fields();
+            let number = fields.crash.as_ref().map_or(1, |last| last.number.saturating_add(1));
+            fields.crash = Some(Crash { number, message: message.clone(), at: Instant::now() });
         }
+        message
     }
 
     /// PostgreSQL's own reason for its end, with advice about the setting that caused it: `: reason`, or where to look for it.
