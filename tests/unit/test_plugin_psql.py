@@ -1,12 +1,14 @@
-"""`kubectl lakebase psql`: which words name the namespace, and which go to psql."""
+"""`kubectl lakebase psql`: which words name the namespace, which go to psql, and how it wakes a lakebase."""
 
 import shlex
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 from aiohttp import web
 
 from lakebase_operator.cli.plugin import main
+from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_testing.api_in_memory import as_current_cluster
 
 
@@ -47,3 +49,36 @@ def test_namespace_is_taken_from_anywhere_before_the_double_dash(
 
     assert words[:3] == ["exec", "--namespace", namespace]
     assert words[words.index("--username") + 2 :] == shlex.split(passed_on)
+
+
+@pytest.mark.parametrize(
+    ("error", "knocks", "status"),
+    [
+        ('Error from server (NotFound): pods "demo-ps-0" not found', 2, 0),
+        ('error: Internal error occurred: unable to upgrade connection: container not found ("pageserver")', 2, 0),
+        ('Error from server (Forbidden): pods "demo-ps-0" is forbidden: User "u" cannot create resource', 1, 1),
+    ],
+)
+def test_a_page_server_that_has_just_gone_is_waited_for(
+    error: str, knocks: int, status: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The command knocks from a page server's pod. Regression: it failed if storage fell asleep at that moment."""
+    tries: list[Sequence[str]] = []
+    shard = {"shard": 0, "begin": 0, "end": 1 << 32, "generation": 1}
+
+    async def asleep(request: web.BaseRequest) -> web.StreamResponse:
+        meta = {"name": "demo", "namespace": request.path.split("/")[-3], "uid": "u", "resourceVersion": "1"}
+        said = {"primary": "demo-0"} if tries[1:] else {"sleep": {"phase": "asleep", "sinceMs": 1}, "shards": [shard]}
+        return web.json_response({"metadata": meta, "spec": {"bootstrap": {}}, "status": said})
+
+    def kubectl(arguments: Sequence[str], _seconds: float) -> str:
+        tries.append(arguments)
+        if not tries[1:]:
+            raise CommandFailed(f"kubectl exec: {error}")
+        return ""
+
+    monkeypatch.setattr("lakebase_operator.cli.kubernetes.target.read", kubectl)
+    monkeypatch.setattr("lakebase_operator.cli.kubernetes.psql.become", list[str]().extend)
+
+    with as_current_cluster(asleep, tmp_path, monkeypatch):
+        assert (main(["psql", "demo"]), len(tries)) == (status, knocks)

@@ -69,6 +69,14 @@ def with_lakebase(
         return verb(KubernetesTarget(session, lakebase), **options)
 
 
+_POD_GONE = ('" not found', "container not found", "completed pod", "does not have a host assigned", "exit code 137")
+"""What `kubectl exec` says of a pod that is gone, ends, or has not begun."""
+
+
+class _PageServerGone(Exception):
+    """The pod that was to knock has stopped since the status was read: storage has just fallen asleep."""
+
+
 class KubernetesTarget(Target):
     """The LakebaseCluster of a name or, if there is none, the Branch of that name. Every method may also raise ApiFailed."""
 
@@ -213,19 +221,31 @@ class KubernetesTarget(Target):
             if not status.primary:
                 raise CommandFailed("there is no primary")
             return status
-        status = wake_storage(self, self.session.person, prolongs=False)
         deadline = time.monotonic() + _WAKE_SECONDS
-        server = inside(self.namespace, naming.page_server(self.name, status.shards[0].shard), Role.PAGE_SERVER)
-        knock = [f"{POSTGRES_BIN}/pg_isready", "--host", naming.read_write(self.name), "--username", "postgres"]
-        try:
-            read([*server, *knock, "--timeout", str(_WAKE_SECONDS)], _WAKE_SECONDS)
-        except CommandFailed as error:
-            raise CommandFailed(f"it does not wake: {'; '.join(self.read_status().waiting) or error}") from error
+        while True:
+            try:
+                self._knock(wake_storage(self, self.session.person, prolongs=False))
+                break
+            except _PageServerGone as error:
+                if time.monotonic() > deadline:
+                    raise CommandFailed(f"it does not wake: {error}") from error
+                self.session.person.pause()
         while not (status := self.read_status()).primary:
             if time.monotonic() > deadline:
                 raise CommandFailed(f"it does not wake: {'; '.join(status.waiting) or 'does the operator run?'}")
             self.session.person.pause()
         return status
+
+    def _knock(self, status: ClusterStatus) -> None:
+        """Connects to the read-write endpoint, which returns when a primary answers. Raises: CommandFailed, _PageServerGone."""
+        server = inside(self.namespace, naming.page_server(self.name, status.shards[0].shard), Role.PAGE_SERVER)
+        knock = [f"{POSTGRES_BIN}/pg_isready", "--host", naming.read_write(self.name), "--username", "postgres"]
+        try:
+            read([*server, *knock, "--timeout", str(_WAKE_SECONDS)], _WAKE_SECONDS)
+        except CommandFailed as error:
+            if any(words in str(error) for words in _POD_GONE):
+                raise _PageServerGone(str(error)) from error
+            raise CommandFailed(f"it does not wake: {'; '.join(self.read_status().waiting) or error}") from error
 
     def read_password(self, place: str) -> str:
         data = cast("dict[str, str]", (self.session.get("Secret", place) or {}).get("data", {}))
