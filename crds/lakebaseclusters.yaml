@@ -2405,6 +2405,53 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
                 description: 'The logical replication slots, 20 at most: the invalid ones, then those that hold the most WAL.'
+              migrations:
+                items:
+                  description: The move of one database from another server, from `migrate start` until it is finished or aborted.
+                  properties:
+                    database:
+                      type: string
+                    step:
+                      description: As `migrate status` names it.
+                      type: string
+                    startedMs:
+                      description: Unix time in milliseconds.
+                      type: integer
+                      format: int64
+                    isInterrupted:
+                      description: A restore or an upgrade has ended its stream for good.
+                      type: boolean
+                    stalledMs:
+                      type: integer
+                      description: Since when the source keeps WAL that the lakebase does not take, in Unix milliseconds. Absent while
+                        the lakebase follows, and once the source has no slot for it.
+                      format: int64
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+                description: The databases that `migrate` moves in. Absent in a Branch.
+              crashes:
+                items:
+                  description: The last crash of a member's PostgreSQL, or the end that its node has put to its pod.
+                  properties:
+                    member:
+                      type: string
+                    message:
+                      type: string
+                    atMs:
+                      description: Unix time in milliseconds.
+                      type: integer
+                      format: int64
+                    key:
+                      description: Tells this crash from the member's next one.
+                      type: string
+                  type: object
+                  x-kubernetes-preserve-unknown-fields: true
+                type: array
+                description: The last crash of each member within a day, newest first.
+              awaitsStoreFor:
+                type: string
+                description: The page server that is stopped for a restart or a sleep as soon as object storage answers.
               backup:
                 description: Only with `spec.backup`.
                 properties:

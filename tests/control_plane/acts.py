@@ -205,6 +205,17 @@ def _back_up(world: World, first: int, _: int) -> None:
     world.ask(RequestKind.BACKUP if first % 4 else RequestKind.PROVE)
 
 
+def _migrate(world: World, first: int, second: int) -> None:
+    """A migration begins, stalls, gets to its way back, or ends. The command wakes the lakebase; a restore may follow it."""
+    world.host.waiting += 1
+    world.rounds(10 if world.status.sleep else 0, first & 1)
+    if world.status.holds("Available") and world.status.primary in world.agents:
+        step = ("", "", "copying", "following", "keeping the source current")[first % 5]
+        world.migrate(step, is_streaming=second % 3 > 0)
+        if second % 2:
+            _restore(world, first, second >> 1)
+
+
 def _client(world: World, first: int, _: int) -> None:
     _operator(world, first).loop.waiting += 1
 
@@ -336,6 +347,10 @@ def _page_server_fault(world: World, first: int, second: int) -> None:
         server.disk = ""
 
 
+def _store_outage(world: World, first: int, _: int) -> None:
+    world.storage.is_away = first % 3 > 0
+
+
 def _door_fault(world: World, first: int, second: int) -> None:
     """A door or a pooler is deleted, is cut off from an operator, or begins or ends a long transaction."""
     if not world.doors:
@@ -424,6 +439,7 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "rehearse": _rehearse,
     "change primary": _change_primary,
     "back up": _back_up,
+    "migrate": _migrate,
     "client": _client,
     "declare": _declare,
     "declare features": _declare_features,
@@ -439,6 +455,7 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "break successor": _break_successor,
     "lose page servers": _lose_page_servers,
     "page server fault": _page_server_fault,
+    "store outage": _store_outage,
     "door fault": _door_fault,
     "job fault": _job_fault,
     "safekeeper fault": _safekeeper_fault,

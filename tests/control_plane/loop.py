@@ -12,8 +12,17 @@ from lakebase_operator.api.status import ClusterStatus, Grants
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch_model import BranchList, DeclaredBranch, Host
 from lakebase_operator.plan.client_model import Sessions
-from lakebase_operator.plan.model import Applied, ClusterDescription, Endpoints, Observed, Request, Step, Stored
-from lakebase_operator.plan.reports import LastReport
+from lakebase_operator.plan.model import (
+    RESTORE_REQUESTS,
+    Applied,
+    ClusterDescription,
+    Endpoints,
+    Observed,
+    Request,
+    Step,
+    Stored,
+)
+from lakebase_operator.plan.reports import LastReport, MigrationReport, ObservedMigrations
 
 TICK_MS = 50
 STORE = "object storage"
@@ -96,6 +105,11 @@ class Operator:
     branch_list: BranchList | None = None
     asked: tuple[int, int] = (0, 0)
     """The version that the list was last asked for, and the time."""
+    restore_asked: tuple[str, int] = ("", 0)
+    """The pending request for a restore, and when this operator first saw it."""
+    was_store_away: bool = False
+    was_migrating: bool = False
+    """These two: what was true at the last observation, for the rules. A migration counts only if its primary could be asked."""
 
     def crash(self) -> None:
         """Restarts the operator without its observations."""
@@ -103,6 +117,7 @@ class Operator:
         self.stored, self.has_read, self.observed = None, False, None
         self.outcomes, self.said, self.silent_since, self.failures = [], {}, {}, {}
         self.descriptions, self.branch_list, self.asked = {}, None, (0, 0)
+        self.restore_asked = "", 0
 
     def forget(self, names: Iterable[str]) -> None:
         """Stops polling these members."""
@@ -133,6 +148,18 @@ class Operator:
             if found is not None:
                 self.descriptions[purpose] = (branch, key), found
         return self.descriptions[purpose][1] if purpose in self.descriptions else None
+
+    def poll_migrations(
+        self, found: tuple[MigrationReport, ...] | None, status: ClusterStatus, now: int
+    ) -> ObservedMigrations:
+        """found: what the primary would answer. A new request has to wait for the next observation."""
+        request = self.request
+        if request is None or request.kind not in RESTORE_REQUESTS or request.id == status.last_request:
+            return ObservedMigrations(found)
+        if request.id != self.restore_asked[0]:
+            self.restore_asked = request.id, now
+            return ObservedMigrations()
+        return ObservedMigrations(found, now - self.restore_asked[1])
 
     def poll_list(self, members: Members, name: str, status: ClusterStatus, now: int) -> BranchList | None:
         """Returns the last answer, and asks again if that is due: an observation does not wait for the list."""

@@ -4,7 +4,7 @@ Each `judge_` method raises Violation; each `note_` method only records.
 """
 
 from control_plane.agent import Agent
-from control_plane.loop import Loop
+from control_plane.loop import Loop, Operator
 from control_plane.members import Members
 from control_plane.page_service import PageServer, numbers
 from control_plane.violation import Violation
@@ -12,7 +12,7 @@ from control_plane.writer_rules import WriterRules
 from lakebase_operator.api.branch_status import RestoreKind
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_lsn
-from lakebase_operator.api.status import ClusterStatus, ReshardPhase
+from lakebase_operator.api.status import ClusterStatus, ReshardPhase, RestorePhase
 from lakebase_operator.plan.branch_model import BranchList, ListedBranch
 from lakebase_operator.plan.client_model import Route
 from lakebase_operator.plan.model import (
@@ -159,6 +159,22 @@ class Rules:
                         raise Violation(f"readers are sent to the spares {spares}")
                 case _:
                     pass
+
+    def judge_surroundings(self, operator: Operator, observed: Observed, decided: Plan) -> None:
+        """Checks a plan against an outage of object storage, and a migration, at the time of its observation."""
+        before, after = observed.status, decided.status
+        if operator.was_store_away and before.identity is not None:
+            if after.is_storage_asleep and not before.is_storage_asleep:
+                raise Violation("the page servers go to sleep while object storage is away")
+            for step in (it for it in decided.steps if isinstance(it, EnsureMember) and it.restarts):
+                member, wanted = observed.members[step.manifest.name], step.manifest.labels
+                is_owner = member.role is Role.PAGE_SERVER and member.labels["generation"] == wanted["generation"]
+                if is_owner and member.running and wanted["branch"] == before.identity.branch:
+                    raise Violation(f"{member.name} is restarted while object storage is away")
+        if operator.was_migrating and after.restore is not None:
+            was_undecided = before.restore is not None and before.restore.phase is RestorePhase.START
+            if before.restore is None or (was_undecided and after.restore.phase is RestorePhase.COMMIT):
+                raise Violation(f"the {after.restore.word} breaks a migration")
 
     def _judge_storage_sleep(self, loop: Loop, server: PageServer) -> None:
         data = self.storage.data[server.branch]

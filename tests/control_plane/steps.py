@@ -6,6 +6,7 @@ from control_plane.loop import Call, Loop
 from control_plane.rules import Rules
 from control_plane.violation import Violation
 from lakebase_operator.api.quantities import Lsn
+from lakebase_operator.api.roles import DeclaredDatabase
 from lakebase_operator.plan.branch_model import (
     BranchList,
     DatabaseReply,
@@ -41,7 +42,7 @@ from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
 from lakebase_operator.plan.operations.restore.step_types import ReadRestores, SavedRestores, SaveRestores, SetMain
 from lakebase_operator.plan.reports import ComputeRole
-from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply
+from lakebase_operator.plan.roles_model import DeclareRoles, RolesReply, label
 from lakebase_operator.resources.site import Role
 
 Answer = FenceReply | DemoteReply | FoundMoment | BranchList | SavedRestores | DatabaseReply | RolesReply | None
@@ -184,7 +185,9 @@ class Steps:
                     self._with_statements.add(agent.branch)
                 return DatabaseReply(has_run_statements=agent.branch in self._with_statements)
             case DeclareRoles():
-                return RolesReply({})
+                moving = {it.database for it in self.storage.data[agent.branch].migrations}
+                refused = [it for it in step.entries if isinstance(it, DeclaredDatabase) and it.name in moving]
+                return RolesReply({label(it): "it has a migration" for it in refused})
             case ReadRestores():
                 return SavedRestores(self.storage.data[agent.branch].restores)
             case SaveRestores():
@@ -200,6 +203,9 @@ class Steps:
             raise Refused("unavailable")
         server = self.members.page_servers[step.member]
         data = self.storage.data[server.branch]
+        has_nothing_to_upload = isinstance(step, FlushLayers) and data.flushed.get(server.shard) == data.end
+        if self.storage.is_away and not has_nothing_to_upload:
+            raise Refused("unavailable")
         if isinstance(step, ChangeShardMap):
             data.maps.step(step, now)
             data.maps.read_by(server, now)

@@ -14,7 +14,7 @@ from lakebase_operator.api.status import Identity
 from lakebase_operator.plan.branch_model import BranchList, FoundMoment, ListedBranch, MakeBranch
 from lakebase_operator.plan.model import ClusterDescription
 from lakebase_operator.plan.operations.restore.step_types import SetMain
-from lakebase_operator.plan.reports import ShardRange, StoredShardMap
+from lakebase_operator.plan.reports import MigrationReport, ShardRange, StoredShardMap
 
 
 @dataclass
@@ -36,6 +36,8 @@ class Data:
     restores: tuple[RestoreRecord, ...] = ()
     """The records that the operator has saved in the database."""
     postgres_major: int = 17
+    migrations: tuple[MigrationReport, ...] = ()
+    """The records of `migrate` in the database. A new branch gets its parent's newest."""
 
     @property
     def end(self) -> int:
@@ -74,6 +76,8 @@ class Storage:
         self.data: dict[str, Data] = {}
         self.has_subscriptions = False
         """What new branches are told."""
+        self.is_away = False
+        """Neither operators nor page servers get an answer."""
 
     def take_import(self, first: Identity) -> None:
         """Stores the first branch, unless there is one."""
@@ -86,7 +90,7 @@ class Storage:
     def describe(self, branch: str) -> ClusterDescription | None:
         """`lakebase inspect lakebase`, of the main branch if `branch` is empty."""
         listed = self.list.get(branch or self.list.main)
-        if listed is None or not listed.is_made:
+        if listed is None or not listed.is_made or self.is_away:
             return None
         data, identity = self.data[listed.branch], Identity(cluster=self.cluster, branch=listed.branch)
         found = ClusterDescription(identity, "7", 16 << 20, Lsn(START_LSN), 1, "743", 2048, data.first_shards)
@@ -146,7 +150,9 @@ class Storage:
         first = numbers(step.shards)
         maps = ShardMaps(StoredShardMap(0, max(first) + 1, step.shards), set(first), have_served=set(first))
         inherited = source.inherited | {commit for commit, _ in source.commits[: step.lsn - START_LSN]}
-        self.data[step.branch] = Data(step.shards, maps, inherited, postgres_major=source.postgres_major)
+        self.data[step.branch] = Data(
+            step.shards, maps, inherited, postgres_major=source.postgres_major, migrations=source.migrations
+        )
         return listed
 
     def _change(self, changed: dict[str, ListedBranch]) -> None:

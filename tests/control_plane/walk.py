@@ -1,6 +1,6 @@
 """Walks through the simulated world: a seed draws a list of acts (`acts.py`), and afterwards all has to become as declared.
 
-A *mix* says how often each act is drawn. `EVERYTHING` has them all; the others get deeper into one subject in the same time.
+A *mix* says how often each act is drawn. `EVERYTHING` has most; the others get deeper into one subject in the same time.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -79,7 +79,7 @@ EVERYTHING = Mix(
     {**SLEEP.spec, "backup": BACKUP},
     {**_ROUNDS, "quiet": 6, "night": 6, "declare branch": 3, "whole restore": 5},
     {
-        **dict.fromkeys((it for it in ACTS if it not in ("upgrade", "rehearse")), 1),
+        **dict.fromkeys((it for it in ACTS if it not in ("upgrade", "rehearse", "migrate", "store outage")), 1),
         "restore": 3,
         "reshard": 3,
         "back up": 3,
@@ -98,7 +98,13 @@ UPGRADES = Mix(
     {**_ROUNDS, "upgrade": 8},
     {**_BRANCHING, "rehearse": 2, "job fault": 4, "kill primary": 2, "cut agent": 2, "lose machine": 1, "lose call": 2},
 )
+SURROUNDINGS = Mix(
+    {"compute": DEEPLY_SLEEPY},
+    {**_ROUNDS, "store outage": 6, "migrate": 10, "declare": 5, "whole restore": 2, "client": 4},
+    {**dict.fromkeys(_BRANCHING, 1), "night": 6, "upgrade": 1, "kill primary": 1, "lose call": 1},
+)
 MIXES = {
+    "surroundings": SURROUNDINGS,
     "upgrades": UPGRADES,
     "failovers": FAILOVERS,
     "resharding": RESHARDING,

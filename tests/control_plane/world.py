@@ -53,7 +53,7 @@ from lakebase_operator.plan.model import (
 )
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.plan.reports import ComputeReport, LastReport, SafekeeperReport
+from lakebase_operator.plan.reports import ComputeReport, LastReport, MigrationReport, SafekeeperReport
 
 BEGIN_MS = 1_800_000_000_000
 """2027-01-15T08:00:00Z."""
@@ -192,6 +192,14 @@ class World:
         self.request = Request(self.id(), kind, to, asked_ms=self.now, from_branch=from_branch)
         return self.request
 
+    def migrate(self, step: str = "following", *, is_streaming: bool = True) -> None:
+        """Stores the record of `migrate` for the database `shop` in the state that serves; without a step, removes it."""
+        assert self.status.identity is not None
+        data = self.storage.data[self.status.identity.branch]
+        started_ms = data.migrations[0].started_ms if data.migrations else self.now
+        record = MigrationReport("shop", step, self.status.identity, started_ms, is_streaming)
+        data.migrations = (record,) if step else ()
+
     def reset_status(self, loop: Loop, status: ClusterStatus) -> None:
         """Puts a backup in place of a status."""
         loop.stored, loop.was_reset = Stored(status, str(self.draw())), True
@@ -227,6 +235,10 @@ class World:
         successor = status.restore.successor if status.restore is not None else None
         starting = successor.identity.branch if successor is not None and successor.identity is not None else None
         is_absent = self.storage.imported is None and STORE not in operator.cut_off
+        reaches_store = not self.storage.is_away and STORE not in operator.cut_off
+        migrations = self._migrations(status, computes) if host is None else None
+        operator.was_store_away = self.storage.is_away
+        operator.was_migrating = any(it.began_in == status.identity for it in migrations or ())
         operator.observed = Observed(
             name=loop.name,
             generation=self.generation,
@@ -244,6 +256,8 @@ class World:
             identity_hint=self.storage.cluster,
             store=StoreAnswer.FOUND if description else StoreAnswer.ABSENT if is_absent else StoreAnswer.UNKNOWN,
             description=description,
+            store_answered_for=(status.awaits_store_for or "") if reaches_store else "",
+            migrations=operator.poll_migrations(migrations, status, now),
             successor_description=operator.describe(self.storage, "successor", starting, None),
             endpoints=loop.endpoints,
             request=operator.request,
@@ -264,6 +278,7 @@ class World:
         decided = self.planner(hosted(loop.manifest, self.cluster.spec) if loop.manifest else self.cluster, observed)
         self.rules.writers.judge_plan(observed, decided, self.cluster.spec.failover.detection)
         self.rules.judge_plan(loop, observed, decided)
+        self.rules.judge_surroundings(operator, observed, decided)
         self.events += decided.events
         self.calls += [
             Call(operator, operator.life, it, operator.grants_seen, operator.read_at) for it in decided.steps
@@ -350,6 +365,14 @@ class World:
             said[shared] = door and door.report_branch(loop.declared.branch, port, loop.waiting)
         return {name: operator.hear(name, it, self.now) for name, it in said.items()}
 
+    def _migrations(
+        self, status: ClusterStatus, computes: Mapping[str, LastReport[ComputeReport]]
+    ) -> tuple[MigrationReport, ...] | None:
+        report = computes[status.primary].now if status.primary in computes else None
+        if report is None or (report.state, report.term) != ("running", status.term):
+            return None
+        return self.storage.data[self.agents[status.primary].branch].migrations
+
     def _activities(
         self, loop: Loop, status: ClusterStatus, computes: Mapping[str, LastReport[ComputeReport]]
     ) -> dict[str, LastReport[ActivityReport]]:
@@ -416,6 +439,7 @@ class World:
     def heal(self) -> None:
         """Ends all faults. Sent calls are lost, and the lakebase is neither fenced nor paused."""
         self._change_spec(fenced=False, paused=False)
+        self.storage.is_away = False
         for faults in (self.calls, self.members.links_cut, self.members.broken, self.members.forgotten):
             faults.clear()
         for operator in (operator for loop in self.loops for operator in loop.operators):

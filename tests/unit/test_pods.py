@@ -9,6 +9,7 @@ from lakebase_operator import naming
 from lakebase_operator.platform.kubernetes.exits_of_deleted_pods import ProcessExits
 from lakebase_operator.platform.kubernetes.pod_status import Process, is_over, is_stranded, made_for, process_of
 from lakebase_operator.resources.kubernetes.meta import Object
+from lakebase_operator.resources.site import Role
 
 NOW = datetime(2026, 1, 1, 12, 0, 0, tzinfo=UTC)
 RUNNING = {"running": {"startedAt": "2026-01-01T11:59:00Z"}}
@@ -80,6 +81,14 @@ def test_a_phase_alone_is_no_proof(phase: str, state: Mapping[str, object]) -> N
     process = seen(phase, state)
 
     assert (process.running, process.abandoned) == (True, True)
+
+
+def test_the_mirrors_replica_is_found_in_its_container() -> None:
+    """Regression: its container is named `compute`, so its exit and a missing image went unnoticed."""
+    meta = {"uid": "u", "labels": {naming.LABEL_ROLE: Role.LAKE_REPLICA.value}}
+    status = {"phase": "Running", "containerStatuses": [{"name": "compute", "state": ENDED}]}
+
+    assert process_of({"metadata": meta, "status": status}, NOW).exit == "exit status 1: safekeeper.toml: unknown key"
 
 
 @pytest.mark.parametrize(

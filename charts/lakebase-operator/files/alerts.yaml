@@ -39,6 +39,20 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: object storage takes nothing, disks fill up"
           runbook_url: docs/operations/monitoring.md#lakebaseobjectstoragefails
+      - alert: LakebaseMigrationHoldsWal
+        expr: max by (namespace, cluster) (lakebase_operator_migration_stalled_seconds) > 10 * 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a migration has stalled, and the source's disk fills with WAL"
+          runbook_url: docs/operations/monitoring.md#lakebasemigrationholdswal
+      - alert: LakebaseMigrationOld
+        expr: max by (namespace, cluster) (lakebase_operator_migration_age_seconds) > 7 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: a migration began more than a week ago, and its slot keeps WAL"
+          runbook_url: docs/operations/monitoring.md#lakebasemigrationold
       - alert: LakebaseCertificatesEnd
         expr: max by (namespace, cluster) (lakebase_operator_condition{type="Certificates"}) == 0
         for: 1h

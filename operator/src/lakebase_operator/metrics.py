@@ -8,6 +8,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Metr
 from lakebase_operator.addresses import ANY_ADDRESS
 from lakebase_operator.api.backup_status import BackupStatus
 from lakebase_operator.api.branch_status import BranchState, RestoreKind
+from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.status import ClusterStatus, FailoverCause
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
 from lakebase_operator.plan.model import Observed, Outcome, Plan, Result, Step
@@ -94,6 +95,10 @@ class Metrics:
         self._backup_vanished = gauge("backup_vanished_timestamp_seconds", "When backups were last found to be gone")
         self._backup_bytes = gauge("backup_bytes", "Layers that the last backup needs")
         self._borrowed = gauge("borrowed_bytes", "Layers that a restored lakebase has yet to copy from its backup")
+        self._migration_age = gauge("migration_age_seconds", "Age of the oldest migration")
+        self._migration_stalled = gauge(
+            "migration_stalled_seconds", "Longest time that a source's WAL has not been taken"
+        )
         # The status of the previous plan; None before the first.
         self._previous: ClusterStatus | None = None
 
@@ -164,6 +169,7 @@ class Metrics:
         self._restore.set(status.restore is not None)
         self._show_backups(status.backup or _NO_BACKUPS, observed.now_ms)
         self._borrowed.set(status.borrowing.bytes if status.borrowing is not None else 0)
+        self._show_migrations(status.migrations or (), observed.now_ms)
         if self._previous is not None:
             self._count_failover(self._previous, status)
             self._count_restore(self._previous, status)
@@ -178,6 +184,10 @@ class Metrics:
         self._backup_complete.set(backup.complete_ms / 1000)
         self._backup_vanished.set(backup.vanished_ms / 1000)
         self._backup_bytes.set(backup.last.bytes if backup.last is not None else 0)
+
+    def _show_migrations(self, migrations: Sequence[MigrationStatus], now_ms: int) -> None:
+        self._migration_age.set(max([0, *(now_ms - it.started_ms for it in migrations)]) / 1000)
+        self._migration_stalled.set(max([0, *(now_ms - it.stalled_ms for it in migrations if it.stalled_ms)]) / 1000)
 
     def _count_failover(self, before: ClusterStatus, status: ClusterStatus) -> None:
         """Counts a failover that is new since the previous plan. A restore brings another state's records, which are not new."""

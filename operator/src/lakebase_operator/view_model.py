@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
+from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import (
@@ -264,6 +265,7 @@ class Moment:
     """Finished failovers, newest first."""
     events: tuple[TimedEvent, ...] = ()
     """Recent events, newest first."""
+    crashes: tuple[Crash, ...] = ()
     branches: tuple[BranchRow, ...] = ()
     """Each branch is followed by the branches that were made of it."""
     origin: Origin | None = None
@@ -303,6 +305,7 @@ def from_status(name: str, status: ClusterStatus, now_ms: int = 0) -> Moment:
         shards_note=status.shards_note,
         change=None if status.failover is None else _under_way(status.failover, now_ms),
         changes=tuple(finished(record) for record in status.failovers),
+        crashes=status.crashes or (),
         branches=_tree(name, status.branches),
         origin=status.origin,
         end=(ended.message if ended else status.phase) if status.phase in ENDED_PHASES else "",

@@ -84,7 +84,7 @@ def test_a_step_restarts_only_a_member_of_another_revision(
     name: str, changes: dict[str, object], restarts: bool
 ) -> None:
     """A step that starts a member or updates its files may arrive late, and must not stop a process then."""
-    step = step_for(with_member(OBSERVED, name, **changes), name)
+    step = step_for(replace(with_member(OBSERVED, name, **changes), store_answered_for=name), name)
 
     assert (step.restarts, step.abandons_generation) == (restarts, None)
 

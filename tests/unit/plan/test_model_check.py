@@ -24,6 +24,7 @@ from control_plane.walk import (
     SLEEP,
     SPARES,
     STORAGE_SLEEP,
+    SURROUNDINGS,
     UPGRADES,
     Act,
     Mix,
@@ -136,6 +137,14 @@ def test_no_upgrade_loses_a_commit_or_gets_stuck() -> None:
     events = {event.reason for world in walks(UPGRADES, WALKS // 2) for event in world.events}
     if WALKS >= 20:
         assert {"UpgradeFinished", "UpgradeFailed", "UndoFinished"} <= events
+
+
+def test_no_walk_stops_a_page_server_without_its_store_or_breaks_a_migration() -> None:
+    """Outages of object storage and migrations come and go between rollouts, sleep, restores, upgrades and faults."""
+    worlds = list(walks(SURROUNDINGS, WALKS // 5))
+    if WALKS >= 20:
+        assert any("a migration" in event.message for world in worlds for event in world.events)
+        assert any(status.awaits_store_for for world in worlds for status in world.host.history)
 
 
 @pytest.mark.parametrize("replicas", [0, 1])

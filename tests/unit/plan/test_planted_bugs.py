@@ -10,7 +10,7 @@ import pytest
 
 from control_plane.scenes import ready, status_of
 from control_plane.violation import Violation
-from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, Mix, walk
+from control_plane.walk import BRANCHES, EVERYTHING, FAILOVERS, RESHARDING, SURROUNDINGS, Mix, walk
 from control_plane.world import Planner, World
 from lakebase_operator.api.branch_status import KeptState
 from lakebase_operator.api.cluster import Declared
@@ -44,7 +44,7 @@ from lakebase_operator.plan.operations.reshard import phases as resharding
 from lakebase_operator.plan.operations.restore import kept_states
 from lakebase_operator.plan.operations.restore import requests as restore_requests
 from lakebase_operator.plan.planner import plan
-from lakebase_operator.plan.reports import StoredShardMap
+from lakebase_operator.plan.reports import ObservedMigrations, StoredShardMap
 
 # These test the model check, not the product.
 pytestmark = pytest.mark.soak
@@ -80,6 +80,24 @@ def acts_with_the_grant(cluster: Declared, observed: Observed) -> Plan:
 def test_grant_after_act_is_found() -> None:
     """Two operators may grant the same term, or one may die before its status is written: then the steps had no grant."""
     assert "granted" in found(acts_with_the_grant)
+
+
+def test_a_stop_without_object_storage_is_found() -> None:
+    """The planner takes every question to object storage for answered."""
+
+    def trusting(cluster: Declared, observed: Observed) -> Plan:
+        return plan(cluster, replace(observed, store_answered_for=observed.status.awaits_store_for or ""))
+
+    assert "while object storage is away" in found(trusting, mix=SURROUNDINGS)
+
+
+def test_a_restore_that_does_not_wait_for_the_migrations_is_found() -> None:
+    """The planner takes a missing answer for an empty one."""
+
+    def hasty(cluster: Declared, observed: Observed) -> Plan:
+        return plan(cluster, replace(observed, migrations=ObservedMigrations(observed.migrations.found or ())))
+
+    assert "breaks a migration" in found(hasty, mix=SURROUNDINGS)
 
 
 def forgets_to_fence(cluster: Declared, observed: Observed) -> Plan:

@@ -78,6 +78,26 @@ def test_a_client_is_served_in_every_phase_and_no_shard_counts_as_lost(rounds: i
     assert all(status.holds("PageService") for status in world.host.history[since:])
 
 
+@pytest.mark.parametrize("answers", [True, False])
+def test_a_page_server_from_before_the_sleep_does_not_count(answers: bool) -> None:
+    """Its pod takes seconds to go. Regression: `psql` then tried to enter that pod, and the lakebase was not ready."""
+    world = serving(compute=DEEPLY_SLEEPY)
+    world.now += 3_600_000
+    world.until("the stop", lambda: world.status.is_storage_asleep, ticks=10)
+    before = look(world)
+    old = {"demo-ps-0": replace(before.members["demo-ps-0"], leaving=True)}
+    said = {name: last for name, last in before.page_servers.items() if answers}
+    world.planner = lambda cluster, it: plan(cluster, replace(it, members={**it.members, **old}, page_servers=said))
+    world.rounds()
+    assert world.status.members.page_servers == "0/0"
+    world.ask(RequestKind.WAKE_STORAGE)
+
+    for _ in range(4):
+        world.rounds(ticks=40)
+        assert (world.status.are_pages_on_demand, world.status.holds("Ready")) == (True, True)
+    assert not world.status.is_storage_asleep
+
+
 @pytest.mark.parametrize("changes", [{"is_ready": False}, {"ingested_lsn": 0}, {"readers": 1}])
 def test_a_page_server_that_is_new_lags_or_has_a_reader_does_not_stop(changes: dict[str, object]) -> None:
     """A generation without a manifest holds up the removal of shared layers; a reader is an export."""

@@ -24,7 +24,9 @@ from lakebase_operator.api.branch_status import (
     RestoreRecord,
 )
 from lakebase_operator.api.client_status import PauseState, SleepPhase, SleepState
+from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
+from lakebase_operator.api.migration_status import MigrationStatus
 from lakebase_operator.api.model import OperatorModel
 from lakebase_operator.api.roles import EntryRecord
 from lakebase_operator.api.slot_status import SlotStatus
@@ -571,6 +573,12 @@ class ClusterStatus(Grants):
     """How far back branches and restores reach, and what that costs."""
     slots: tuple[SlotStatus, ...] | None = None
     """The logical replication slots, 20 at most: the invalid ones, then those that hold the most WAL."""
+    migrations: tuple[MigrationStatus, ...] | None = None
+    """The databases that `migrate` moves in. Absent in a Branch."""
+    crashes: tuple[Crash, ...] | None = None
+    """The last crash of each member within a day, newest first."""
+    awaits_store_for: str | None = None
+    """The page server that is stopped for a restart or a sleep as soon as object storage answers."""
     backup: BackupStatus | None = None
     """Only with `spec.backup`."""
     borrowing: Borrowing | None = None

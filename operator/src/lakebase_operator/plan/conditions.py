@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.quantities import Lsn, format_lsn
-from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts
+from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts, ShardGrant
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
@@ -80,6 +80,7 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
         _write_quorum(draft, log),
         _page_service(draft),
         storage,
+        *_conditional_writes(draft),
         _certificates(draft),
         _fencing_armed(draft, log),
         _io_uring(draft),
@@ -104,6 +105,7 @@ def describe(draft: Draft, reporters: Sequence[Reporter]) -> None:
         phase=_phase(draft, by_type),
         summary=_summary(by_type),
         waiting=tuple(draft.waiting),
+        awaits_store_for=draft.awaits_store_for,
         first_errors=tuple(draft.first_errors),
         not_in_force=differences,
         volumes=volumes(draft),
@@ -184,11 +186,7 @@ def _write_quorum(draft: Draft, log: Log) -> Condition:
 def _page_service(draft: Draft) -> Condition:
     if not draft.stored.shards:
         return Condition.of("PageService", False, "NoShards", "there are no shards yet")
-    silent = [
-        name
-        for shard in draft.stored.shards
-        if (name := page_server(draft.name, shard.shard)) and not _serves(draft, name)
-    ]
+    silent = [page_server(draft.name, shard.shard) for shard in draft.stored.shards if not _serves(draft, shard)]
     lost = [
         name for name, last in sorted(draft.observed.page_servers.items()) if last.report and last.report.lost_layers
     ]
@@ -203,13 +201,16 @@ def _page_service(draft: Draft) -> Condition:
     return Condition.of("PageService", True, "AllShardsServe", f"{len(draft.stored.shards)} shards")
 
 
-def _serves(draft: Draft, name: str) -> bool:
-    last = draft.page_server(name)
+def _serves(draft: Draft, shard: ShardGrant) -> bool:
+    last = draft.owner_of(shard)
     if last.report is None:
         return False
     return last.now is not None or last.silent_ms < draft.spec.failover.detection
 
 
+_NEW_KEYS = (
+    "; members read their keys only when they start: if the keys have changed, restart page servers and safekeepers"
+)
 _FAILED_STARTS_MIN = 2
 """Consecutive failed starts before they are reported. One may fail only because the previous process had not ended yet."""
 
@@ -241,7 +242,24 @@ def _object_storage(draft: Draft) -> Condition:
         # Errors of object storage contain times and request numbers. Keep the first message, or every round would write the
         # status.
         return known
-    return Condition.of("ObjectStorage", False, reason, trouble.message[:MESSAGE_CHARACTERS])
+    advice = _NEW_KEYS if troubles and trouble.is_denied else ""
+    return Condition.of("ObjectStorage", False, reason, trouble.message[:MESSAGE_CHARACTERS] + advice)
+
+
+def _conditional_writes(draft: Draft) -> list[Condition]:
+    """The condition `ConditionalWrites`, only if object storage ignores them. It stays until a page server finds otherwise."""
+    reports = [last.report for last in draft.observed.page_servers.values() if last.report]
+    tried = [it.has_conditional_writes for it in reports if it.has_conditional_writes is not None]
+    known = draft.stored.reason("ConditionsIgnored")
+    if all(tried) and (tried or known is None):
+        return []
+    text = (
+        "object storage replaces an object although If-None-Match forbids it, so a page server that was replaced, or a copy of "
+        "this lakebase, could overwrite data: turn conditional writes on, or move to another store"
+    )
+    if known is None:
+        draft.event("ConditionsIgnored", text, warning=True)
+    return [Condition.of("ConditionalWrites", False, "ConditionsIgnored", text)]
 
 
 def _certificates(draft: Draft) -> Condition:
@@ -575,7 +593,7 @@ def _phase(draft: Draft, conditions: dict[str, Condition]) -> str:
 
 def _counts(draft: Draft, log: Log, replicas: int) -> MemberCounts:
     stored = draft.stored
-    servers = sum(_serves(draft, page_server(draft.name, shard.shard)) for shard in stored.shards)
+    servers = sum(_serves(draft, shard) for shard in stored.shards)
     shards = 0 if stored.is_storage_asleep else len(stored.shards) or draft.spec.page_servers.first_shards
     spares, declared = sum(is_spare(draft, name) for name in stored.spares), draft.spec.compute.spares
     return MemberCounts(

@@ -42,6 +42,7 @@ from lakebase_operator.plan.operations.restore.step_types import ReadRestores, S
 from lakebase_operator.plan.reports import (
     ComputeReport,
     LastReport,
+    ObservedMigrations,
     PageServerReport,
     SafekeeperReport,
     ShardRange,
@@ -116,7 +117,9 @@ class ObservedMember:
     quick_ends: int = 0
     """Consecutive processes that ended within 5 s of their start."""
     exit: str = ""
-    """How the last process ended, for people."""
+    """How the last process ended, or why the member is lost, for people."""
+    killed_for: str = ""
+    """The words of the member's node if that has ended the process, as in an eviction."""
     revision: str = ""
     """Revision of the manifest that the process was started with."""
     digest: str = ""
@@ -365,7 +368,9 @@ class Observed:
     description: ClusterDescription | None = None
     """With `store` FOUND: `cluster.json` of the stored identity, or of `identity_hint`."""
     store_trouble: StorageTrouble | None = None
-    """With `store` UNKNOWN: why object storage did not answer; None if it was not asked."""
+    """Why object storage did not answer the operator's last question; None if it did, or was not asked."""
+    store_answered_for: str = ""
+    """The status' `awaits_store_for`, if object storage has answered since that was set, and within the last seconds."""
     jobs: Mapping[str, ObservedJob] = field(default_factory=lambda: MappingProxyType({}))
     lacks_login: bool = False
     """The password of the declared user or of the superuser is not stored where clients read it."""
@@ -373,6 +378,7 @@ class Observed:
     """The version of each Secret or file that has a password for `roles.py`, by name; None until they are known."""
     sorted_otherwise: tuple[str, ...] | None = None
     """Databases whose indexes were built with another collation version; None until the present primary has been checked."""
+    migrations: ObservedMigrations = field(default_factory=ObservedMigrations)
     endpoints: Endpoints = Endpoints()
     certificates: Certificates = Certificates()
     read_write_probe: LastReport[bool] = field(default_factory=LastReport[bool])

@@ -10,12 +10,14 @@ from dataclasses import replace
 from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import RestorePhase, Topic
 from lakebase_operator.plan.branch.bootstrap import BOOTSTRAP, bootstrap
+from lakebase_operator.plan.branch.crashes import note_crashes
 from lakebase_operator.plan.branch.doors import POOLERS, keep_doors
 from lakebase_operator.plan.branch.endpoints import keep_endpoints
 from lakebase_operator.plan.branch.fence import keep_fenced
 from lakebase_operator.plan.branch.from_backup import note_borrowing
 from lakebase_operator.plan.branch.lakehouse import LAKEHOUSE, keep_lakehouse
 from lakebase_operator.plan.branch.lost_page_servers import push_shard_map, reconcile_shards
+from lakebase_operator.plan.branch.migrations import MIGRATIONS, note_migrations
 from lakebase_operator.plan.branch.preparation import note_prepared
 from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.roles import ROLES, keep_roles
@@ -66,6 +68,7 @@ REPORTERS = (
     SPREADING,
     POSTGRES_CHECK,
     SLOTS,
+    MIGRATIONS,
     LAKEHOUSE,
 )
 """In the order of their conditions. `Progressing` names the first that is under way."""
@@ -100,6 +103,8 @@ def plan(cluster: Declared, observed: Observed) -> Plan:
     else:
         _follow_recipes(draft)
     note_history(draft)
+    note_crashes(draft)
+    note_migrations(draft)
     describe(draft, REPORTERS)
     own = check(draft.observed, draft.finish())
     return own if draft.granted else replace(own, steps=(*draft.steps_of_successor, *own.steps))

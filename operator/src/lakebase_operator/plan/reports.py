@@ -1,7 +1,7 @@
 """What safekeepers, page servers and compute agents report of themselves. `model.py` makes an observation of it."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Generic, TypeVar
 
@@ -154,6 +154,8 @@ class PageServerReport:
     troubles: tuple[str, ...] = ()
     storage_trouble: StorageTrouble | None = None
     """Why the page server's uploads fail; None if they succeed."""
+    has_conditional_writes: bool | None = None
+    """Whether object storage refuses to replace an object when told so; None until the page server has tried it."""
     standing: Standing | None = None
     """None from an older engine, which cannot split or merge."""
     shard_map: StoredShardMap | None = None
@@ -209,6 +211,16 @@ class SlotReport:
 
 
 @dataclass(frozen=True)
+class CrashReport:
+    """The last end of a PostgreSQL that had taken connections, and that its agent had not asked for."""
+
+    number: int
+    """Counts the crashes since the agent's start."""
+    message: str
+    age_ms: int = field(compare=False)
+
+
+@dataclass(frozen=True)
 class ComputeReport:
     """`GET /v1/status` of a compute agent. A role other than `primary` proves that no backend of a writer is left there."""
 
@@ -234,6 +246,8 @@ class ComputeReport:
     """Consecutive starts of PostgreSQL in this term that failed or ended soon; None from an older agent, which does not count."""
     start_error: str = ""
     """Why the last start failed; empty once PostgreSQL has stayed up."""
+    crash: CrashReport | None = None
+    """None if there was none, and from an older agent."""
     unsupported_record: str = ""
     postgres_check: PostgresCheck | None = None
     """None for a tested release, and from an older agent."""
@@ -248,6 +262,29 @@ class ComputeReport:
     """`name = value` of the settings that are higher than declared because the log requires it."""
     slots: tuple[SlotReport, ...] | None = None
     """The logical slots of a primary that takes connections; None from an older agent."""
+
+
+@dataclass(frozen=True)
+class MigrationReport:
+    """One record of `migrate`, and the state of its subscription."""
+
+    database: str
+    step: str
+    began_in: Identity
+    """The state in which `migrate start` ran. Restores and backups carry the record into other states."""
+    started_ms: int
+    is_streaming: bool
+    """The subscription applies the source's changes."""
+
+
+@dataclass(frozen=True)
+class ObservedMigrations:
+    """The last answer of the present primary (`platform/migration_poll.py`)."""
+
+    found: tuple[MigrationReport, ...] | None = None
+    """None without an answer. While a request for a restore is pending, only an answer from after that request counts."""
+    request_waited_ms: int = 0
+    """How long this operator has known that request."""
 
 
 MemberReport = LastReport[SafekeeperReport] | LastReport[PageServerReport] | LastReport[ComputeReport]

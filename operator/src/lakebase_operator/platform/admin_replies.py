@@ -152,6 +152,7 @@ class PageServerStatus(Reply):
     main_branch: str | None = None
     borrowed_bytes: NonNegativeInt | None = None
     borrowing_trouble: str | None = None
+    has_conditional_writes: bool | None = None
 
 
 class Moment(Reply):
@@ -196,6 +197,12 @@ class SlotStatus(Reply):
     confirmed_lsn: Position
 
 
+class CrashBody(Reply):
+    number: NonNegativeInt
+    message: str
+    age_ms: NonNegativeInt
+
+
 class ComputeStatus(Reply):
     state: str
     writer: str
@@ -221,6 +228,7 @@ class ComputeStatus(Reply):
     hba_sha256: str | None = None
     postgres_check: str | None = None
     postgres_check_message: str | None = None
+    crash: CrashBody | None = None
 
 
 class Demoted(Reply):

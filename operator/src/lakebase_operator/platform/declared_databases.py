@@ -9,6 +9,7 @@ from psycopg.sql import SQL, Identifier
 from lakebase_operator.api.roles import DeclaredDatabase, DeclaredExtension, Ensure
 from lakebase_operator.platform.declared_roles import error_text, refuse_if_administered
 from lakebase_operator.platform.init_sql import Connection
+from lakebase_operator.platform.migration_poll import is_migrated
 
 _DATABASE_OWNER = "SELECT pg_get_userbyid(datdba) FROM pg_database WHERE datname = %s"
 _SCHEMA_OWNER = "SELECT pg_get_userbyid(nspowner) FROM pg_namespace WHERE nspname = %s"
@@ -19,6 +20,12 @@ _COPY_TIMEOUT = "30min"
 def ensure_database(database: DeclaredDatabase, connect: Callable[[str], Connection], connection: Connection) -> None:
     """Creates, alters or drops a database; idempotent. connect: opens a session in a database. Raises: psycopg.Error."""
     name = Identifier(database.name)
+    if is_migrated(connection, database.name):
+        # Its owner and its connection limit keep users out of half a copy, and its schema has to stay that of the other side.
+        raise psycopg.Error(
+            "it has a migration, which this entry could break: the entry is applied when that has ended, by `migrate finish` or "
+            "`migrate abort`"
+        )
     if database.ensure is Ensure.ABSENT:
         connection.execute(SQL("DROP DATABASE IF EXISTS {}").format(name))
         return

@@ -18,7 +18,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.plan.branch.endpoints import shared_door
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
-from lakebase_operator.plan.model import ClusterDescription, Observed, ShardLoad, StoreAnswer, Stored
+from lakebase_operator.plan.model import ClusterDescription, Observed, Request, ShardLoad, StoreAnswer, Stored
 from lakebase_operator.plan.operations.reshard.load import track
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max
 from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTrouble
@@ -26,8 +26,10 @@ from lakebase_operator.platform.activity_poll import ActivityPoll
 from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.doors import KNOCK_WAIT_MS, BranchKnocks, Knocks, door_report
+from lakebase_operator.platform.migration_poll import MigrationPoll
 from lakebase_operator.platform.poll import Poll
 from lakebase_operator.platform.sort_order import SortOrder
+from lakebase_operator.platform.store_check import StoreCheck
 from lakebase_operator.resources.site import DOOR_ROLES, Role, Site
 from lakebase_operator.tasks import Background
 
@@ -132,11 +134,15 @@ class _StorePoll(Background):
         self.task, self.answer = None, _NO_ANSWER
 
     async def _ask(self, cluster: Declared, subject: _Subject) -> None:
-        try:
-            self.answer = await self._describe(cluster, subject.cluster, self._is_known, subject.branch)
-        except ValueError as error:
-            # Report a file or a credential that is not valid text as trouble with object storage.
-            self.answer = StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
+        self.answer = await _described(self._describe, cluster, subject, is_known=self._is_known)
+
+
+async def _described(describe: Describe, cluster: Declared, subject: _Subject, *, is_known: bool) -> Description:
+    try:
+        return await describe(cluster, subject.cluster, is_known, subject.branch)
+    except ValueError as error:
+        # Report a file or a credential that is not valid text as trouble with object storage.
+        return StoreAnswer.UNKNOWN, None, StorageTrouble(str(error))
 
 
 class MemberPoller:
@@ -161,13 +167,16 @@ class MemberPoller:
         self.branch_knocks = BranchKnocks(lambda name: clients.door(name).waiting_branches(KNOCK_WAIT_MS))
         self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
         self.on_knock: Callable[[], None] = lambda: None
-        """Called when a client begins to wait at a door or a pooler of a sleeping lakebase."""
+        """Called when a client begins to wait at a door or a pooler of a sleeping lakebase, or object storage is back."""
         self._knocks = Knocks(lambda name: door_report(clients, name, KNOCK_WAIT_MS), lambda: self.on_knock())
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
         self._began_at = 0.0
         self._store = _StorePoll(describe, store_seconds)
         self._successor_store = _StorePoll(describe, store_seconds)
+        self._describe = describe
+        self._store_check = StoreCheck(lambda: self.on_knock())
+        self._migrations = MigrationPoll(clients.address_book.superuser_at)
         self._branch_list = BranchListPoll(clients)
         self._sort_order = SortOrder(clients.address_book.superuser_at)
         # In a branch, the UUID of the only log that safekeepers are asked about.
@@ -189,11 +198,12 @@ class MemberPoller:
         store_changed: bool = False,
         host: Host | None = None,
         declared: tuple[DeclaredBranch, ...] | None = None,
+        request: Request | None = None,
     ) -> Observed:
         """Returns an observation with the polled reports. began_at: when the stored status was read (monotonic).
 
-        The caller adds what the platform sees itself. store_changed: polls object storage even if that is not due. host and
-        declared: see `Observed`; the host's safekeepers are polled in addition to `roles`.
+        The caller adds what the platform sees itself. store_changed: polls object storage even if that is not due. host,
+        declared and request: see `Observed`; the host's safekeepers are polled in addition to `roles`.
         """
         elapsed_ms = round((began_at - self._began_at) * 1000)
         status, own = stored.status if stored is not None else ClusterStatus(), roles
@@ -228,6 +238,8 @@ class MemberPoller:
         self._requests |= self._successor_store.begin(
             cluster, subject, began_at, is_known=True, changed=False, needs_map=False
         )
+        check = partial(self._store_trouble, cluster, _subject_of(status, host, hint))
+        self._store_check.begin(status.awaits_store_for or "", check)
         await self._wait()
         store, description, store_trouble = self._store.answer
         page_servers = self._page_servers.last_report(began_at)
@@ -242,7 +254,12 @@ class MemberPoller:
         self._knocks.watch(quiet if is_watched else ())
         self.branch_knocks.watch(status.door_for_branches)
         computes = self._computes.last_report(began_at)
+        if host is None:
+            primary = computes.get(status.primary, LastReport[ComputeReport]())
+            self._migrations.begin(cluster.spec, status, primary.report, request)
         return Observed(
+            request=request,
+            migrations=self._migrations.seen(),
             doors=doors,
             lakehouse=next(iter(self._mirrors.last_report(began_at).values()), LastReport[MirrorReport]()),
             activities=self._activities.last_report(began_at),
@@ -262,7 +279,8 @@ class MemberPoller:
             identity_hint=hint,
             store=store,
             description=description,
-            store_trouble=store_trouble,
+            store_trouble=store_trouble or self._store_check.trouble,
+            store_answered_for=self._store_check.answered_for,
             # The last probe counts for this observation until the next probe is due.
             read_write_probe=self._endpoint.last_report(min(began_at, self._probed_at)),
             fresh_ids=tuple(str(uuid.uuid4()) for _ in range(_FRESH_IDS)),
@@ -294,12 +312,21 @@ class MemberPoller:
             self._mirrors,
             self._endpoint,
             self._sort_order,
+            self._store_check,
+            self._migrations,
         ):
             await poll.close()
         for poll in (self._store, self._successor_store, self._branch_list, self._activities):
             await poll.close()
         for knocks in (self._knocks, self.branch_knocks):
             await knocks.close()
+
+    async def _store_trouble(self, cluster: Declared, subject: _Subject) -> StorageTrouble | None:
+        """Reads the description once more, and returns why that has failed."""
+        answer, _, trouble = await _described(self._describe, cluster, subject, is_known=True)
+        return (
+            None if answer is StoreAnswer.FOUND else trouble or StorageTrouble("the lakebase's objects are not there")
+        )
 
     def _begin(self, roles: Mapping[str, Role], began_at: float) -> None:
         """Polls the members of the engine, and probes the endpoint if that is due."""

@@ -1,5 +1,6 @@
 """Renders pageserver.toml (`docs/reference/configuration.md`)."""
 
+import json
 from collections.abc import Sequence
 
 from lakebase_operator import naming
@@ -9,6 +10,9 @@ from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.status import Identity, SafekeeperGrant, ShardGrant
 from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tables, tls
 from lakebase_operator.resources.site import Port, Role, Site
+
+STORE_ACCESS = "store-access"
+"""The label with a digest of what the manifest says about the way to object storage: endpoint, keys, the pod's overlay."""
 
 
 def page_server(
@@ -60,6 +64,10 @@ def page_server(
     keys = [restore.storage.model_dump_json()] if reads_backup and restore is not None else []
     kms_key = spec.object_storage.kms_key
     revision = digest(text, *keys, *([kms_key] if kms_key else []))
+    access = digest(
+        spec.object_storage.model_dump_json(exclude_defaults=True),
+        json.dumps(spec.overlay.page_servers, sort_keys=True),
+    )
     return Manifest(
         name=name,
         role=Role.PAGE_SERVER,
@@ -76,7 +84,12 @@ def page_server(
             ),
         ),
         files={"pageserver.toml": text},
-        labels={"branch": identity.branch, "shard": str(shard.shard), "generation": str(shard.generation)},
+        labels={
+            "branch": identity.branch,
+            "shard": str(shard.shard),
+            "generation": str(shard.generation),
+            STORE_ACCESS: access,
+        },
         revision=revision,
         digest=revision,
         reads_backup=bool(keys),

@@ -71,7 +71,7 @@ metadata:
     lakebase.dev/member: demo-ps-0
   annotations:
     lakebase.dev/digest: 1a8d1d99383382f2
-    lakebase.dev/made-for: '{"branch": "22222222-2222-2222-2222-222222222222", "generation": "4", "shard": "0"}'
+    lakebase.dev/made-for: '{"branch": "22222222-2222-2222-2222-222222222222", "generation": "4", "shard": "0", "store-access": "8539f28e3cd13867"}'
   ownerReferences:
   - apiVersion: lakebase.dev/v1alpha1
     kind: LakebaseCluster
@@ -151,7 +151,7 @@ metadata:
     app.kubernetes.io/component: pageserver
     lakebase.dev/member: demo-ps-0
   annotations:
-    lakebase.dev/made-for: '{"branch": "22222222-2222-2222-2222-222222222222", "generation": "4", "shard": "0"}'
+    lakebase.dev/made-for: '{"branch": "22222222-2222-2222-2222-222222222222", "generation": "4", "shard": "0", "store-access": "8539f28e3cd13867"}'
 spec:
   accessModes:
   - ReadWriteOnce

@@ -12,6 +12,8 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
+from lakebase_operator.api.migration_status import MIGRATION_STREAMS
+from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.api.survival import FAULT_TOLERANT
@@ -55,7 +57,7 @@ def json_of(status: ClusterStatus) -> str:
 
 
 def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> RenderableType:
-    """Renders a moment. Healthy conditions are left out, except for what the lakebase survives, and its slots.
+    """Renders a moment. Healthy conditions are left out, except for what the lakebase survives, its slots and its migrations.
 
     ports: each member's port, by name.
     """
@@ -71,8 +73,9 @@ def picture(moment: Moment, ports: Mapping[str, int] | None = None) -> Renderabl
         if not condition.is_good:
             text = f"{condition.type}={condition.status} {condition.reason}: {condition.message}".rstrip(": ")
             parts.append(Text(text, style=_BUSY if condition.is_alarm else _BAD))
-        elif condition.type in (FAULT_TOLERANT, SLOTS_VALID):
+        elif condition.type in (FAULT_TOLERANT, SLOTS_VALID, MIGRATION_STREAMS):
             parts.append(Text(condition.message, style="dim"))
+    parts += [Text(f"{it.member} at {format_time(it.at_ms)}: {it.message}", style=_BUSY) for it in moment.crashes]
     parts += [Text(f"waiting  {line}", style=_BUSY) for line in moment.waiting[:_WAITING_MAX]]
     if len(moment.waiting) > _WAITING_MAX:
         parts.append(Text(f"waiting  for {len(moment.waiting) - _WAITING_MAX} more", style=_BUSY))

@@ -50,7 +50,9 @@ def keep_roles(draft: Draft, _log: Log) -> None:
     waiting = _waiting_for_libraries(draft)
     pending = [name for name in pending if name not in waiting]
     # A pending entry may be what a failed one lacks.
-    again = [it.entry for it in records.values() if it.problem and (pending or _is_due(draft, it))]
+    again = {it.entry for it in records.values() if it.problem and (pending or _is_due(draft, it))}
+    # These would be refused for days. Without further failures, the next attempt follows the migration's end at once.
+    again -= {label(DeclaredDatabase.model_construct(name=it.database)) for it in draft.status.migrations or ()}
     entries = tuple(
         _narrowed(draft.identity, entry, records.get(label(entry)))
         for entry in _entries(draft)

@@ -1,7 +1,8 @@
 """Starts members, updates their files, and chooses which outdated member restarts next.
 
-One member restarts at a time: a safekeeper only if the others are a quorum without it, a compute only after a replica restarted
-before it has caught up, and the primary last, by a switchover if there is a replica or a spare.
+One member restarts at a time: a safekeeper only if the others are a quorum without it, a page server only while object storage
+answers, a compute only after a replica restarted before it has caught up, and the primary last, by a switchover if there is a
+replica or a spare.
 """
 
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from lakebase_operator.plan.branch.pooler_pause import pause_for_restart, pause_
 from lakebase_operator.plan.branch.preparation import holds_jobs, is_sealed
 from lakebase_operator.plan.branch.resize_or_restart import resize_in_place
 from lakebase_operator.plan.branch.roles import needs_libraries, wanted_preloads
+from lakebase_operator.plan.branch.store_check import may_restart
 from lakebase_operator.plan.branch.terms import SWITCHOVER_LAG_MAX_BYTES, record
 from lakebase_operator.plan.cluster.addresses import has_wrong_addresses
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
@@ -170,7 +172,7 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
         has_ended = member is not None and not member.running
         if member is not None and member.lost and stored.term > 0:
             # It may still be a writer. A new process with its name would be mistaken for proof that the old one has ended.
-            draft.wait(f"{grant.name}: its machine does not answer; another compute takes its place")
+            draft.wait(f"{grant.name}: {_why_lost(member)}; another compute takes its place")
             continue
         if (member is None or not member.instance) and has_wrong_addresses(draft, log):
             draft.wait(f"{grant.name}: waits until the log's configuration has the safekeepers' addresses")
@@ -329,6 +331,8 @@ def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest])
     """What the restart of `first` waits for even though all members are healthy; empty if nothing."""
     if first.role is Role.SAFEKEEPER and not _is_quorum_without(draft, log, first.name):
         return "the others, which are no quorum without it"
+    if first.role is Role.PAGE_SERVER and not may_restart(draft, first):
+        return "object storage"
     if first.role is Role.COMPUTE:
         if (why := open_check(draft)) and has_postgres_to_lose(draft, first.name):
             return why
@@ -436,8 +440,12 @@ def _lost(draft: Draft, name: str) -> str:
     otherwise the operator itself may be cut off.
     """
     if is_lost(draft, name):
-        return "its machine does not answer"
+        return _why_lost(draft.observed.members[name])
     # A waking lakebase has no primary to compare with, and no other compute.
     is_in_touch = draft.stored.is_waking or draft.compute(draft.stored.primary) is not None
     is_silent = silent_ms(draft, name) >= REPLICA_SILENT_MS_MAX and is_in_touch
     return "its agent does not answer" if is_silent else ""
+
+
+def _why_lost(member: ObservedMember) -> str:
+    return member.exit or "its machine does not answer"

@@ -55,6 +55,14 @@ class _Row:
     holds_saying: Mapping[Work, str] = field(default_factory=dict[Work, str])
 
 
+def _is_migrating(draft: Draft) -> bool:
+    """Whether the primary has a migration of this state, or the way back after one. An earlier state's is broken already.
+
+    The database's entry in `spec.databases` is refused where it is applied (`platform/declared_databases.py`).
+    """
+    return any(it.began_in == draft.stored.identity for it in draft.observed.migrations.found or ())
+
+
 _TABLE = (
     _Row(
         "the correction of the safekeepers' addresses",
@@ -108,6 +116,17 @@ _TABLE = (
         {
             Work.BEGIN_RESTORE: "another restore is under way: wait for its end, and look at the data before you ask again",
             Work.BE_ASLEEP: "a restore is under way",
+        },
+    ),
+    _Row(
+        "a migration",
+        _is_migrating,
+        holds_saying={
+            Work.BEGIN_RESTORE: (
+                "a migration is under way, and its stream would break: end it first with `migrate finish` or `migrate abort` "
+                "(see `migrate status`), or look at that moment in a branch"
+            ),
+            Work.PREPARE_RESTORE: "a migration has begun meanwhile, and its stream would break: see `migrate status`",
         },
     ),
     _Row(

@@ -9,7 +9,8 @@ from typing import Concatenate, ParamSpec, TypeVar
 
 from lakebase_operator.api.branch_status import FirstError
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, Topic
+from lakebase_operator.api.status import ClusterStatus, Grants, Identity, RestorePhase, ShardGrant, Topic
+from lakebase_operator.naming import page_server
 from lakebase_operator.plan.core.states import own_view, successor_view
 from lakebase_operator.plan.model import EnsureMember, Event, Observed, Outcome, Plan, Result, Step, WriteStatus
 from lakebase_operator.plan.reports import CallProblem, ComputeReport, LastReport, PageServerReport, SafekeeperReport
@@ -74,6 +75,8 @@ class Draft:
         """Members that need a restart to run with what is declared."""
         self.corrects_addresses = False
         """The log has wrong addresses of its safekeepers (`addresses.py`)."""
+        self.awaits_store_for: str | None = None
+        """The page server whose stop needs an answer of object storage (`store_check.py`)."""
         self.wants_pause = False
         """A recipe needs the poolers paused (`pooler_pause.py`)."""
 
@@ -129,6 +132,11 @@ class Draft:
     def page_server(self, name: str) -> LastReport[PageServerReport]:
         """A page server's last report, which is empty if it was never asked."""
         return self.observed.page_servers.get(name) or LastReport()
+
+    def owner_of(self, grant: ShardGrant) -> LastReport[PageServerReport]:
+        """A shard's last report; empty if it is of an earlier generation, as from a deleted pod that still answers."""
+        last = self.page_server(page_server(self.name, grant.shard))
+        return LastReport() if last.report is not None and last.report.generation < grant.generation else last
 
     @_takes_fields_of(ClusterStatus)
     def grant(self, **changes: object) -> None:

@@ -96,6 +96,7 @@ class Applier:
                 await resize(self._writer, step, template(cluster.spec, Role.COMPUTE, self._parts.settings.pods))
             case StopMember(name):
                 await self._members.stop(name)
+                await self._put_budget(found, cluster)
             case RemoveMember():
                 # Before the member: once the last pooler is gone, no step would be repeated.
                 for kind, name in undeclared(self._owner, cluster.spec):

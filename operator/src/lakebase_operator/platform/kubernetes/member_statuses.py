@@ -129,7 +129,7 @@ def _state(observed: Observed, member: Member, current: MemberStatus) -> tuple[s
     """Returns a member's state, and a message if it is unhealthy."""
     note = member.note[:_MESSAGE_CHARACTERS]
     if observed.members[member.name].lost:
-        return "missing", "its node does not answer"
+        return "missing", observed.members[member.name].exit or "its node does not answer"
     if member.end:
         return "ended", note or member.end[:_MESSAGE_CHARACTERS]
     last = {**observed.safekeepers, **observed.page_servers, **observed.computes}.get(member.name)

@@ -61,6 +61,7 @@ from lakebase_operator.resources.site import Port, Role
 _STORE_SECONDS = 2.0
 # How long deleting a claim may take: its pod must go first, and then the storage class removes the volume.
 _DELETION_SECONDS = 60.0
+_VANISHED = "its pod was deleted before its node had confirmed its end"
 _UNBOUND = "unbound immediate PersistentVolumeClaims"
 
 
@@ -104,7 +105,9 @@ class Observer:
         roles = {name: member.role for name, member in members.items()}
         family, hint = self._parts.settings.ip_family, self._parts.authority.cluster()
         site = PodSite(cluster.spec.object_storage.url, cluster.spec.services, family)
-        polled = await self.poller.observe(cluster, site, stored, hint, roles, began_at, host=host, declared=declared)
+        polled = await self.poller.observe(
+            cluster, site, stored, hint, roles, began_at, host=host, declared=declared, request=request
+        )
         return replace(
             polled,
             members=members,
@@ -114,7 +117,6 @@ class Observer:
             password_versions=self._parts.role_secrets.versions(cluster.spec),
             lacks_login=not await self._parts.logins.are_whole(cluster.spec),
             endpoints=read_endpoints(self._objects, self._owner, cluster.spec.services, family),
-            request=request,
             copy=self._parts.authority.copy,
         )
 
@@ -176,7 +178,8 @@ class Observer:
             running_ms=process.running_ms if process is not None else 0,
             ended_ms=process.ended_ms if process is not None else 0,
             quick_ends=process.quick_ends if process is not None else 0,
-            exit=process.exit if process is not None else "",
+            exit=process.exit if process is not None else _VANISHED if is_lost else "",
+            killed_for=process.killed_for if process is not None else "",
             revision=self._revision(pod, role, declared, now) if pod is not None else "",
             resize=resize_of(pod, declared, now) if pod is not None and is_at_work(pod) else None,
             digest="" if has_failed else self._digest(name, role, files, claim, cluster.spec),

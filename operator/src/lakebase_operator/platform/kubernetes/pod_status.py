@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import cast
 
@@ -67,6 +67,8 @@ class Process:
     ended_ms: int = 0
     quick_ends: int = 0
     exit: str = ""
+    killed_for: str = ""
+    """The node's words if it has ended the process, as in an eviction. They are in `exit`, too."""
     trouble: str = ""
 
 
@@ -120,7 +122,8 @@ def container_of(pod: Object) -> Object:
     Sidecars, added by the manifest or a webhook, are ignored: their exits prove nothing.
     """
     containers = cast("list[Object]", status_of(pod).get("containerStatuses") or [])
-    ours = labels(pod).get(naming.LABEL_ROLE)
+    role = labels(pod).get(naming.LABEL_ROLE)
+    ours = Role.COMPUTE if role == Role.LAKE_REPLICA else role
     return next((container for container in containers if container["name"] == ours), Object())
 
 
@@ -131,6 +134,21 @@ def state_of(container: Object, which: str = "state") -> Mapping[str, Mapping[st
 
 def process_of(pod: Object, now: datetime) -> Process:
     """Returns the state of the process in a pod."""
+    process, why = _process_of(pod, now), _killed_for(pod)
+    return replace(process, exit=why, killed_for=why) if why else process
+
+
+def _killed_for(pod: Object) -> str:
+    """Returns why the node has ended a pod that it had admitted, or its container; empty if it has not."""
+    status, container = status_of(pod), container_of(pod)
+    if container and status.get("phase") in _OVER and status.get("reason"):
+        return f"{status['reason']}: {status.get('message', '')}".strip().removesuffix(":")[:_MESSAGE_CHARACTERS]
+    if state_of(container).get("terminated", {}).get("reason") == "OOMKilled":
+        return "OOMKilled: it ran out of memory"
+    return ""
+
+
+def _process_of(pod: Object, now: datetime) -> Process:
     meta, status = metadata(pod), status_of(pod)
     uid = str(meta["uid"])
     container = container_of(pod)
@@ -141,6 +159,15 @@ def process_of(pod: Object, now: datetime) -> Process:
     has_failed = status.get("phase") in _OVER
     if "terminated" in state and state["terminated"].get("reason") != _UNKNOWN_END:
         return _ended(uid, instance, state["terminated"], before, now)
+    if has_failed and status.get("reason") == "Evicted" and "terminated" in state:
+        # The kubelet reports an eviction only once it has stopped the containers, but has often removed them by then, and no
+        # longer knows their times. The pod's own times take their place.
+        unready_at = conditions(pod).get("Ready", {}).get("lastTransitionTime")
+        times = {
+            "startedAt": str(meta["creationTimestamp"]),
+            "finishedAt": unready_at or str(meta["creationTimestamp"]),
+        }
+        return _ended(uid, instance, {**state["terminated"], **times}, before, now)
     if has_failed and not container:
         message = str(status.get("message") or status.get("reason") or "")
         if labels(pod).get(naming.LABEL_ROLE) != Role.COMPUTE:

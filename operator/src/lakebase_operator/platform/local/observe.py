@@ -71,6 +71,7 @@ class Observer:
             store_changed=self._jobs.changed(),
             host=host,
             declared=declared,
+            request=request,
         )
         forwarded = self._forwarded()
         return replace(
@@ -82,7 +83,6 @@ class Observer:
             lacks_login=self._site.passwords.lacks(cluster.spec),
             endpoints=_endpoints(forwarded),
             waiting_clients=forwarded.waiting,
-            request=request,
         )
 
     async def glance(self, compute: str) -> LastReport[ComputeReport]:

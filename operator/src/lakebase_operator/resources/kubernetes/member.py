@@ -67,6 +67,7 @@ def safekeeper_budget(owner: Owner, count: int, status: ClusterStatus | None = N
 
     It counts only safekeepers that vote both before and after a change of membership. A joining safekeeper is ready long
     before it has caught up; if it counted, a second voter could be evicted, and commits would wait for the catch-up.
+    While the safekeepers sleep it asks for none: monitoring takes a budget that is not met for an outage.
 
     count: the declared number, used until the lakebase has members; status: the stored status.
     """
@@ -78,7 +79,9 @@ def safekeeper_budget(owner: Owner, count: int, status: ClusterStatus | None = N
     if others:
         selector["matchExpressions"] = [{"key": naming.LABEL_MEMBER, "operator": "NotIn", "values": others}]
     meta = metadata(owner, f"{owner.name}-sk", role=Role.SAFEKEEPER.value)
-    spec: Object = {"minAvailable": max(map(len, votes), default=count) // 2 + 1, "selector": selector}
+    is_asleep = status is not None and status.is_without_safekeepers
+    majority = max(map(len, votes), default=count) // 2 + 1
+    spec: Object = {"minAvailable": 0 if is_asleep else majority, "selector": selector}
     return new_object("PodDisruptionBudget", meta, spec=spec)
 
 

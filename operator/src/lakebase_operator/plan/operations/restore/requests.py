@@ -5,6 +5,7 @@ from lakebase_operator.api.point_in_time import format_time, parse_moment
 from lakebase_operator.api.quantities import format_lsn
 from lakebase_operator.api.status import Bootstrap, Grants, RestorePhase, RestoreState, Topic
 from lakebase_operator.naming import shard_of
+from lakebase_operator.plan.branch.migrations import await_migrations
 from lakebase_operator.plan.branch.shard_maps import next_free_shard
 from lakebase_operator.plan.branch_model import FoundMoment
 from lakebase_operator.plan.cluster.branch_point import Impossible, NotYet, find_moment, obstacle, time_of
@@ -32,7 +33,7 @@ def take_up_request(draft: Draft, log: Log) -> None:
     if request.id == draft.stored.last_request:
         _answer_skipped(draft, request)
         return
-    result = _refusal(draft, request) or obstacle(draft, log)
+    result = _refusal(draft, request) or obstacle(draft, log) or await_migrations(draft, request)
     if result is None and request.kind is RequestKind.UPGRADE:
         result = begin_upgrade(draft, log, request, _first_free_shard(draft))
     elif result is None:

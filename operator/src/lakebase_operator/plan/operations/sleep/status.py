@@ -2,12 +2,12 @@
 
 from lakebase_operator.api.client_status import SleepState
 from lakebase_operator.api.status import Condition
+from lakebase_operator.naming import page_server
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, STORAGE_WAKING_MS_MAX, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.sleep.activity import Awake
 from lakebase_operator.plan.operations.sleep.phases import is_door_silent, why_awake
-from lakebase_operator.resources.site import Role
 
 WAKING_MS_MAX = 10_000
 """A lakebase that has been waking for longer counts as unavailable."""
@@ -40,8 +40,16 @@ def page_service_in_sleep(draft: Draft, *, are_silent: bool) -> Condition | None
 
 
 def _is_start_recent(draft: Draft, sleep: SleepState) -> bool:
-    """The time in the status moves on while the page servers are needed, so the age of their processes counts, too."""
-    members = [it for it in draft.observed.members.values() if it.role is Role.PAGE_SERVER]
+    """The time in the status moves on while the page servers are needed, so the age of their processes counts, too.
+
+    Not of those from before the sleep, which may still be stopping.
+    """
+    granted = {page_server(draft.name, it.shard): str(it.generation) for it in draft.stored.shards}
+    members = [
+        it
+        for it in draft.observed.members.values()
+        if it.name in granted and it.labels.get("generation") == granted[it.name] and not it.leaving
+    ]
     ages_ms = [draft.since_ms((sleep.storage or sleep).since_ms), *(it.running_ms for it in members)]
     return max(ages_ms) <= STORAGE_WAKING_MS_MAX and not any(it.quick_ends for it in members)
 

@@ -13,6 +13,7 @@ from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.from_backup import reads_backup
 from lakebase_operator.plan.branch.shard_maps import wanted_count
+from lakebase_operator.plan.branch.store_check import may_stop
 from lakebase_operator.plan.branch_model import FlushLayers
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.core.draft import Draft, Kind
@@ -56,7 +57,7 @@ def drive_storage(draft: Draft, log: Log) -> None:
         release_safekeepers(draft, log, sleep, storage)
     elif storage.lsn:
         _flush(draft, sleep, storage)
-    elif not all(draft.page_server(name).now for name in _servers(draft)):
+    elif not all(draft.owner_of(grant).now for grant in draft.stored.shards):
         return
     elif draft.stored.are_pages_on_demand:
         # They have just begun to serve. However slow their start, the command that woke them gets a whole period.
@@ -116,6 +117,10 @@ def _flush(draft: Draft, sleep: SleepState, storage: StorageSleep) -> None:
     # A backup only delays the stop. If it counted as a need, an hourly one would keep the page servers running.
     run = draft.status.backup.backups.running if draft.status.backup is not None else None
     if left or len(ready) < len(stored.shards) or (run is not None and run.unflushed):
+        return
+    # A flush with nothing to upload does not show that object storage is there, and without it no client could wake the lakebase.
+    if not may_stop(draft, ready[0]):
+        draft.wait("page servers: their sleep waits for object storage")
         return
     now_ms = draft.observed.now_ms
     _store(draft, sleep, storage.but(since_ms=now_ms, is_stopped=True))
