@@ -64,6 +64,15 @@ pub const EMPTY_SETTINGS: &[(&str, &str)] = &[
     ("synchronous_standby_names", "the safekeepers are the synchronous copies"),
 ];
 
+/// Settings of PostgreSQL's recipe for failover slots, with the values that switch it off. The log keeps logical slots, and physical
+/// ones end with their compute. Another value is overridden, not refused, since earlier releases have accepted it in manifests.
+const OVERRIDDEN_SETTINGS: &[(&str, &str)] = &[
+    // Consumers would wait for ever for a physical slot that is gone (`StandbySlotsHaveCaughtup`, slot.c).
+    ("synchronized_standby_slots", ""),
+    // A replica would log in each turn of its postmaster that it has no `primary_slot_name`.
+    ("sync_replication_slots", "off"),
+];
+
 /// Single values that a setting may not have: name, value, and the rule that the user is told.
 pub const REFUSED_VALUES: &[(&str, &str, &str)] =
     &[("wal_level", "minimal", "must be replica or logical, else the log cannot be replayed")];
@@ -289,6 +298,11 @@ pub fn arguments(user: &BTreeMap<String, String>, start: &Start<'_>) -> Vec<Stri
     // directory from before the import.
     set("data_directory", start.data_directory);
     set("config_file", start.config_file);
+    // PostgreSQL would overwrite and then remove the file of the server from before the import. It takes no empty name.
+    set("external_pid_file", &format!("{}/lakebase.pid", start.data_directory));
+    for (name, value) in OVERRIDDEN_SETTINGS {
+        set(name, value);
+    }
     set("listen_addresses", start.listen_addresses);
     set("port", &start.port.to_string());
     set("unix_socket_directories", &socket_directories(start.socket_dir, start.handover_dir));
