@@ -97,6 +97,8 @@ pub struct SlotStatus {
     /// Its consumer has all commits up to here.
     #[schemars(extend("format" = "lsn"))]
     pub confirmed_lsn: String,
+    /// Why it is invalid, as in `pg_replication_slots`.
+    pub invalidation_reason: Option<String>,
 }
 
 /// An end of PostgreSQL that the agent has not asked for, after PostgreSQL had taken connections.

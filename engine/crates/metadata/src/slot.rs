@@ -20,6 +20,7 @@ const VERSION: u32 = 5;
 const NAME_BYTES: usize = 64;
 /// Offsets in the state file: 16 more than in `ReplicationSlotPersistentData`.
 const DATABASE: usize = 80;
+const INVALIDATED: usize = 104;
 const TWO_PHASE: usize = 128;
 const PLUGIN: usize = 129;
 const FAILOVER: usize = 194;
@@ -71,6 +72,18 @@ impl<'a> Slot<'a> {
     /// OID of the slot's database.
     pub fn database(&self) -> u32 {
         u32::from_le_bytes(core::array::from_fn(|at| self.value[DATABASE + at]))
+    }
+
+    /// Why the slot is invalid, in the words of `pg_replication_slots`. `None` for a valid slot, and for an unknown cause.
+    pub fn invalidation_reason(&self) -> Option<&'static str> {
+        // `ReplicationSlotInvalidationCause` (slot.h): 17 counts the causes, and 18 gives each one a bit.
+        match u32::from_le_bytes(core::array::from_fn(|at| self.value[INVALIDATED + at])) {
+            1 => Some("wal_removed"),
+            2 => Some("rows_removed"),
+            3 | 4 => Some("wal_level_insufficient"),
+            8 => Some("idle_timeout"),
+            _ => None,
+        }
     }
 
     /// Name of the output plugin's library.

@@ -55,6 +55,7 @@ impl Agent {
                     name: slot.name.to_owned(),
                     restart_lsn: slot.restart_lsn.map(|lsn| lsn.to_string()),
                     confirmed_lsn: slot.confirmed_lsn.to_string(),
+                    invalidation_reason: slot.invalidation_reason().map(str::to_owned),
                 })
             };
             Ok(states.filter_map(status).collect())
