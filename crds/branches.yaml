@@ -1049,8 +1049,11 @@ spec:
                     name:
                       type: string
                     isValid:
-                      description: 'False: the slot has exceeded `max_slot_wal_keep_size`, and cannot be read any more.'
+                      description: 'False: its consumer cannot get every change any more.'
                       type: boolean
+                    invalidationReason:
+                      type: string
+                      description: 'Why it is invalid: the word in `pg_replication_slots`, or `ahead_of_wal` if its consumer skips changes.'
                     lagBytes:
                       description: WAL that its consumer has not confirmed.
                       type: integer
@@ -2186,6 +2189,12 @@ spec:
                     hasSubscriptions:
                       description: False if its primary had no enabled subscription when the state was left. That saves an undo a restart.
                       type: boolean
+                    slots:
+                      items:
+                        type: string
+                      type: array
+                      description: 'The logical slots that an undo brings back: no state has served a slot of their name since. It drops
+                        all others.'
                     aloneBytes:
                       type: integer
                       description: Layers that only this state needs. Absent until they are counted.

@@ -11,14 +11,18 @@ from threading import Event
 import psycopg
 import pytest
 
+from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.naming import page_server
+from lakebase_operator.view_model import RESTORE_PHASES
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.consumers import LOGICAL, Receiver, as_superuser, debezium, receiving, subscribing
+from lakebase_testing.consumers import LOGICAL, Receiver, as_superuser, debezium, receiving, subscribing, wait_refused
 from lakebase_testing.environment import IS_SOAK, scratch
-from lakebase_testing.local import NAME, LocalLakebase
+from lakebase_testing.halting_operator import halting_operator
+from lakebase_testing.local import NAME, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, compile_extension, number, parse_lsn, run_as_postgres, value
 from lakebase_testing.waiting import hold, wait_for
 
+SLOTS = "select array(select slot_name::text from pg_replication_slots where database is not null order by 1)"
 PENDING = "select array(select data from pg_logical_slot_peek_changes('{}', null, null, 'skip-empty-xacts', '1'))"
 
 
@@ -67,9 +71,7 @@ def ask(lakebase: LocalLakebase, query: str) -> object:
 
 def slots(lakebase: LocalLakebase) -> object:
     """The names of the logical slots."""
-    return ask(
-        lakebase, "select array(select slot_name::text from pg_replication_slots where database is not null order by 1)"
-    )
+    return ask(lakebase, SLOTS)
 
 
 def recovery(lakebase: LocalLakebase) -> object:
@@ -257,6 +259,7 @@ def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> 
         connection.execute("checkpoint")
         connection.execute("alter system reset max_slot_wal_keep_size")
     wait_for("the condition", lambda: lakebase.condition("SlotsValid") == "False/SlotInvalid")
+    assert "more than max_slot_wal_keep_size" in lakebase.command("status", check=False).stdout.replace("\n", " ")
 
     lakebase.change(postgres={"parameters": {**LOGICAL, "wal_level": "replica"}})
     lakebase.up()
@@ -303,6 +306,83 @@ def test_a_restore_has_no_slots_and_its_undo_has_them_again(lakebase: LocalLakeb
     assert slots(lakebase) == []
     lakebase.undo()
     assert ask(lakebase, PENDING.format("lagging")) == expected
+
+
+def test_an_undo_drops_a_slot_whose_name_another_state_has_served(lakebase: LocalLakebase) -> None:
+    """Regression: the subscriber resumed at its position from the other state, and skipped changes without an error.
+
+    The undo passes over a state without slots, and its operator is killed. The slot stays away after a wake.
+    If a person then creates it again, the status says what follows.
+    """
+    with lakebase.connect() as connection:
+        connection.execute("truncate acknowledged; create publication undone for table acknowledged")
+    create_slot(lakebase, "untouched")
+    with subscribing(lakebase, "undone", scratch("subscriber")) as stock, stock.connect() as subscriber:
+        wait_for("the first copy", lambda: value(subscriber, "select srsubstate = 'r' from pg_subscription_rel"))
+        lakebase.wait_status("the slots", lambda s: {it.name for it in s.slots or ()} == {"subscriber", "untouched"})
+        first = lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()"))).from_branch
+        wait_refused(stock.process.log, "subscriber")
+        with as_superuser(lakebase) as connection:
+            for _ in range(3):
+                connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+            connection.execute("select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
+            connection.execute("insert into acknowledged values (1, 'in the second state')")
+        wait_for("the row", lambda: stored_ids(subscriber) == {1})
+        lakebase.wait_status("the slot", lambda s: [it.name for it in s.slots or ()] == ["subscriber"])
+        lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()")))
+
+        with halting_operator(lakebase, RESTORE_PHASES[RestorePhase.COMMIT]) as wait_halted:
+            undoing = lakebase.spawn("restore", f"--undo={first}", "--yes")
+            wait_halted()
+            # No endpoint leads to that primary yet.
+            undo = lakebase.status().restore
+            assert undo is not None
+            assert undo.successor is not None
+            with psycopg.connect(superuser_dsn(lakebase.directory, undo.successor.primary)) as early:
+                assert value(early, SLOTS) == ["untouched"]
+        said, errors = undoing.communicate()
+        assert (undoing.returncode, "slots come back with it (untouched)" in said) == (0, True), said + errors
+
+        ask(lakebase, "insert into acknowledged values (2, 'in the first state') returning id")
+        wait_refused(stock.process.log, "subscriber")
+        with disconnected((), subscriber):
+            sleep(lakebase)
+        assert slots(lakebase) == ["untouched"]
+        assert "id[bigint]:2 " in str(ask(lakebase, PENDING.format("untouched")))
+
+        ask(lakebase, "select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
+        with as_superuser(lakebase) as connection:
+
+            def is_reported() -> bool:
+                # PostgreSQL saves a slot that has passed a snapshot record.
+                connection.execute("select pg_log_standby_snapshot()")
+                return any(it.invalidation_reason == "ahead_of_wal" for it in lakebase.status().slots or ())
+
+            wait_for("the status to say that the subscriber skips changes", is_reported)
+
+
+def test_a_reset_branch_and_a_restored_backup_have_no_slots(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """Both may serve at the address that a consumer knows, with other positions."""
+    create_slot(lakebase, "feed")
+    branch = lakebase.branch("again")
+    with branch.connect() as connection:
+        connection.execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")
+    with receiving(branch, "feed", tmp_path) as consumer:
+        lakebase.command("branch", "reset", "again")
+        wait_refused(consumer.process.log, "feed")
+    branch.delete()
+
+    backups = scratch("backups")
+    lakebase.change(backup={"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"})
+    lakebase.up()
+    lakebase.command("backup")
+    with LocalLakebase(shards=1, parameters=LOGICAL, up=False) as restored:
+        restored.change(bootstrap={"restore": {"from": f"file://{backups}"}})
+        restored.up()
+        assert (slots(restored), slots(lakebase)) == ([], ["feed"])
+    lakebase.change(backup=None)
+    lakebase.up()
+    shutil.rmtree(backups)
 
 
 def test_a_stalled_consumer_does_not_delay_a_stop(lakebase: LocalLakebase, tmp_path: Path) -> None:

@@ -14,9 +14,10 @@ from psycopg.conninfo import conninfo_to_dict
 from lakebase_testing.clients import create_table
 from lakebase_testing.documents import TOP
 from lakebase_testing.environment import environment
-from lakebase_testing.local import LocalLakebase, superuser_dsn
+from lakebase_testing.local import LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, StockServer, base_backup
 from lakebase_testing.process import Process
+from lakebase_testing.waiting import wait_for
 
 LOGICAL = {"wal_level": "logical", "max_prepared_transactions": "4"}
 """The parameters of a lakebase for these tests."""
@@ -51,13 +52,20 @@ def _running(receiver: Receiver) -> Generator[Receiver]:
             receiver.process.kill()
 
 
-def receiving(lakebase: LocalLakebase, slot: str, directory: Path) -> AbstractContextManager[Receiver]:
+def receiving(lakebase: LocalLakebase | LocalBranch, slot: str, directory: Path) -> AbstractContextManager[Receiver]:
     """`pg_recvlogical` on an existing slot of `test_decoding`, as the role `app`, which must have the right to replicate."""
     output = directory / f"{slot}.txt"
     options = [f"--dbname={lakebase.dsn()}", f"--slot={slot}", f"--file={output}", "-s1", "-F1"]
     command = [str(environment().postgres_bin / "pg_recvlogical"), "--start", *options]
     process = Process(name=f"receiver-{slot}", command=command, log=directory / f"{slot}.log")
     return _running(Receiver(process, output, r"table public.acknowledged: INSERT: id\[bigint\]:(-?\d+) "))
+
+
+def wait_refused(log: Path, slot: str) -> None:
+    """Waits until the consumer with this log is told once more that its slot does not exist."""
+    error = f'replication slot "{slot}" does not exist'
+    before = log.read_text().count(error)
+    wait_for(f"an error at the consumer of {slot}", lambda: log.read_text().count(error) > before)
 
 
 def debezium(lakebase: LocalLakebase, publication: str, directory: Path) -> AbstractContextManager[Receiver]:

@@ -541,7 +541,9 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
         hba_sha256=reply.hba_sha256,
         refused_settings=tuple(f"{name}: {why}" for name, why in sorted(reply.refused_settings.items())),
         raised_settings=tuple(f"{name} = {value}" for name, value in sorted(raised.items())),
-        slots=None if slots is None else tuple(SlotReport(it.name, it.restart_lsn, it.confirmed_lsn) for it in slots),
+        slots=None
+        if slots is None
+        else tuple(SlotReport(it.name, it.restart_lsn, it.confirmed_lsn, it.invalidation_reason) for it in slots),
     )
 
 

@@ -28,6 +28,24 @@ def test_invalid_slots_come_first_and_small_moves_change_nothing() -> None:
     assert plan(cluster(), later).status.slots == expected
 
 
+@pytest.mark.parametrize(
+    ("reported", "cause"),
+    [
+        (SlotReport("a", None, END, "idle_timeout"), "had no consumer for longer than idle_replication_slot_timeout"),
+        (SlotReport("a", None, END, "wal_removed"), "has lost its WAL"),
+        (SlotReport("a", None, END), "cannot be read any more"),
+        (SlotReport("a", END, Lsn(END + 1)), "skips changes"),
+    ],
+)
+def test_the_condition_names_why_a_slot_is_invalid(reported: SlotReport, cause: str) -> None:
+    """Regression: an idle slot had "lost its WAL", and one whose consumer was ahead of the WAL was "under 16Mi behind"."""
+    observed = with_compute(look(ready()), "demo-0", slots=(reported,), commit_lsn=END)
+
+    condition = conditions(plan(cluster(), observed))["SlotsValid"]
+
+    assert (condition.reason, condition.message.startswith(f"slot a {cause}")) == ("SlotInvalid", True)
+
+
 @pytest.mark.parametrize(("reported", "is_listed"), [(None, True), ((), False)])
 def test_slots_stay_listed_until_a_primary_reports_none(reported: tuple[()] | None, is_listed: bool) -> None:
     """A primary that is starting reports nothing."""

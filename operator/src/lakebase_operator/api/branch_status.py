@@ -106,6 +106,8 @@ class KeptState(OperatorModel):
     """When the state is removed."""
     has_subscriptions: bool = True
     """False if its primary had no enabled subscription when the state was left. That saves an undo a restart."""
+    slots: tuple[str, ...] | None = None
+    """The logical slots that an undo brings back: no state has served a slot of their name since. It drops all others."""
     alone_bytes: int | None = None
     """Layers that only this state needs. Absent until they are counted."""
 

@@ -11,7 +11,9 @@ class SlotStatus(OperatorModel):
 
     name: str
     is_valid: bool = True
-    """False: the slot has exceeded `max_slot_wal_keep_size`, and cannot be read any more."""
+    """False: its consumer cannot get every change any more."""
+    invalidation_reason: str | None = None
+    """Why it is invalid: the word in `pg_replication_slots`, or `ahead_of_wal` if its consumer skips changes."""
     lag_bytes: int = 0
     """WAL that its consumer has not confirmed."""
     held_bytes: int = 0

@@ -256,3 +256,5 @@ class FirstStart:
     """The roles that lose their passwords, so that the Secrets of a lakebase do not open its branches."""
     is_from_backup: bool = False
     """Its manifest was written anew, and may not load pg_cron although the original did."""
+    kept_slots: tuple[str, ...] = ()
+    """The logical slots that an undo does not drop."""

@@ -208,6 +208,8 @@ class SlotReport:
     restart_lsn: Lsn | None
     """None if the slot is invalid."""
     confirmed_lsn: Lsn
+    invalidation_reason: str | None = None
+    """As in `pg_replication_slots`. Earlier agents do not say."""
 
 
 @dataclass(frozen=True)

@@ -195,6 +195,7 @@ class SlotStatus(Reply):
     name: str
     restart_lsn: Position | None = None
     confirmed_lsn: Position
+    invalidation_reason: str | None = None
 
 
 class CrashBody(Reply):

@@ -169,6 +169,7 @@ def declare(where: str, declaration: Declaration) -> DatabaseReply:
             if start is not None and start.kind is StartKind.UNDO:
                 # A kept state may be marked as prepared by the restore that made it, and have newer subscriptions.
                 first_start.stop_subscriptions(connection, start)
+                first_start.drop_outdated_slots(connection, start)
             elif start is not None and is_upgraded:
                 first_start.mark_prepared(connection, start)
             elif start is not None and not first_start.is_prepared(connection, start):

@@ -51,6 +51,15 @@ def stop_subscriptions(connection: Connection, start: FirstStart) -> None:
         connection.execute("UPDATE pg_subscription SET subenabled = false WHERE subenabled")
 
 
+def drop_outdated_slots(connection: Connection, start: FirstStart) -> None:
+    """Drops the slots of a kept state whose consumers may have a position from another state, and so would skip changes."""
+    query = """
+        SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+        WHERE slot_type = 'logical' AND slot_name::text <> ALL (%s::text[])
+    """
+    connection.execute(query, [list(start.kept_slots)])
+
+
 def create_upgraded_slots(connect: Callable[[str], Connection], connection: Connection) -> None:
     """Creates the logical slots that the job of an upgrade has found drained (`docs/formats/slots.md`)."""
     query = """

@@ -43,7 +43,9 @@ def restore(
         to = _show_undo(lakebase, person, status, undo)
     if status.slots:
         names = ", ".join(slot.name for slot in status.slots)
-        person.tell(f"Replication slots stay with the present state ({names}): their consumers need a new copy.")
+        person.tell(
+            f"Replication slots stay with the present state ({names}): their consumers get errors, and need a new copy."
+        )
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
     person.tell(f"The present state is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it.")
     if not yes:
@@ -112,6 +114,8 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
     end = f" (position {kept.end_of_log})" if kept.end_of_log else ""
     person.tell(f"{lakebase.name} returns to the kept state {_kept_text(kept)}{end}.")
     person.tell(_undo_loss(lakebase, person, _record_of_leaving(status, kept) or _last_done(status)))
+    if kept.slots:
+        person.tell(f"Replication slots come back with it ({', '.join(kept.slots)}): their consumers miss nothing.")
     return kept.branch
 
 

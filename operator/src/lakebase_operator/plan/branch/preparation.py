@@ -27,8 +27,10 @@ def first_start(draft: Draft) -> FirstStart | None:
         return FirstStart(StartKind.UPGRADE, identity.branch)
     last = draft.whole.computes.get(lender.primary)
     primary = lender.primary if last is not None and is_primary(last.now, lender.term) else ""
-    kind = StartKind.RESTORE if lender.restore.kind is RestoreKind.RESTORE else StartKind.UNDO
-    return FirstStart(kind, identity.branch, primary)
+    if lender.restore.kind is RestoreKind.RESTORE:
+        return FirstStart(StartKind.RESTORE, identity.branch, primary)
+    slots = next((state.slots for state in lender.kept if state.branch == identity.branch), None)
+    return FirstStart(StartKind.UNDO, identity.branch, primary, kept_slots=slots or ())
 
 
 def is_sealed(draft: Draft) -> bool:

@@ -13,6 +13,15 @@ _LISTED_MAX = 20
 """The status lists this many slots: the invalid ones, then those that hold the most WAL. The metrics have more."""
 _STEP_BYTES = 16 << 20
 """Sizes are rounded down to this, so that a consumer that keeps up causes no writes of the status."""
+_AHEAD_OF_WAL = "ahead_of_wal"
+"""PostgreSQL lets a consumer confirm any position, such as one from before a restore, and sends it nothing up to there."""
+_CAUSES = {
+    "wal_removed": "has lost its WAL, of which it kept more than max_slot_wal_keep_size",
+    "idle_timeout": "had no consumer for longer than idle_replication_slot_timeout",
+    "rows_removed": "has lost rows of the catalogs while it was on a replica",
+    "wal_level_insufficient": "was on a replica while wal_level was below logical",
+    _AHEAD_OF_WAL: "skips changes, since its consumer has confirmed a position beyond the end of the WAL",
+}
 
 
 def note_slots(draft: Draft, _log: Log) -> None:
@@ -28,10 +37,11 @@ def note_slots(draft: Draft, _log: Log) -> None:
     found: list[SlotStatus] = []
     for slot in report.slots:
         before = known.get(slot.name, SlotStatus(name=slot.name))
-        if slot.restart_lsn is None:
-            found.append(SlotStatus(name=slot.name, is_valid=False))
+        if slot.restart_lsn is None or slot.confirmed_lsn > report.commit_lsn > 0:
+            reason = slot.invalidation_reason if slot.restart_lsn is None else _AHEAD_OF_WAL
+            found.append(SlotStatus(name=slot.name, is_valid=False, invalidation_reason=reason))
             if before.is_valid:
-                draft.event("SlotInvalid", f"the replication slot {slot.name} cannot be read any more", warning=True)
+                draft.event("SlotInvalid", f"the replication {_text(found[-1])}", warning=True)
         else:
             lag, held = behind(slot.confirmed_lsn, before.lag_bytes), behind(slot.restart_lsn, before.held_bytes)
             found.append(SlotStatus(name=slot.name, lag_bytes=lag, held_bytes=held))
@@ -49,7 +59,8 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
 
 def _text(slot: SlotStatus) -> str:
     if not slot.is_valid:
-        return f"slot {slot.name} has lost its WAL: drop it, and start its consumer from a new copy"
+        cause = _CAUSES.get(slot.invalidation_reason or "", "cannot be read any more")
+        return f"slot {slot.name} {cause}: drop it, and start its consumer from a new copy"
     lag, held = (
         format_size(size) if size else f"under {format_size(_STEP_BYTES)}" for size in (slot.lag_bytes, slot.held_bytes)
     )

@@ -22,6 +22,7 @@ from lakebase_operator.plan.core.admission import Work, held_by
 from lakebase_operator.plan.core.computes import fails_to_start, is_primary
 from lakebase_operator.plan.core.draft import REASON_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, Log
+from lakebase_operator.plan.operations.restore.kept_slots import forget_reused_slots, slots_to_keep
 from lakebase_operator.plan.operations.restore.reopening import await_clients
 from lakebase_operator.plan.operations.restore.requests import new_successor, take_up_request
 from lakebase_operator.plan.operations.restore.saved_restores import are_saved, as_record, keep_records
@@ -41,10 +42,14 @@ _NEVER_MAIN = ("other_main", "removed", "not_made")
 
 def drive_restore(draft: Draft, log: Log) -> None:
     """Takes up a request, and plans the current phase of a restore."""
+    restore, reused = draft.stored.restore, forget_reused_slots(draft)
+    if restore is not None and restore.phase is RestorePhase.START and (names := reused.get(restore.branch)):
+        # The successor may have been told to keep that slot.
+        _fail(draft, restore, f"the replication slot {min(names)} was created meanwhile: ask again")
+        return
     keep_records(draft)
     await_clients(draft)
     take_up_request(draft, log)
-    restore = draft.stored.restore
     if draft.granted or restore is None:
         return
     match restore.phase:
@@ -161,6 +166,7 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
             left_ms=now_ms,
             until_ms=now_ms + undo_for,
             has_subscriptions=_may_subscribe(draft),
+            slots=slots_to_keep(draft, restore),
         )
         # The present grants of the safekeepers stay, since they count restarts.
         known = {grant.member for grant in stored.safekeepers}
@@ -171,7 +177,8 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
         draft.grant_state(successor)
         draft.grant(
             safekeepers=safekeepers,
-            kept=(left, *(state for state in stored.kept if state.branch != restore.branch)),
+            kept=(left, *(state for state in draft.status.kept if state.branch != restore.branch)),
+            slots=None,
             branch_list_version=version,
             first_free_shard=next_free_shard(stored),
             splits=(),
