@@ -6,14 +6,15 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
 from lakebase_operator.naming import page_server
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.consumers import LOGICAL, as_superuser, receiving
+from lakebase_testing.consumers import LOGICAL, as_superuser, receiving, wait_refused
 from lakebase_testing.environment import IS_SOAK, scratch
-from lakebase_testing.local import NAME, LocalBranch, LocalLakebase
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.majors import amcheck, is_known_to_fail, upgradable_environment
-from lakebase_testing.postgres import StockServer, base_backup, value
+from lakebase_testing.postgres import Connection, StockServer, base_backup, value
 from lakebase_testing.waiting import wait_for
 
 pytestmark = pytest.mark.timeout(600)
@@ -29,6 +30,18 @@ create unlogged table volatile (i int primary key);
 select lo_from_bytea(4711, 'large');
 analyze t;
 """
+TEXTS = """
+create table news (title text, name text, words tsvector generated always as (to_tsvector('simple', title)) stored);
+insert into news select 'Ärger ' || i, U&'\\A7CB' from generate_series(1, 500) i;
+create index on news using gin (to_tsvector('simple', title));
+create index on news (lower(name));
+"""
+"""For a database of the built-in provider. U+A7CB has a lower case since Unicode 16."""
+SEARCHES = (
+    "to_tsvector('simple', title) @@ to_tsquery('simple', 'Ärger')",
+    "words @@ to_tsquery('simple', 'Ärger')",
+    "lower(name) = lower(U&'\\A7CB')",
+)
 CONTENTS = "select count(*), md5(string_agg(digest || coalesce(long, ''), '' order by i)), lo_get(4711) from t"
 
 
@@ -49,8 +62,23 @@ def contents(database: LocalLakebase | LocalBranch) -> object:
         return connection.execute(CONTENTS).fetchone()
 
 
+def in_texts(lakebase: LocalLakebase) -> Connection:
+    """Connects to the database of `TEXTS`, where queries use indexes."""
+    where = superuser_dsn(lakebase.directory, lakebase.status().primary, "texts")
+    return psycopg.connect(where, autocommit=True, options="-c enable_seqscan=off", client_encoding="UTF8")
+
+
+def found_texts(lakebase: LocalLakebase) -> list[object]:
+    """How many rows each of `SEARCHES` finds."""
+    with in_texts(lakebase) as connection:
+        return [value(connection, f"select count(*) from news where {search}") for search in SEARCHES]
+
+
 def test_an_upgrade_keeps_every_commit_and_has_two_ways_back(tmp_path: Path) -> None:
-    """Clients of the pooler see no error, and a slot's consumer misses no row. Then: undo, upgrade again, restore."""
+    """Clients of the pooler see no error, and a slot's consumer misses no row. Then: undo, upgrade again, restore.
+
+    Regressions: searches missed rows, and nothing said so. After the undo, the consumer skipped every change without an error.
+    """
     with LocalLakebase(
         replicas=1, parameters=LOGICAL, environment=upgradable_environment(), major=17, up=False
     ) as lakebase:
@@ -64,7 +92,13 @@ def test_an_upgrade_keeps_every_commit_and_has_two_ways_back(tmp_path: Path) -> 
             superuser.execute("alter system set work_mem = '7MB'")
             superuser.execute("vacuum full pg_class")
             superuser.execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")
+            superuser.execute(
+                "create database texts template template0 locale 'C' locale_provider builtin builtin_locale 'C.UTF-8'"
+            )
             early = str(value(connection, "select pg_current_wal_flush_lsn()::text"))
+        with in_texts(lakebase) as connection:
+            connection.execute(TEXTS)
+        assert found_texts(lakebase) == [500] * len(SEARCHES)
         before, pooler, old_branch = contents(lakebase), lakebase.dsn(pooler=True), lakebase.branch("old")
 
         with receiving(lakebase, "feed", tmp_path) as consumer:
@@ -78,6 +112,12 @@ def test_an_upgrade_keeps_every_commit_and_has_two_ways_back(tmp_path: Path) -> 
         assert (inserters.errors, major(lakebase), contents(lakebase)) == ([], 18, before)
         wait_for("the pooler to name 18", lambda: announced(pooler) == 18)
         assert "Write `majorVersion: 18`" in said
+        rehearsed, upgraded = re.findall(r"-- in the database texts\n((?:  .*\n)+)", said)
+        assert (rehearsed, found_texts(lakebase)) == (upgraded, [0] * len(SEARCHES))
+        with in_texts(lakebase) as connection:
+            for statement in upgraded.splitlines():
+                connection.execute(statement.encode())
+        assert found_texts(lakebase) == [500] * len(SEARCHES)
         assert (major(old_branch), contents(old_branch)) == (17, before)
         with lakebase.connect() as connection:
             assert inserters.ids() <= stored_ids(connection)
@@ -94,11 +134,16 @@ def test_an_upgrade_keeps_every_commit_and_has_two_ways_back(tmp_path: Path) -> 
         assert "already" in lakebase.command("upgrade", "--to", "18").stdout
         assert "only to a later major" in lakebase.command("upgrade", "--to", "17", check=False).stderr
 
-        assert re.search(r"Lost: about \d+ transactions", lakebase.command("upgrade", "--undo", "--yes").stdout)
-        assert (major(lakebase), contents(lakebase)) == (17, before)
-
+        with receiving(lakebase, "feed", tmp_path) as consumer:
+            assert re.search(r"Lost: about \d+ transactions", lakebase.command("upgrade", "--undo", "--yes").stdout)
+            assert (major(lakebase), contents(lakebase)) == (17, before)
+            wait_refused(consumer.process.log, "feed")
+        term = lakebase.wait_ready().term
+        lakebase.command("kill", "primary")
+        lakebase.wait_failover(term)
         with as_superuser(lakebase) as superuser:
-            superuser.execute("select pg_drop_replication_slot('feed')")
+            assert value(superuser, "select count(*) from pg_replication_slots where slot_type = 'logical'") == 0
+
         lakebase.command("upgrade", "--to", "18", "--yes")
         assert (major(lakebase), contents(lakebase)) == (18, before)
         assert "the earlier major runs again" in lakebase.command("restore", "--to", early, "--yes").stdout
@@ -200,7 +245,10 @@ def test_the_rehearsal_refuses_what_would_fail_and_says_the_way_out() -> None:
                 superuser.execute(remedy.encode())
         assert "PostgreSQL 19 is not supported" in lakebase.command("upgrade", "--to", "19", check=False).stderr
 
-        assert "Writes would wait for about" in lakebase.command("upgrade", "--to", "18", "--rehearse").stdout
+        rehearsed = lakebase.command("upgrade", "--to", "18", "--rehearse")
+        assert "No objections to PostgreSQL 18. Writes would wait for about" in rehearsed.stdout
+        password = conninfo_to_dict(LocalBranch(lakebase, f"{NAME}-pg18").dsn())["password"]
+        assert str(password) not in rehearsed.stdout + rehearsed.stderr
         assert (major(LocalBranch(lakebase, f"{NAME}-pg18")), major(lakebase), lakebase.status().term) == (18, 17, term)
         assert [entry.name for entry in lakebase.status().branches] == [f"{NAME}-pg18"]
 
@@ -209,6 +257,8 @@ def test_the_rehearsal_refuses_what_would_fail_and_says_the_way_out() -> None:
 def test_the_newest_17_is_upgraded_or_the_rehearsal_names_the_release_that_is_needed() -> None:
     """Stock `pg_upgrade` of 18.6 fails on the catalogs of 17.12, although its `--check` passes."""
     with LocalLakebase(shards=1, major=17) as lakebase:
+        said = lakebase.command("upgrade", "--to", "18", "--rehearse").stdout
+        assert ("has no tables yet" in said, "No objections" in said) == (is_known_to_fail(), not is_known_to_fail())
         with lakebase.connect() as connection:
             connection.execute(SCHEMA.encode())
         result = lakebase.command("upgrade", "--to", "18", "--yes", check=False)

@@ -526,19 +526,40 @@ def play_restore(scene: Scene) -> None:
     )
 
 
-def play_upgrade(scene: Scene) -> None:
-    """Has the operator open the branch of the rehearsal, and then upgrade. There is no slot."""
+def play_upgrade(scene: Scene, old: str = "170011", new: str = "180006") -> None:
+    """Has the operator open the branch of the rehearsal, and then upgrade between these releases. There is no slot or table."""
     done = {"kind": "Restore", "fromBranch": "present", "branch": "new", "upgradedTo": 18, "standstillMs": 7000}
     scene.operator = lambda asked: {"restores": [{"request": asked, "finishedMs": 1, **done}]}
 
-    def ask(*_: str) -> str:
-        return "[]"
+    def superuser(target: Target) -> object:
+        def ask(_: str, query: str) -> str:
+            return (old if target.name == "demo" else new) if "server_version_num" in query else "[]"
 
-    def superuser(_: Target) -> object:
         return nullcontext(ask)
+
+    def primary_shell(_: Target) -> object:
+        return nullcontext()
 
     for target in (LocalTarget, KubernetesTarget):
         scene.monkeypatch.setattr(target, "superuser", superuser)
+        scene.monkeypatch.setattr(target, "primary_shell", primary_shell)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "verdict"),
+    [
+        ("170011", "180006", "No objections"),
+        ("170012", "180006", "has no tables yet: PostgreSQL 18.6 cannot restore those of 17.12"),
+        ("170012", "180007", "No objections"),
+    ],
+)
+def test_a_rehearsal_without_tables_foresees_their_refusal(scene: Scene, old: str, new: str, verdict: str) -> None:
+    """Regression: it had no objections until there was a table. It also printed its branch's URI, with the password."""
+    play_upgrade(scene, old, new)
+
+    shown = scene.type("upgrade", "--to 18 --rehearse")
+
+    assert (verdict in shown, "postgresql://" in shown) == (True, False)
 
 
 def play_failover(scene: Scene) -> None:

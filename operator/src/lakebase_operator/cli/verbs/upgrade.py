@@ -5,6 +5,7 @@ The rehearsal is a Branch with `postgres.majorVersion`, and the rest is a restor
 
 import json
 import math
+import time
 import uuid
 
 from lakebase_operator.api.quantities import format_duration
@@ -13,7 +14,9 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs.branch import EXPIRES_AFTER_MS, branch_manifest, make_branch
 from lakebase_operator.cli.verbs.restore import carry_out, present_state, preview, restore
+from lakebase_operator.cli.verbs.upgrade_rebuilds import rebuilds
 from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.bootstrap_database import DATABASES, Ask
 from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
 
 _SLOT_LAG_BYTES_MAX = 64 << 20
@@ -24,6 +27,10 @@ SELECT coalesce(json_agg(json_build_array(
 FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary AND confirmed_flush_lsn IS NOT NULL
 """
 _BRANCH_NAME_CHARACTERS = 40
+_HAS_TABLES = "SELECT EXISTS (SELECT FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'm', 'f'))::text"
+_RELEASE = "SELECT current_setting('server_version_num')"
+_OLDEST_WITH_ATTVER, _NEWEST_WITHOUT_ATTVER = "170012", "180006"
+"""The releases of each major that write, and that do not know, the column option `pg_attver`."""
 
 
 def upgrade(
@@ -52,9 +59,6 @@ def upgrade(
             f"`{lakebase.command('upgrade')} --undo` takes one back, and pg_dump moves data to any other lakebase"
         )
     seconds = _rehearse(lakebase, person, to, timeout, keeps_branch=rehearse)
-    person.tell(
-        f"No objections to PostgreSQL {to}. Writes would wait for about {math.ceil(seconds)} s, as long as the rehearsal took."
-    )
     if rehearse:
         return
     limit = give_up_after or math.ceil(60 + 3 * seconds)
@@ -87,10 +91,16 @@ def upgrade(
             person.tell(f"The state of {present} is kept until {time_text(kept.until_ms)}.")
     if lakebase.declared_spec().postgres.major_version != to:
         person.tell(f"Write `majorVersion: {to}` under spec.postgres in its manifest.")
+    try:
+        with lakebase.superuser() as ask:
+            _tell_rebuilds(person, rebuilds(ask), to, "now")
+    except CommandFailed as error:
+        # The upgrade is done, so the exit status must not say that it has failed.
+        person.remark(f"indexes were not checked again, so rebuild those that the rehearsal has named: {error}")
 
 
 def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, keeps_branch: bool) -> float:
-    """Returns the seconds until a branch with this major served. Raises: CommandFailed with the objection."""
+    """Tells what a branch with this major shows. Returns the seconds until it served. Raises: CommandFailed, the objection."""
     suffix = f"-pg{major}" if keeps_branch else f"-pg{major}-{uuid.uuid4().hex[:6]}"
     name = lakebase.name[: _BRANCH_NAME_CHARACTERS - len(suffix)] + suffix
     # It also expires, in case this command is killed.
@@ -101,13 +111,50 @@ def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, k
     try:
         _check_slots(lakebase, person, timeout)
         person.remark(f"rehearsing on the branch {name}; {lakebase.name} goes on as it is")
-        seconds = make_branch(lakebase, person, branch_manifest(name, spec), timeout, is_quiet=not keeps_branch)
+        seconds = make_branch(lakebase, person, branch_manifest(name, spec), timeout, is_quiet=True)
+        with lakebase.named(name).superuser() as ask:
+            statements, warning = rebuilds(ask), _warning_of_release(lakebase, ask)
     except CommandFailed as error:
         raise CommandFailed(f"the rehearsal has failed, and {lakebase.name} is as it was: {error}") from error
     finally:
         if not keeps_branch and lakebase.branches.find(name) is not None:
             lakebase.branches.delete(name, timeout)
+    if keeps_branch:
+        # Not its connection string: that has the password, and a rehearsal's output is often kept in a log.
+        branch = lakebase.named(name)
+        person.tell(f"The branch {name} stays: `{branch.command('psql')}`, or `{branch.command('dsn')}` for its URI.")
+        time.sleep(lakebase.branches.settle_seconds)
+    verdict = warning or f"No objections to PostgreSQL {major}."
+    person.tell(f"{verdict} Writes would wait for about {math.ceil(seconds)} s, as long as the rehearsal took.")
+    _tell_rebuilds(person, statements, major, "after the upgrade")
     return seconds
+
+
+def _warning_of_release(lakebase: Target, ask_branch: Ask) -> str:
+    """Empty unless the rehearsal has passed for lack of tables: up to 18.6, `pg_upgrade` refuses those of 17.12 and later."""
+    if any(ask_branch(database, _HAS_TABLES) == "true" for database in json.loads(ask_branch("postgres", DATABASES))):
+        return ""
+    if (new := ask_branch("postgres", _RELEASE)) > _NEWEST_WITHOUT_ATTVER:
+        return ""
+    # The shell wakes a sleeping lakebase.
+    with lakebase.primary_shell(), lakebase.superuser() as ask:
+        old = ask("postgres", _RELEASE)
+    if old < _OLDEST_WITH_ATTVER:
+        return ""
+    return (
+        f"The rehearsal has passed only because {lakebase.name} has no tables yet: PostgreSQL 18.{int(new) % 100} cannot restore "
+        f"those of 17.{int(old) % 100}. Upgrade before you create any, or use a later release of 18."
+    )
+
+
+def _tell_rebuilds(person: Person, statements: dict[str, list[str]], major: int, when: str) -> None:
+    if statements:
+        person.tell(
+            f"PostgreSQL {major} has other rules for text, so queries can miss rows until you run this {when}, "
+            "as the tables' owner or the superuser:"
+        )
+    for database, lines in statements.items():
+        person.tell("\n  ".join([f"  -- in the database {database}", *lines]))
 
 
 def _check_slots(lakebase: Target, person: Person, timeout: float) -> None:
