@@ -19,14 +19,16 @@ from lakebase_testing.migration import (
     PASSWORD,
     Application,
     allow_subscriptions,
+    cleared,
     contents,
-    health,
     inside,
     interrupt,
     migrate,
     owner_dsn,
+    run_inside,
     source,
 )
+from lakebase_testing.pgbouncer import PgBouncer
 from lakebase_testing.postgres import value
 from lakebase_testing.waiting import hold, wait_for
 
@@ -37,22 +39,16 @@ SMALL = (
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalLakebase]:
-    """One lakebase for all tests."""
-    with LocalLakebase(shards=1, parameters={"wal_level": "logical"}) as lakebase:
+    """One lakebase for all tests. A few hundred tables exhaust its locks."""
+    with LocalLakebase(shards=1, parameters={"wal_level": "logical", "max_locks_per_transaction": "10"}) as lakebase:
         yield lakebase
 
 
 @pytest.fixture
 def lakebase(shared: LocalLakebase) -> Iterator[LocalLakebase]:
     """The shared lakebase. The test has to end its migration."""
-    yield shared
-    left = health(shared)
-    if left:
-        form = ("abort",) if left[0]["step"] in ("preparing", "copying", "following") else ("finish", "--yes")
-        migrate(shared, *form, "--source-is-gone")
-    with inside(shared, "postgres") as connection:
-        connection.execute("drop database if exists shop with (force)")
-    assert left == []
+    with cleared(shared):
+        yield shared
 
 
 def more(inserters: Inserters) -> None:
@@ -90,6 +86,8 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
             )
             more(inserters)
             allow_subscriptions(old, major)
+            if major < 16:
+                run_inside(lakebase, "alter role shop superuser")
 
             moved = migrate(lakebase, "finish", "--yes", "--keep-source-current")
 
@@ -183,6 +181,9 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
             create table foreigners (i int primary key);
             create trigger twice before update on acknowledged for each row execute function suppress_redundant_updates_trigger();
             alter table acknowledged enable always trigger twice, enable row level security, force row level security;
+            create function total() returns bigint language sql as 'select 1';
+            create view totals as select total(); create materialized view kept as table totals;
+            create or replace function total() returns bigint language sql as 'select count(*) from foreigners';
             create extension cube; update pg_extension set extname = 'absent' where extname = 'cube'""")
         with lakebase.connect() as connection:
             connection.execute("create table present ()")
@@ -199,6 +200,7 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
             "lacks the extensions absent",
             "statement_timeout would end the copy",
             "schema lakebase is reserved",
+            "the functions public.total() name a table or a function without its schema",
             "app is not empty (table public.present)",
         ):
             assert part in said, said
@@ -215,7 +217,9 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
     with source(TESTED_MAJOR, SMALL) as old:
         migrate(lakebase, "start", "--from", old.url, "--database", "app")
         old.run("create table later (i int primary key); alter table later owner to shop; insert into later values (1)")
-        assert "schema of the source has changed (index public.later_pkey, table" in migrate(lakebase, "status")
+        assert "schema of the source has changed (constraint public.later later_pkey, table" in migrate(
+            lakebase, "status"
+        )
         assert "make the same change in the lakebase" in migrate(lakebase, *finish, check=False)
         with inside(lakebase, "app") as connection:
             connection.execute("set default_transaction_read_only = off")
@@ -242,6 +246,130 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
         assert (old.traces(), old.is_open()) == ([], True)
     with lakebase.connect() as connection:
         connection.execute("select lakebase.wait_lsn('0/0'); create table acknowledged (); drop table acknowledged")
+
+
+def test_a_check_through_a_pooler_leaves_its_connections_alone(lakebase: LocalLakebase) -> None:
+    """Regression: the pooled connection kept the command's search path, and every query of the application failed."""
+    settings = "select array_agg(name || setting order by name) from pg_settings"
+    with source(TESTED_MAJOR, SMALL) as old:
+        old.run("alter role shop password 'plain'")
+        direct = make_conninfo(old.url, password="plain")
+        with (
+            PgBouncer(direct, pool_mode="transaction", default_pool_size="1") as pooler,
+            psycopg.connect(pooler.dsn, autocommit=True) as application,
+        ):
+            before = value(application, settings), value(application, "select pg_backend_pid()")
+
+            for form in ("check", "start"):
+                said = migrate(lakebase, form, "--from", pooler.dsn, check=False)
+
+                assert stored_ids(application) == {0}
+                assert (value(application, settings), value(application, "select pg_backend_pid()")) == before
+                assert "obstacle: the address of the source is that of a pooler" in said
+
+
+def test_check_names_the_limits_of_the_lakebase(lakebase: LocalLakebase) -> None:
+    """Regression: a fourth migration waited for a worker for ever, and too many tables were blamed on the source."""
+    waiting = "connection 'host=/dev/null/none' publication none with (connect = false)"
+    with source(TESTED_MAJOR, SMALL) as old, inside(lakebase, "postgres") as connection:
+        for number in range(3):
+            connection.execute(f"create subscription s{number} {waiting}; alter subscription s{number} enable".encode())
+        said = migrate(lakebase, "check", "--from", old.url, check=False)
+        for number in range(3):
+            changes = f"alter subscription s{number} disable; alter subscription s{number} set (slot_name = none)"
+            connection.execute(f"{changes}; drop subscription s{number}".encode())
+        assert "max_logical_replication_workers (4) of the lakebase leaves 1 free" in said
+
+        with old.connect() as owner:
+            owner.execute("".join(f"create table t{it} (t text primary key);" for it in range(700)).encode())
+        assert "raise max_locks_per_transaction in the lakebase's" in migrate(
+            lakebase, "check", "--from", old.url, check=False
+        )
+
+
+def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -> None:
+    """Regression: each of these passed `check` unnamed, and then stalled the stream, failed a command or changed a result."""
+    schema = f"""{SMALL};
+        create domain document as json; create type pair as (d document[], n int);
+        create table papers (d document, n int); create table pairs (p pair, n int); create table words (w varchar[], n int);
+        alter table papers replica identity full; alter table pairs replica identity full;
+        alter table words replica identity full;
+        insert into papers values ('1', 1); insert into pairs values (('{{1}}', 1), 1); insert into words values ('{{a}}', 1);
+        revoke insert on acknowledged from shop;
+        create table latin (t text); insert into latin values (E'caf\\xe9');
+        create table ddl_log (id serial primary key, tag text)"""
+    with source(TESTED_MAJOR, schema, "timezone=Asia/Tokyo", encoding="SQL_ASCII") as old:
+        allow_subscriptions(old, TESTED_MAJOR)
+        old.run("""
+            alter role all set work_mem = '5MB'; create role ana login password 'ana';
+            alter role ana set session_preload_libraries = absent; alter role reader set session_preload_libraries = auto_explain;
+            create function log() returns event_trigger language plpgsql
+              as $$ begin insert into ddl_log (tag) values (tg_tag); raise info E'logged\\n%', tg_tag; end $$;
+            create event trigger logging on ddl_command_end execute function log()""")
+
+        checked = migrate(lakebase, "check", "--from", old.url)
+        migrate(lakebase, "start", "--from", old.url)
+        old.run("""
+            update papers set n = 2; update pairs set n = 2; update words set n = 2; insert into acknowledged values (1, '');
+            insert into latin values (E'\\xff'); select lo_from_bytea(7, 'x'); alter large object 7 owner to shop""")
+        way_back = ("finish", "--yes", "--keep-source-current")
+        assert "the way back writes to public.acknowledged" in migrate(lakebase, *way_back, check=False)
+        old.run("grant insert on acknowledged to shop")
+        run_inside(lakebase, "grant insert on acknowledged to shop")
+        assert "event triggers would write to public.ddl_log" in migrate(lakebase, *way_back, check=False)
+        old.run("grant set on parameter session_replication_role to shop")
+        migrate(lakebase, *way_back)
+        run_inside(lakebase, "insert into latin values (E'\\xfe'); select lo_put(7, 0, 'y')")
+        with inside(lakebase) as connection:
+            connection.execute("set client_encoding = UTF8")
+            assert value(connection, "show work_mem") == "5MB"
+            libraries = "select array_agg(rolname::text) from pg_roles where rolconfig::text like '%preload%'"
+            assert value(connection, libraries) == ["reader"]
+        migrate(lakebase, "back", "--yes")
+
+        assert contents(old.server.connect("shop")) == contents(inside(lakebase))
+    for part in (
+        "TimeZone = 'Asia/Tokyo'",
+        "for session_preload_libraries stay behind",
+        "the event triggers logging",
+        "a column without equality is copied while writes wait; a primary key avoids that: public.papers (16 KiB), public.pairs",
+    ):
+        assert part in checked, checked
+    assert "public.words" not in checked
+
+
+def test_finish_names_a_stalled_stream_and_a_view_that_stays_empty(lakebase: LocalLakebase) -> None:
+    """Regression: it waited ten minutes for the stream, and closed the source although the view could not be read."""
+    schema = f"{SMALL}; create materialized view share as select 1 / count(*) from acknowledged"
+    with source(TESTED_MAJOR, schema) as old:
+        migrate(lakebase, "start", "--from", old.url)
+        run_inside(lakebase, "insert into acknowledged values (1, 'here')")
+        old.run("insert into acknowledged values (1, 'there'); delete from acknowledged")
+
+        assert "changes are not applied at present" in migrate(lakebase, "finish", "--yes", check=False)
+
+        run_inside(lakebase, "delete from acknowledged where id = 1")
+        assert "public.share cannot be refreshed" in migrate(lakebase, "finish", "--yes", check=False)
+        assert old.is_open()
+        migrate(lakebase, "abort")
+
+
+def test_a_copy_without_its_source_names_the_sequences_that_may_be_behind(lakebase: LocalLakebase) -> None:
+    """Regression: a sequence that the application calls itself gave duplicate keys on a branch, unannounced."""
+    schema = (
+        "create sequence tickets; create table debts (id int generated always as identity (increment -1) primary key)"
+    )
+    with source(TESTED_MAJOR, schema) as old:
+        migrate(lakebase, "start", "--from", old.url)
+        old.run("insert into debts select from generate_series(1, 5)")
+        with inside(lakebase) as connection:
+            wait_for("the rows", lambda: value(connection, "select count(*) from debts") == 5)
+
+        said = migrate(lakebase, "finish", "--yes", "--source-is-gone")
+
+    assert "the sequences public.tickets fill no column" in said
+    with inside(lakebase) as connection:
+        assert value(connection, "insert into debts default values returning id") == -6
 
 
 @pytest.mark.soak

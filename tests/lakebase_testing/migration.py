@@ -83,6 +83,7 @@ class Source:
     def run(self, statements: str, database: str = "shop") -> None:
         """Runs statements as the superuser."""
         with self.server.connect(database) as connection:
+            connection.execute("set default_transaction_read_only = off")
             connection.execute(statements.encode())
 
     def traces(self) -> list[object]:
@@ -102,13 +103,20 @@ class Source:
 
 
 @contextmanager
-def source(major: int, schema: str = SHOP, *settings: str) -> Generator[Source]:
+def source(major: int, schema: str = SHOP, *settings: str, encoding: str = "UTF8") -> Generator[Source]:
     """Runs a source. Skips the test if there is no PostgreSQL of this major."""
     bin_dir = Path(os.environ.get(f"LAKEBASE_PG{major}", programs(18).parents[1] / f"{major}/bin"))
     if not (bin_dir / "postgres").exists():
         pytest.skip(f"name a PostgreSQL {major} in LAKEBASE_PG{major}, or install micromamba before `make soak`")
     root, port = give_to_postgres(scratch("source")), free_port()
-    initdb = [bin_dir / "initdb", "--no-sync", "--username=postgres", "--encoding=UTF8", "--locale=C", root / "data"]
+    initdb = [
+        bin_dir / "initdb",
+        "--no-sync",
+        "--username=postgres",
+        f"--encoding={encoding}",
+        "--locale=C",
+        root / "data",
+    ]
     subprocess.run([*as_ordinary_user(), *initdb], check=True, capture_output=True, cwd="/")
     (root / "data" / "pg_hba.conf").write_text(_HBA)
     options = [f"-c{it}" for it in (f"port={port}", "listen_addresses=127.0.0.1", *_SETTINGS, *settings)]
@@ -167,6 +175,8 @@ def interrupted(self, statements):
         print("interrupted", flush=True)
         if victim == "primary":
             subprocess.run([sys.executable, "-m", "lakebase_operator", "local", "kill", "primary", *sys.argv[-2:]], check=True)
+        elif victim == "wait":
+            sys.stdin.readline()
         else:
             os.kill(os.getpid(), getattr(signal, victim))
     send(self, statements)
@@ -177,11 +187,14 @@ sys.exit(main())
 
 
 def interrupt(lakebase: LocalLakebase, text: str, victim: str, *arguments: str) -> subprocess.Popen[str]:
-    """Runs `migrate` up to a statement. victim: `primary`, or a signal for the command. Returns when that has happened."""
+    """Runs `migrate` up to a statement. Returns when it is there.
+
+    victim: `primary`, a signal for the command, or `wait`, which goes on after a line of input.
+    """
     line = ["local", "migrate", *arguments, "--dir", str(lakebase.directory.root)]
     process = subprocess.Popen(
         [sys.executable, "-c", _INTERRUPTED, text, victim, *line],
-        stdin=subprocess.DEVNULL,
+        stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
@@ -200,6 +213,32 @@ def inside(lakebase: LocalLakebase, database: str = "shop") -> Connection:
     return psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary, database), autocommit=True)
 
 
+def run_inside(lakebase: LocalLakebase, statements: str, database: str = "shop") -> None:
+    """Changes the lakebase's copy, as the guide says."""
+    with inside(lakebase, database) as connection:
+        connection.execute("set default_transaction_read_only = off; set event_triggers = off")
+        connection.execute(statements.encode())
+
+
+@contextmanager
+def cleared(lakebase: LocalLakebase) -> Generator[None]:
+    """Afterwards removes the moved database and roles, for the next test. The block has to end its migration."""
+    with inside(lakebase, "postgres") as connection:
+        own = {name for (name,) in connection.execute("select rolname from pg_roles")}
+    try:
+        yield
+    finally:
+        left = health(lakebase)
+        for it in left:
+            form = ("abort",) if it["step"] in ("preparing", "copying", "following") else ("finish", "--yes")
+            migrate(lakebase, *form, "--source-is-gone", f"--database={it['database']}")
+        with inside(lakebase, "postgres") as connection:
+            connection.execute("drop database if exists shop with (force)")
+            for name in {name for (name,) in connection.execute("select rolname from pg_roles")} - own:
+                connection.execute(sql.SQL("drop owned by {0}; drop role {0}").format(sql.Identifier(str(name))))
+    assert left == []
+
+
 def owner_dsn(lakebase: LocalLakebase) -> str:
     """Gives the moved owner its password, which the source has not shown, and returns its connection string."""
     with inside(lakebase, "postgres") as connection:
@@ -210,6 +249,7 @@ def owner_dsn(lakebase: LocalLakebase) -> str:
 def contents(connection: Connection) -> dict[str, object]:
     """Returns a checksum of each table and large object, and the position of each sequence. Shares no code with `migrate`."""
     with connection:
+        connection.execute("set client_encoding = UTF8")
         connection.execute("set search_path = pg_catalog; set timezone = 'UTC'; set quote_all_identifiers = on")
         relations = connection.execute("""
             select oid::regclass::text, relkind from pg_class where relkind in ('r', 'S')

@@ -3,9 +3,11 @@
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from lakebase_operator.cli.verbs.migrate.access import role_facts
 from lakebase_operator.cli.verbs.migrate.commands import read_source
+from lakebase_operator.cli.verbs.migrate.dumps import split_entries, split_statements, without_column_versions
 from lakebase_operator.cli.verbs.migrate.obstacles import version_obstacle
-from lakebase_operator.cli.verbs.migrate.psql import shown, without_column_versions
+from lakebase_operator.cli.verbs.migrate.psql import shown
 from lakebase_operator.cli.verbs.migrate.roles import Setting, setting_values
 from lakebase_operator.platform.user_messages import CommandFailed
 
@@ -85,3 +87,45 @@ def test_a_dump_loses_the_column_versions_of_17_12_and_keeps_the_users_options(
         return f"SELECT 1;\n{statement}SELECT 2;\n"
 
     assert without_column_versions(script(options)) == script(left)
+
+
+def test_roles_are_read_whatever_their_names_and_comments_contain() -> None:
+    """A semicolon or a line that looks like a comment must not hide the statements after it."""
+    script = """--
+\\restrict key
+CREATE ROLE "a;""b";
+ALTER ROLE "a;""b" WITH NOLOGIN CONNECTION LIMIT 3 VALID UNTIL '2030-01-01 00:00:00+00';
+COMMENT ON ROLE "a;""b" IS 'it''s;
+-- all';
+-- User Config "a;"b"
+ALTER ROLE "a;""b" SET "DateStyle" TO 'ISO';
+GRANT "r" TO "a;""b" WITH INHERIT FALSE, SET FALSE GRANTED BY "x";
+GRANT "r" TO "a;""b" WITH ADMIN OPTION, INHERIT TRUE, SET FALSE GRANTED BY "y";
+"""
+
+    facts = role_facts(split_statements(script), has_membership_options=True)
+
+    assert {it.role for it in facts} == {'a;"b'}
+    assert {it.topic: text for it, text in facts.items()} == {
+        "role": "",
+        "LOGIN": "NOLOGIN",
+        "CONNECTION LIMIT": "CONNECTION LIMIT 3",
+        "VALID UNTIL": "VALID UNTIL '2030-01-01 00:00:00+00'",
+        "comment": "'it''s;\n-- all'",
+        "default for datestyle": "'ISO'",
+        "membership in r": "ADMIN INHERIT",
+    }
+
+
+def test_an_access_method_belongs_to_the_tables_after_it() -> None:
+    """A dump sets it before the next entry's header, and only when it changes."""
+
+    def entries(*parts: str) -> dict[str, str]:
+        table = "--\n-- Name: {0}; Type: TABLE; Schema: s; Owner: o\n--\n\nCREATE TABLE s.{0} ();\n\n"
+        texts = (f"SET default_table_access_method = {it};\n\n" if it[1:] else table.format(it) for it in parts)
+        return split_entries("".join(texts) + "--\n-- PostgreSQL database dump complete\n")
+
+    plain, mixed = entries("a", "b", "c"), entries("a", "columnar", "b", "c")
+
+    assert [name for name in plain if plain[name] != mixed[name]] == ["table s.b", "table s.c"]
+    assert entries("columnar", "a", "b", "c")["table s.a"] != plain["table s.a"]

@@ -362,7 +362,7 @@ def _migrate(on: _Platform) -> Program:
             type=click.Choice(["sample", "all", "none"]),
             default="sample",
         ),
-        option("--ignore-schema-changes", "", "go on although the two schemas seem to differ"),
+        option("--ignore-schema-changes", "", "go on although schemas, rights or roles differ"),
         option("-y --yes", "", "do not ask"),
     )
     is_gone = option("--source-is-gone", "", "go on without the source")

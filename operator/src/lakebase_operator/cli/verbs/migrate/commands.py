@@ -9,12 +9,12 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
-from lakebase_operator.cli.verbs.migrate import cutover, first_copy, leftovers, postponed, record, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate import access, cutover, first_copy, leftovers, postponed, record, roles, stream
 from lakebase_operator.cli.verbs.migrate.cutover import Options, Way
 from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health
 from lakebase_operator.cli.verbs.migrate.obstacles import Findings, examine
 from lakebase_operator.cli.verbs.migrate.psql import Database, identifier, shown
-from lakebase_operator.cli.verbs.migrate.record import Step
+from lakebase_operator.cli.verbs.migrate.record import Baseline, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides, connected, own_database
 from lakebase_operator.cli.verbs.migrate.tables import read_tables
 from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
@@ -37,6 +37,8 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
     """Returns when the lakebase follows the source."""
     only_lakebase(lakebase, "migrate start")
     source, name = read_source(address, _password(lakebase, password_in), database)
+    if lakebase.read_status().restore is not None:
+        raise CommandFailed("a restore or an upgrade is under way: wait for its end")
     with connected(lakebase) as sides:
         if any(it.database == name for it in record.read_all(sides.control)):
             sides.choose(name)
@@ -47,6 +49,8 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
             first_copy.begin(sides, source, name, findings, person.now().timestamp())
         if sides.migration.step is Step.PREPARING:
             first_copy.prepare(sides, person)
+        elif sides.migration.step is Step.FOLLOWING:
+            stream.choose_rights(sides.here, sides.migration.name)
     if sides.migration.step is Step.COPYING:
         person.remark("copying the tables; that goes on if you end this command, and `migrate start` returns to it")
         first_copy.await_copy(lakebase, person, name)
@@ -141,18 +145,16 @@ def back(
                 )
             if not yes:
                 person.confirm(f"End all sessions of {migration.database}, and move its writes back to the source?")
-            way = Way(
-                migration.name_back, sides.here, sides.there, sides.own_holder, migration.database, migration.shapes
-            )
-            options = Options(give_up_after, compare, ignore_schema_changes)
-            cutover.rehearse(way, person, options)
+            way, options = Way(sides, is_back=True), Options(give_up_after, compare, ignore_schema_changes)
+            agreement = cutover.rehearse(way, person, options)
             began = person.seconds()
             with _outcome_told(sides, "the lakebase"):
-                person.tell(f"Compared: {cutover.move(way, options, lambda: sides.advance(Step.COMPARED_BACK))}.")
+                compared = cutover.move(way, options, agreement, lambda: sides.advance(Step.COMPARED_BACK))
+                person.tell(f"Compared: {compared}.")
             sides.advance(Step.MOVED_BACK)
         sides.own_holder.allow_connections()
         if sides.migration.step is Step.MOVED_BACK:
-            sides.there.run(f"ALTER SUBSCRIPTION {migration.name_back} DISABLE")
+            stream.switch(sides.there, migration.name_back, on=False)
             sides.source_holder.open(migration.connection_limit, sides.there)
             sides.advance(Step.OPEN_BACK)
         person.tell(f"The source takes the writes again.{_standstill(person, began)}")
@@ -271,23 +273,25 @@ def _move_in(
         )
     if migration.step is Step.COPYING:
         first_copy.complete(sides, person)
-    here, there = sides.here, sides.there
-    way = Way(migration.name, there, here, sides.source_holder, migration.source_database, migration.shapes)
-    sides.control.run(f"BEGIN; {roles.role_statements(there, sides.control)} COMMIT")
-    cutover.remove_way_back(sides, there)
+    way = Way(sides, is_back=False)
+    cutover.remove_way_back(sides, sides.there)
     if keeps_source:
         cutover.prepare_way_back(sides, address)
-    shapes = schema.read_shapes(here) if keeps_source else {}
-    cutover.rehearse(way, person, options)
+    agreement = cutover.rehearse(way, person, options)
+    roles_then = access.baseline_back(sides, agreement.access)
+    theirs = roles.read_properties(sides.there, migration.source_database)
+    assert theirs is not None, "the session is in that database"
 
     def when_equal() -> None:
         if keeps_source:
-            stream.create_slot(here, migration.name_back)
-        sides.advance(Step.COMPARED, keeps_source=keeps_source, shapes_back=shapes)
+            stream.create_slot(sides.here, migration.name_back)
+        baseline = cutover.baseline_back(sides, roles_then) if keeps_source else Baseline()
+        changes = {"keeps_source": keeps_source, "baseline_back": baseline, "connection_limit": theirs.connection_limit}
+        sides.advance(Step.COMPARED, **changes)
 
     began = person.seconds()
     with _outcome_told(sides, "the source"):
-        person.tell(f"Compared: {cutover.move(way, options, when_equal)}.")
+        person.tell(f"Compared: {cutover.move(way, options, agreement, when_equal)}.")
     sides.advance(Step.MOVED)
     return began
 
@@ -311,7 +315,8 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
     if migration.step in _BEFORE_THE_MOVE:
         for creation in postponed.statements(sides.here):
             postponed.make_up(sides.here, creation)
-        leftovers.advance_sequences(sides.here)
+        if names := [shown(it) for it in leftovers.advance_sequences(sides.here)]:
+            person.remark(f"the sequences {names_text(names)} fill no column of numbers, and may be behind: use setval")
     if migration.step not in (Step.OPEN, Step.KEEPING):
         sides.advance(Step.MOVED)
         cutover.open_lakebase(sides)

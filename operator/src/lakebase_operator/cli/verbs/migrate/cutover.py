@@ -3,24 +3,31 @@
 import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.addresses import split_address
 from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.verbs.migrate import leftovers, record, roles, schema, stream
-from lakebase_operator.cli.verbs.migrate.health import schema_problem
+from lakebase_operator.cli.verbs.migrate import access, leftovers, record, redefined, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate.health import access_problem, schema_problem
 from lakebase_operator.cli.verbs.migrate.pause import Holder, lasting_sessions
 from lakebase_operator.cli.verbs.migrate.psql import Overdue, Session, identifier, literal, shown
-from lakebase_operator.cli.verbs.migrate.record import SCHEMA, Step
+from lakebase_operator.cli.verbs.migrate.record import SCHEMA, AccessBaseline, Baseline, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides
-from lakebase_operator.cli.verbs.migrate.tables import read_tables
+from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, may_write, read_tables
 from lakebase_operator.platform.login import draw_password
 from lakebase_operator.platform.user_messages import CommandFailed, names_text
 
 _CATCH_UP_SECONDS = 600
 """How long the destination may take to catch up before the pause."""
+_HELD_SECONDS = 5
+"""How long the writes of one redefined table may wait for the stream. After that, the table is left to the pause."""
+_REDEFINED_BYTES = 4 << 20
+"""The smallest redefined tables are left to the pause up to this sum, which takes a fraction of a second."""
+_COMPARISONS_MAX = 3
+"""The dumps are compared again while definitions change. After so many times, the command gives up."""
+_UNSTEADY = "the schema or the roles were changed while this command ran: run it again when nobody does that"
 
 
 @dataclass(frozen=True)
@@ -32,18 +39,51 @@ class Options:
     ignore_schema_changes: bool
 
 
-@dataclass(frozen=True)
 class Way:
     """One direction of a migration."""
 
-    stream: str
-    origin: Session
-    destination: Session
-    holder: Holder
-    """Of the origin."""
-    database: str
-    """Its name at the origin."""
-    shapes: dict[str, str]
+    def __init__(self, sides: Sides, *, is_back: bool) -> None:
+        migration = sides.migration
+        self.sides, self.is_back = sides, is_back
+        self.stream = migration.name_back if is_back else migration.name
+        self.origin, self.destination = (sides.here, sides.there) if is_back else (sides.there, sides.here)
+        self.holder: Holder = sides.own_holder if is_back else sides.source_holder
+        """Of the origin."""
+        self.database = migration.database if is_back else migration.source_database
+        """Its name at the origin."""
+
+    @property
+    def baseline(self) -> Baseline:
+        """Of this direction."""
+        return self.sides.migration.baseline_back if self.is_back else self.sides.migration.baseline
+
+    def store(self, baseline: Baseline) -> None:
+        """Replaces the baseline of this direction."""
+        self.sides.advance(self.sides.migration.step, **{"baseline_back" if self.is_back else "baseline": baseline})
+
+    def versions(self) -> tuple[dict[str, str], dict[str, str]]:
+        """Returns the versions of the tables at the origin, and at the destination."""
+        return redefined.read_versions(self.origin, self.stream), redefined.read_versions(self.destination, self.stream)
+
+    def tables(self) -> tuple[list[Table], list[Table]]:
+        """Returns the origin's tables, the smallest first, and those that are streamed but were redefined on either side."""
+        subscribed, baseline = stream.subscribed_tables(self.destination, self.stream), self.baseline
+        tables = [
+            replace(it, is_published=it.is_published and it.name in subscribed)
+            for it in read_tables(self.origin, self.stream)
+        ]
+        pairs = list(zip(self.versions(), (baseline.origin_tables, baseline.destination_tables), strict=True))
+        changed = [it for it in tables if any(now.get(it.name) != then.get(it.name) for now, then in pairs)]
+        return tables, [it for it in changed if it.is_published]
+
+
+@dataclass(frozen=True)
+class Agreement:
+    """The two sides were found alike."""
+
+    fingerprints: list[str]
+    """Taken before the dumps were compared."""
+    access: access.Access
 
 
 def settle(sides: Sides) -> None:
@@ -63,25 +103,35 @@ def settle(sides: Sides) -> None:
     holder.allow_connections()
 
 
-def rehearse(way: Way, person: Person, options: Options) -> None:
+def rehearse(way: Way, person: Person, options: Options) -> Agreement:
     """Does before the pause what it can, so that the pause is short and finds no surprise. Raises: CommandFailed."""
+    origin, destination = way.origin, way.destination
     if way.holder.is_retired():
-        raise CommandFailed(f"{way.origin.side} has CONNECTION LIMIT 0, which marks a database that has moved: lift it")
-    if why := lasting_sessions(way.origin, way.database):
+        raise CommandFailed(f"{origin.side} has CONNECTION LIMIT 0, which marks a database that has moved: lift it")
+    if why := lasting_sessions(origin, way.database):
         raise CommandFailed(why)
-    _check_schema(way, options)
-    person.progress(f"{way.destination.side} catches up")
-    with _until(_CATCH_UP_SECONDS, f"{way.destination.side} has not caught up: see `migrate status`", way.origin):
-        stream.await_all(way.origin, way.stream)
-    tables = leftovers.unstreamed(read_tables(way.origin, way.stream), way.destination, with_jobs=False)
-    leftovers.copy_leftovers(way.origin, way.destination, tables)
-    for failure in leftovers.refresh_views(way.origin, way.destination):
+    stream.choose_rights(destination, way.stream)
+    person.progress("comparing the schemas and the roles")
+    agreement = _agree(way, person, options)
+    person.progress(f"{destination.side} catches up")
+    _catch_up(way)
+    _make_redefined_equal(way, person)
+    leftovers.copy_leftovers(origin, destination, leftovers.unstreamed(way.tables()[0], destination, with_jobs=False))
+    for failure in leftovers.refresh_views(origin, destination):
+        if not options.ignore_schema_changes:
+            raise CommandFailed(
+                f"{failure}; mend that on both sides, or add --ignore-schema-changes to leave it as it is"
+            )
         person.remark(failure)
-    with _until(_CATCH_UP_SECONDS, f"{way.destination.side} has not caught up: see `migrate status`", way.origin):
-        stream.await_all(way.origin, way.stream)
+    for _ in range(_COMPARISONS_MAX):
+        _catch_up(way)
+        if options.ignore_schema_changes or schema.fingerprints(origin, destination) == agreement.fingerprints:
+            return agreement
+        agreement = _agree(way, person, options)
+    raise CommandFailed(_UNSTEADY)
 
 
-def move(way: Way, options: Options, when_equal: Callable[[], None]) -> str:
+def move(way: Way, options: Options, agreement: Agreement, when_equal: Callable[[], None]) -> str:
     """Pauses the origin, makes both sides equal, and closes the origin for good. Returns what was compared.
 
     when_equal: stores the step durably, before the origin commits the move. Raises: CommandFailed; `settle` finds the outcome.
@@ -89,15 +139,24 @@ def move(way: Way, options: Options, when_equal: Callable[[], None]) -> str:
     origin, destination, seconds = way.origin, way.destination, options.give_up_after
     late = f"writes have waited for {seconds:g} s (--give-up-after)"
     with _until(seconds, late, origin, destination, way.holder.session), way.holder.paused(origin, seconds):
-        _check_schema(way, options)
-        tables = read_tables(origin, way.stream)
+        if not options.ignore_schema_changes and schema.fingerprints(origin, destination) != agreement.fingerprints:
+            raise CommandFailed(_UNSTEADY)
         stream.await_all(origin, way.stream)
+        found, changed = way.tables()
+        doubted = {it.name for it in changed}
+        tables = [replace(it, is_published=False) if it.name in doubted else it for it in found]
         unstreamed = leftovers.unstreamed(tables, destination, with_jobs=True)
         copied = leftovers.copy_leftovers(origin, destination, unstreamed)
         moved = [it for it in tables if it.is_published or it in unstreamed]
         compared = leftovers.compare(origin, destination, moved, copied, options.compare)
         when_equal()
     return compared
+
+
+def baseline_back(sides: Sides, roles_then: AccessBaseline) -> Baseline:
+    """Returns the beginning of the way back. Both sides must be equal."""
+    origin, destination = (redefined.read_versions(it, sides.migration.name_back) for it in (sides.here, sides.there))
+    return Baseline(access=roles_then, origin_tables=origin, destination_tables=destination)
 
 
 def prepare_way_back(sides: Sides, address: str | None) -> None:
@@ -112,6 +171,14 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
         )
         with _explained(needs):
             there.run("BEGIN; SET LOCAL session_replication_role = replica; COMMIT")
+    if why := "; ".join(stream.worker_obstacles(there, copies=False)):
+        raise CommandFailed(f"there is no way back: {why}")
+    own = {it.name for it in tables if not it.is_of_extension}
+    locked = there.texts(
+        f"SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND NOT {may_write('current_user', 'oid')}"
+    )
+    if names := [shown(it) for it in locked if it in own]:
+        raise CommandFailed(f"the way back writes to {names_text(names)}: GRANT ALL on them to the source's user")
     host, port = split_address(address or sides.shell.address)
     name, password = migration.name_back, draw_password()
     sides.control.run(f"""
@@ -132,6 +199,12 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
             # The source has logged the failed statement, with the role's password.
             remove_way_back(sides, None)
             raise
+    if names := _written_by_event_triggers(there, migration.name, name):
+        remove_way_back(sides, there)
+        raise CommandFailed(
+            f"the source's event triggers would write to {names_text(names)} after the move, so that there is no way back: "
+            "GRANT SET ON PARAMETER session_replication_role to its user, or disable them on both sides"
+        )
 
 
 def remove_way_back(sides: Sides, source: Session | None) -> None:
@@ -156,19 +229,86 @@ def tidy_source(sides: Sides, source: Session | None) -> None:
     if source is not None:
         sides.source_holder.allow_connections()
     if migration.keeps_source and source is not None:
-        source.run(f"ALTER SUBSCRIPTION {migration.name_back} ENABLE")
-        sides.advance(Step.KEEPING, shapes=migration.shapes_back, shapes_back={})
+        stream.switch(source, migration.name_back, on=True)
+        sides.advance(Step.KEEPING)
     else:
         remove_way_back(sides, source)
         record.forget(sides.control, migration)
 
 
-def _check_schema(way: Way, options: Options) -> None:
-    if not options.ignore_schema_changes and (
-        changed := schema.unmatched_changes(way.shapes, way.origin, way.destination)
-    ):
-        problem = schema_problem(changed, way.origin.side, way.destination.side)
-        raise CommandFailed(f"{problem}; if you have, add --ignore-schema-changes")
+def _agree(way: Way, person: Person, options: Options) -> Agreement:
+    """Copies new roles and changed passwords, and compares the dumps. Raises: CommandFailed if they differ."""
+    sides, origin, destination = way.sides, way.origin, way.destination
+    baseline = way.baseline.model_copy(deep=True)
+    seen = access.passwords(origin, baseline.access.passwords if baseline.access else {})
+    if baseline.access is not None and baseline.access.passwords != seen:
+        baseline.access.passwords = seen
+        way.store(baseline)
+    if not way.is_back:
+        sides.control.run(f"BEGIN; {roles.role_statements(origin, sides.control)} COMMIT")
+    if names := access.carry_passwords(origin, destination, seen if baseline.access else None):
+        person.remark(
+            f"the users {names_text(names)} may have an outdated password in {destination.side}: set it there"
+        )
+    agreement = Agreement(schema.fingerprints(origin, destination), access.read(sides))
+    if options.ignore_schema_changes:
+        return agreement
+    if access.passwords(origin, seen) != seen:
+        raise CommandFailed(_UNSTEADY)
+    problems: list[str] = []
+    if changed := schema.differences(sides, trusts_verdicts=False):
+        problems.append(schema_problem(changed, origin.side, destination.side))
+    if changed := access.differences(sides, agreement.access, is_back=way.is_back):
+        problems.append(access_problem(changed, origin.side, destination.side))
+    if problems:
+        raise CommandFailed(f"{'; '.join(problems)}; to move without that, add --ignore-schema-changes")
+    return agreement
+
+
+def _catch_up(way: Way) -> None:
+    try:
+        with _until(_CATCH_UP_SECONDS, f"{way.destination.side} has not caught up: see `migrate status`", way.origin):
+            stream.await_all(way.origin, way.stream)
+    except stream.Stalled as error:
+        log = "the source's log" if way.is_back else f"`{way.sides.target.command('logs')}`"
+        raise CommandFailed(f"{error}: {log} shows why") from error
+
+
+def _make_redefined_equal(way: Way, person: Person) -> None:
+    """Each table that is done gets its new version in the baseline, so that neither the pause nor a later command repeats it."""
+    sides, (origin_versions, destination_versions) = way.sides, way.versions()
+    budget = _REDEFINED_BYTES
+    for table in way.tables()[1]:
+        if (budget := budget - table.size_bytes) >= 0:
+            continue
+        name = shown(table.name)
+        person.progress(f"comparing all rows of {name}, whose definition may have changed")
+        is_copied = redefined.make_equal(
+            table,
+            lambda: Session(sides.shell, way.origin.database),
+            way.destination,
+            lambda: stream.await_all(way.origin, way.stream, _HELD_SECONDS),
+        )
+        if is_copied is None:
+            person.remark(f"{name} is too busy now, so it is compared while writes wait")
+            continue
+        if is_copied:
+            person.remark(f"the rows of {name} differed, so they were copied again")
+        baseline = way.baseline.model_copy(deep=True)
+        baseline.origin_tables[table.name] = origin_versions.get(table.name, "")
+        baseline.destination_tables[table.name] = destination_versions.get(table.name, "")
+        way.store(baseline)
+
+
+def _written_by_event_triggers(source: Session, publication: str, subscription: str) -> list[str]:
+    """Tries the DDL that the source gets after the move, and rolls it back."""
+    if not source.holds("EXISTS (SELECT FROM pg_event_trigger WHERE evtenabled <> 'D')"):
+        return []
+    source.define(f"BEGIN; DROP PUBLICATION {publication}; ALTER SUBSCRIPTION {subscription} DISABLE")
+    names = source.texts(f"""SELECT c.oid::regclass FROM pg_locks JOIN pg_class c ON c.oid = relation
+        WHERE pid = pg_backend_pid() AND mode = 'RowExclusiveLock' AND relkind = 'r' AND relnamespace IN {USER_SCHEMAS}""")
+    source.define("ROLLBACK")
+    return [shown(it) for it in names]
 
 
 @contextmanager

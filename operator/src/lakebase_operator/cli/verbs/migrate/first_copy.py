@@ -6,11 +6,11 @@ from psycopg.conninfo import conninfo_to_dict
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
-from lakebase_operator.cli.verbs.migrate import leftovers, postponed, record, roles, schema, stream
+from lakebase_operator.cli.verbs.migrate import access, leftovers, postponed, record, redefined, roles, stream
 from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy
 from lakebase_operator.cli.verbs.migrate.obstacles import CONTENTS, Findings
-from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, dump_schema, identifier, literal
-from lakebase_operator.cli.verbs.migrate.record import Migration, Step
+from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, identifier, literal
+from lakebase_operator.cli.verbs.migrate.record import Baseline, Migration, Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides, connected
 from lakebase_operator.cli.verbs.migrate.tables import read_tables
 from lakebase_operator.platform.bootstrap_database import OWN_SCHEMA
@@ -44,7 +44,7 @@ def begin(sides: Sides, source: Database, database: str, findings: Findings, now
             own = OWN_SCHEMA if session.holds("to_regnamespace('lakebase') IS NOT NULL") else ""
             contents = "".join([own, *session.texts(_EXTENSIONS)])
     with Session(sides.shell, source) as there:
-        theirs, shapes = roles.read_properties(there, name), schema.read_shapes(there)
+        theirs = roles.read_properties(there, name)
     assert identity is not None, "the lakebase has a primary"
     assert theirs is not None, "the session was in that database"
     sides.migration = Migration(
@@ -59,11 +59,10 @@ def begin(sides: Sides, source: Database, database: str, findings: Findings, now
         connection_limit=theirs.connection_limit,
         started_seconds=now_seconds,
         total_bytes=findings.total_bytes,
-        shapes=shapes,
         earlier_database=earlier.creation(database) if earlier else "",
         earlier_contents=contents,
     )
-    sides.advance(Step.PREPARING)
+    sides.advance(Step.PREPARING, baseline=Baseline(access=access.first_baseline(sides)))
 
 
 def prepare(sides: Sides, person: Person) -> None:
@@ -76,8 +75,11 @@ def prepare(sides: Sides, person: Person) -> None:
     if roles.read_properties(control, migration.database) is None:
         control.run(theirs.creation(migration.database))
     if not postponed.has_begun(sides.here):
-        _restore_schema(sides, theirs.owner)
+        _restore_schema(sides)
     stream.publish(there, migration.name, read_tables(there))
+    if not stream.is_subscribed(sides.here, migration.name):
+        versions = {"origin_tables": redefined.read_versions(there, migration.name)}
+        sides.advance(Step.PREPARING, baseline=migration.baseline.model_copy(update=versions))
     person.remark("creating the slot, which waits for the source's running transactions")
     stream.create_slot(there, migration.name)
     stream.subscribe(sides.here, migration.name, migration.source.with_password, copies=True)
@@ -121,7 +123,8 @@ def complete(sides: Sides, person: Person) -> None:
     here.run("SET lock_timeout = 0; ANALYZE; SET lock_timeout = '30s'")
     for failure in leftovers.refresh_views(there, here):
         person.remark(failure)
-    sides.advance(Step.FOLLOWING)
+    versions = {"destination_tables": redefined.read_versions(here, sides.migration.name)}
+    sides.advance(Step.FOLLOWING, baseline=sides.migration.baseline.model_copy(update=versions))
 
 
 def remove_copy(sides: Sides, source: Session | None) -> bool:
@@ -145,7 +148,7 @@ def remove_copy(sides: Sides, source: Session | None) -> bool:
     return is_ours
 
 
-def _restore_schema(sides: Sides, owner: str) -> None:
+def _restore_schema(sides: Sides) -> None:
     """The copy would run a user's trigger as the superuser. So owner and rights of the database are postponed, too."""
     migration, control, here, name = sides.migration, sides.control, sides.here, identifier(sides.migration.database)
     defaults = roles.default_statements(sides.there, control, migration.database)
@@ -158,12 +161,12 @@ def _restore_schema(sides: Sides, owner: str) -> None:
         COMMIT;
         SELECT pg_terminate_backend(pid) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid
         WHERE datname = {literal(migration.database)} AND NOT rolsuper""")
-    script = dump_schema(sides.shell, migration.source)
+    script = sides.dump_source()
     here.run(f"BEGIN; SET quote_all_identifiers = off;\n{script}\n{SETTINGS}")
     postponed.leave_out(here)
     afterwards = f"""
         ALTER SUBSCRIPTION {migration.name} SET (run_as_owner = {stream.needs_owners_rights(here)});
-        {roles.access_statements(sides.there, migration.database, owner)}
+        {roles.access_statements(sides.there, migration.source_database, migration.database)}
         {copying} RESET ALL; {defaults}
         ALTER DATABASE {name} SET {roles.READ_ONLY} = on"""
     postponed.add(here, afterwards)

@@ -1,8 +1,10 @@
 """The state of a migration in words and figures, with the way out of each problem."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from lakebase_operator.cli.verbs.migrate import schema, stream
+from lakebase_operator.cli.verbs.migrate import access, redefined, schema, stream
+from lakebase_operator.cli.verbs.migrate.psql import shown
 from lakebase_operator.cli.verbs.migrate.record import Step
 from lakebase_operator.cli.verbs.migrate.sides import Sides
 from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
@@ -55,7 +57,7 @@ class Health:
 
 
 def read_health(sides: Sides, now_seconds: float) -> Health:
-    """Looks at both sides without changing them. An unreachable source is a problem, not an error."""
+    """Looks at both sides without changing their databases. An unreachable source is a problem, not an error."""
     migration = sides.migration
     health = Health(migration.database, migration.step)
     if sides.is_copy:
@@ -82,7 +84,9 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
                 health.problems.append(f"{subscription.copy_errors} attempts to copy a table have failed: {logs}")
             if subscription is not None and slot is not None and subscription.apply_errors and not slot.is_read:
                 health.problems.append(f"changes are not applied at present: {logs}")
-            if changed := schema.unmatched_changes(migration.shapes, sides.there, sides.here):
+            if migration.step is Step.FOLLOWING:
+                health.problems += _differences(sides)
+            elif health.problems and (changed := _redefined_at_source(sides)):
                 health.problems.append(schema_problem(changed, "the source", "the lakebase"))
         except CommandFailed as error:
             health.problems.append(str(error))
@@ -108,6 +112,8 @@ def check_stream(sides: Sides, health: Health, subscription: stream.Subscription
     is_restored = identity is None or identity.branch != sides.migration.branch
     if subscription is None or not subscription.is_enabled or is_restored:
         health.problems.append(f"the stream was interrupted by a restore, an upgrade or ALTER SUBSCRIPTION: {_AGAIN}")
+    if subscription is not None and subscription.lacks_worker:
+        health.problems.append("the lakebase has no worker free for the copy: raise max_logical_replication_workers")
     slot = stream.read_slot(sides.beside_source, sides.migration.name)
     _note_slot(health, slot, "the source", _AGAIN)
     return slot
@@ -116,6 +122,27 @@ def check_stream(sides: Sides, health: Health, subscription: stream.Subscription
 def schema_problem(changed: list[str], origin: str, destination: str) -> str:
     """The sentence for DDL, which is not replicated."""
     return f"the schema of {origin} has changed ({names_text(changed)}): make the same change in {destination}"
+
+
+def access_problem(changed: list[str], origin: str, destination: str) -> str:
+    """The sentence for changes of roles, which are not replicated either."""
+    return (
+        f"the roles or rights of {origin} have changed ({names_text(changed)}): make the same change in {destination}"
+    )
+
+
+def _differences(sides: Sides) -> Iterator[str]:
+    if changed := schema.differences(sides, trusts_verdicts=True):
+        yield schema_problem(changed, "the source", "the lakebase")
+    if changed := access.differences(sides, access.read(sides), is_back=False, before_additions=True):
+        yield access_problem(changed, "the source", "the lakebase")
+
+
+def _redefined_at_source(sides: Sides) -> list[str]:
+    """The likely cause of a failing copy. The dumps cannot be compared yet, since the lakebase lacks the postponed indexes."""
+    earlier = sides.migration.baseline.origin_tables
+    present = redefined.read_versions(sides.there, sides.migration.name)
+    return [f"table {shown(name)}" for name, version in earlier.items() if present.get(name) != version]
 
 
 def _note_slot(health: Health, slot: stream.Slot | None, side: str, way_out: str) -> None:

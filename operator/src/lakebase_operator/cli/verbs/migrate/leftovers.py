@@ -3,7 +3,7 @@
 That is: tables outside the publication, large objects, sequences and materialized views.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -54,15 +54,23 @@ WITH RECURSIVE reads (reader, relation, depth) AS (
 SELECT reader::regclass FROM reads GROUP BY reader ORDER BY max(depth), reader
 """
 _ADVANCING = """
-SELECT format('SELECT setval(%L, max(%I)) FROM %s HAVING max(%2$I) BETWEEN (SELECT last_value FROM %1$s) AND %4$s;',
-  seqrelid::regclass, attname, attrelid::regclass, seqmax)
+SELECT seqrelid::regclass::text AS sequence, format(CASE WHEN seqincrement > 0
+    THEN 'SELECT setval(%L, max(%I)::int8) FROM %s HAVING max(%2$I) BETWEEN (SELECT last_value FROM %1$s) AND %5$s;'
+    ELSE 'SELECT setval(%L, min(%I)::int8) FROM %s HAVING min(%2$I) BETWEEN %4$s AND (SELECT last_value FROM %1$s);' END,
+  seqrelid::regclass, attname, attrelid::regclass, seqmin, seqmax) AS statement
 FROM (SELECT objid, refobjid, refobjsubid FROM pg_depend WHERE classid = 'pg_class'::regclass AND refclassid = classid
       UNION SELECT refobjid, adrelid, adnum FROM pg_depend JOIN pg_attrdef d ON (classid, objid) = (d.tableoid, d.oid)
 ) AS uses (sequence, relation, number)
 JOIN pg_sequence ON seqrelid = sequence JOIN pg_attribute ON (attrelid, attnum) = (relation, number)
 JOIN pg_class c ON c.oid = relation
-WHERE seqincrement > 0 AND relkind IN ('r', 'p') AND atttypid = ANY ('{int2,int4,int8,numeric}'::regtype[])
+WHERE relkind IN ('r', 'p') AND atttypid = ANY ('{int2,int4,int8,numeric}'::regtype[])
 """
+
+
+@dataclass(frozen=True)
+class _Advance:
+    sequence: str
+    statement: str
 
 
 @dataclass(frozen=True)
@@ -87,7 +95,7 @@ def copy_leftovers(origin: Session, destination: Session, tables: Sequence[Table
     """Gives the destination the origin's rows of these tables, its large objects and its sequences; returns the copied tables."""
     copied = _differing(origin, destination, [(it, "") for it in tables])
     if copied:
-        _copy_tables(origin, destination, copied)
+        copy_tables(origin, destination, copied)
     _copy_large_objects(origin, destination)
     names = origin.texts(f"SELECT name FROM ({SEQUENCES}) AS s")
     writable = set(destination.texts(f"SELECT name FROM ({SEQUENCES}) AS s"))
@@ -132,13 +140,37 @@ def refresh_views(origin: Session, destination: Session) -> list[str]:
         if why := " ".join(
             destination.run(f"BEGIN; SET LOCAL row_security = on; DO {literal(attempt)}; {reading}; COMMIT")
         ):
-            failures.append(f"the materialized view {shown(name)} cannot be refreshed, so do that yourself: {why}")
+            failures.append(f"the materialized view {shown(name)} cannot be refreshed in {destination.side}: {why}")
     return failures
 
 
-def advance_sequences(session: Session) -> None:
-    """Without the source: raises each sequence to the highest value in the columns that it fills."""
-    session.run("".join(session.texts(_ADVANCING)))
+def advance_sequences(session: Session) -> list[str]:
+    """Without the source: moves each sequence past the numbers in the columns that it fills; returns those without a column."""
+    advances = session.rows(_Advance, _ADVANCING)
+    session.run("".join(it.statement for it in advances))
+    return sorted({*session.texts(f"SELECT name FROM ({SEQUENCES}) AS s")} - {it.sequence for it in advances})
+
+
+def is_equal(origin: Session, destination: Session, table: Table) -> bool:
+    """Compares all rows of a table."""
+    return not _differing(origin, destination, [(table, "")])
+
+
+def copy_tables(
+    origin: Session, destination: Session, tables: Sequence[Table], when_locked: Callable[[], None] = lambda: None
+) -> None:
+    """Replaces all rows in one transaction, in which no trigger or foreign key acts. Only tables with triggers need that right.
+
+    when_locked: is called in that transaction, when it has the locks on other tables and has not read a row yet.
+    """
+    constraints = destination.rows(Removable, UNVALIDATED)
+    quiet = "SET LOCAL session_replication_role = replica;" if any(it.has_triggers for it in tables) else ""
+    destination.define(f"BEGIN; {quiet} {''.join(it.removal for it in constraints)}")
+    when_locked()
+    for table in tables:
+        destination.run(f"DELETE FROM ONLY {table.name} {table.condition}")
+        _relay(origin, _rows(table), destination, f"{table.name} ({table.columns})" if table.columns else table.name)
+    destination.define(f"{''.join(it.creation for it in constraints)} COMMIT")
 
 
 def _rows(table: Table, part: str = "") -> str:
@@ -154,38 +186,28 @@ def _differing(origin: Session, destination: Session, parts: Sequence[tuple[Tabl
     return [table for (table, _), ours, theirs in sums if ours != theirs]
 
 
-def _copy_tables(origin: Session, destination: Session, tables: Sequence[Table]) -> None:
-    """One transaction, in which no trigger or foreign key acts. Only tables with triggers need the right for that."""
-    constraints = destination.rows(Removable, UNVALIDATED)
-    quiet = "SET LOCAL session_replication_role = replica;" if any(it.has_triggers for it in tables) else ""
-    destination.run(f"BEGIN; {quiet} {''.join(it.removal for it in constraints)}")
-    for table in tables:
-        destination.run(f"DELETE FROM ONLY {table.name} {table.condition}")
-        _relay(origin, _rows(table), destination, f"{table.name} ({table.columns})" if table.columns else table.name)
-    destination.run(f"{''.join(it.creation for it in constraints)} COMMIT")
-
-
 def _copy_large_objects(origin: Session, destination: Session) -> None:
     """Replaces those that differ. One transaction for all would run out of locks."""
     wanted, present = (set(side.rows(_LargeObject, _LARGE_OBJECTS)) for side in (origin, destination))
     if wanted == present:
         return
     new = wanted - present
-    removing = "".join(f"SELECT lo_unlink({it.number});" for it in present - wanted)
-    making = "".join(f"SELECT lo_create({it.number}); {it.rights}" for it in new)
+    removing = "".join(f"SELECT pg_catalog.lo_unlink({it.number}::oid);" for it in present - wanted)
+    making = "".join(f"SELECT pg_catalog.lo_create({it.number}::oid); {it.rights}" for it in new)
     # The synchronous commit of the last statement makes the others durable.
-    destination.run(f"SET synchronous_commit = off; {removing} {making} SET synchronous_commit = on")
-    destination.run("CREATE TEMP TABLE chunks (object oid, start int8, data bytea)")
+    destination.define(f"SET synchronous_commit = off; {removing} {making} SET synchronous_commit = on")
+    destination.define("CREATE TEMP TABLE chunks (object oid, start int8, data bytea)")
     which = f"oid = ANY ('{{{','.join(str(it.number) for it in new)}}}')"
     _relay(origin, f"{_CHUNKS.format(which=which)} SELECT * FROM chunks", destination, "pg_temp.chunks")
-    destination.run(
-        "BEGIN; SELECT count(lo_put(object, start, data)) FROM pg_temp.chunks; DROP TABLE pg_temp.chunks; COMMIT"
-    )
+    destination.run("SELECT count(lo_put(object, start, data)) FROM pg_temp.chunks")
+    destination.define("DROP TABLE pg_temp.chunks")
 
 
 def _relay(origin: Session, query: str, destination: Session, table: str) -> None:
-    origin.send(f"COPY ({query}) TO STDOUT")
-    destination.write(f"COPY {table} FROM STDIN;\n".encode())
+    """The rows stay in the database's encoding, which both sides share. Not every byte of SQL_ASCII or WIN1252 is UTF-8."""
+    (encoding,) = origin.run("SHOW server_encoding")
+    origin.send(f"COPY ({query}) TO STDOUT (ENCODING '{encoding}')")
+    destination.write(f"COPY {table} FROM STDIN (ENCODING '{encoding}');\n".encode())
     for lines in origin.stream():
         destination.write(lines)
     # Not an empty statement: psql 17.12 would take that for another COPY, and skip its further input.

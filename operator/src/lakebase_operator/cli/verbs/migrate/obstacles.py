@@ -2,13 +2,16 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+
+from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate import roles
+from lakebase_operator.cli.verbs.migrate import postponed, roles, stream
+from lakebase_operator.cli.verbs.migrate.dumps import dump_roles, dump_schema
 from lakebase_operator.cli.verbs.migrate.leftovers import LARGE_OBJECTS_MAX, SEQUENCES
 from lakebase_operator.cli.verbs.migrate.pause import lasting_sessions
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session, dump_schema, literal, shown
+from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Pooled, Session, literal, shown
 from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, Table, not_of_extension, read_tables
 from lakebase_operator.platform.bootstrap_database import md5_advice
 from lakebase_operator.platform.user_messages import CommandFailed, names_text, size_text
@@ -38,7 +41,38 @@ SELECT pg_describe_object(catalog, object, 0) FROM (
   UNION ALL SELECT 'pg_largeobject'::regclass, oid FROM pg_largeobject_metadata
 ) AS found (catalog, object) WHERE {not_of_extension("catalog", "object")}
 """
+# The copy runs constraints, indexes and generated columns without a search path, and so does REFRESH from PostgreSQL 17 on.
+_NEEDING_SEARCH_PATH = rf"""
+WITH RECURSIVE run (catalog, object) AS (
+  SELECT tableoid, oid FROM pg_class WHERE relkind = 'i' OR (relkind = 'm' AND relispopulated)
+  UNION ALL SELECT tableoid, oid FROM pg_constraint WHERE contype = 'c' AND convalidated
+  UNION ALL SELECT d.tableoid, d.oid FROM pg_attrdef d JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
+    WHERE attgenerated <> ''
+  UNION SELECT used.* FROM run, LATERAL (
+    SELECT refclassid, refobjid FROM pg_depend WHERE (classid, objid) = (catalog, object) AND (refclassid = 'pg_proc'::regclass
+      OR (refclassid = 'pg_class'::regclass AND (SELECT relkind FROM pg_class WHERE oid = refobjid) = 'v'))
+    UNION ALL SELECT tableoid, oid FROM pg_rewrite WHERE catalog = 'pg_class'::regclass AND ev_class = object) AS used)
+SELECT p.oid::regprocedure FROM run JOIN pg_proc p ON (p.tableoid, p.oid) = (catalog, object),
+  regexp_replace(prosrc, '--[^\n]*|''[^'']*''', ' ', 'g') AS body
+WHERE prolang IN (SELECT oid FROM pg_language WHERE lanname IN ('sql', 'plpgsql')) AND pronamespace IN {USER_SCHEMAS}
+  AND NOT EXISTS (SELECT FROM unnest(proconfig) AS setting WHERE setting LIKE 'search_path=%')
+  AND (EXISTS (SELECT FROM regexp_matches(body, '\m(?:from|join)\s+"?(\w+)(?!"?[\w.(])', 'gi') AS word
+               JOIN pg_class ON relname IN (word[1], lower(word[1])) AND relnamespace IN {USER_SCHEMAS})
+    OR EXISTS (SELECT FROM regexp_matches(body, '(?<![\w."])"?(\w+)"?\s*\(', 'g') AS word
+               JOIN pg_proc ON proname IN (word[1], lower(word[1]))
+               GROUP BY proname HAVING bool_and(pronamespace IN {USER_SCHEMAS})))
+ORDER BY 1
+"""
+# What a session gets that has no default of a role or of the database. Those move. Logging is the lakebase's own business.
+_SERVER_SETTINGS = """
+SELECT name, pg_catalog.current_setting(name) AS value, source <> 'default' AS is_chosen FROM pg_catalog.pg_settings
+WHERE context IN ('user', 'superuser') AND source IN ('default', 'configuration file', 'command line', 'environment variable')
+  AND name !~ '^(log_|debug_|lc_messages$|max_stack_depth$)'
+"""
+_UTC = ("UTC", "Etc/UTC", "GMT", "Etc/GMT")
 _OBSTACLES = {
+    "the functions {} name a table or a function without its schema, which fails in the copy and in REFRESH: "
+    "ALTER FUNCTION … SET search_path": _NEEDING_SEARCH_PATH,
     "the user's {} would end the copy of a large table: ALTER ROLE … SET it to 0": """
         SELECT name FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout') AND reset_val <> '0'""",
     "the schema {} is reserved in a lakebase: rename it": """
@@ -68,6 +102,8 @@ _NOTES = {
         SELECT DISTINCT srvname FROM pg_user_mappings WHERE umoptions IS NULL""",
     "the materialized views {} are refreshed, not copied": """
         SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated""",
+    "the event triggers {} also fire on this command's CREATE and DROP PUBLICATION, unless its user may turn them off: "
+    "they must let those pass": "SELECT evtname FROM pg_event_trigger WHERE evtenabled <> 'D' ORDER BY 1",
     "the transactions {} are prepared: `finish` needs them committed or rolled back": """
         SELECT gid FROM pg_prepared_xacts WHERE database = current_database()""",
 }
@@ -91,6 +127,13 @@ class Server:
 
 
 @dataclass(frozen=True)
+class _ServerSetting:
+    name: str
+    value: str
+    is_chosen: bool
+
+
+@dataclass(frozen=True)
 class Findings:
     """Each sentence has its cure."""
 
@@ -103,9 +146,12 @@ class Findings:
 
 def examine(shell: PrimaryShell, source: Database, lakebase: Database, database: str) -> Findings:
     """Looks at the source, and at the lakebase's database of this name. Raises: CommandFailed if one cannot be reached."""
-    with Session(shell, source) as there, Session(shell, lakebase) as here:
-        found = int(there.run("SHOW server_version_num")[0]) // 10_000
-        if obstacle := version_obstacle(found, shell.major):
+    try:
+        there = Session(shell, source)
+    except Pooled as error:
+        return Findings([str(error)], [])
+    with there, Session(shell, lakebase) as here:
+        if obstacle := version_obstacle(there.major, shell.major):
             return Findings([obstacle], [])
         (server,), tables = there.rows(Server, _SERVER), read_tables(there)
         theirs, ours = roles.read_properties(there, server.database), roles.read_properties(here, database)
@@ -113,6 +159,8 @@ def examine(shell: PrimaryShell, source: Database, lakebase: Database, database:
         maintenance = _maintenance_database(shell, source, server.database)
         obstacles = [*source_obstacles(server, tables, maintenance), *_listed(there, _OBSTACLES)]
         notes = [*table_notes(server, tables), *_role_notes(there, here, server.database), *_listed(there, _NOTES)]
+        obstacles += stream.worker_obstacles(here, copies=True)
+        notes += _setting_notes(shell, source, lakebase)
         available = set(here.texts("SELECT name FROM pg_available_extensions"))
         if missing := sorted(set(there.texts("SELECT extname FROM pg_extension")) - available):
             obstacles.append(f"the lakebase lacks the extensions {names_text(missing)}: install them, or drop them")
@@ -120,9 +168,7 @@ def examine(shell: PrimaryShell, source: Database, lakebase: Database, database:
         if ours is not None and ours.locale != theirs.locale:
             notes.append(f"text may sort differently: the source has {theirs.locale}, and {database} has {ours.locale}")
         if not obstacles:
-            statements = f"{roles.role_statements(there, here)}\n{dump_schema(shell, source)}"
-            if error := _trial(shell, lakebase.named(database if ours else "template1"), statements):
-                obstacles.append(f"the schema cannot be made in {error}: change or drop that object at the source")
+            obstacles += _restore_obstacles(shell, there, here, maintenance, database if ours else "template1")
         return Findings(obstacles, notes, maintenance, sum(it.size_bytes for it in tables if not it.why_not_streamed))
 
 
@@ -189,6 +235,49 @@ def _role_notes(there: Session, here: Session, database: str) -> Iterator[str]:
         yield f"the defaults of roles or of the database for {names_text(names)} stay behind"
     if why := lasting_sessions(there, database):
         yield why
+
+
+def _setting_notes(shell: PrimaryShell, source: Database, lakebase: Database) -> Iterator[str]:
+    """The time zone counts even if nobody has chosen it. An extension's setting may be a secret, so its value is not shown."""
+    found: list[dict[str, _ServerSetting]] = []
+    for database in (source, replace(lakebase, conninfo=make_conninfo(lakebase.conninfo, options=""))):
+        with Session(shell, database) as session:
+            session.run("RESET ALL")
+            found.append({it.name: it for it in session.rows(_ServerSetting, _SERVER_SETTINGS)})
+    theirs, ours = found
+    differing = [
+        it.name if "." in it.name else f"{it.name} = {literal(it.value)}"
+        for it in theirs.values()
+        if (it.is_chosen or it.name == "TimeZone")
+        and (here := ours.get(it.name)) is not None
+        and here.value != it.value
+        and not (here.value in _UTC and it.value in _UTC)
+    ]
+    if differing:
+        yield f"the server's settings stay behind, so add those that you need to spec.postgres.parameters: {', '.join(differing)}"
+
+
+def _restore_obstacles(
+    shell: PrimaryShell, there: Session, here: Session, maintenance: str, database: str
+) -> Iterator[str]:
+    """Does in a database of the lakebase what `start` would do, and rolls it back."""
+    try:
+        script = dump_schema(shell, there.database)
+        dump_roles(shell, there.database.named(maintenance))
+    except CommandFailed as error:
+        yield f"the schema or the roles cannot be dumped from {error}"
+        return
+    with Session(shell, here.database.named(database)) as trial:
+        creation, defaults = roles.role_statements(there, here), roles.default_statements(there, here, database)
+        try:
+            trial.run(f"BEGIN; {creation} {defaults}\n{script}\n{SETTINGS}")
+            postponed.leave_out(trial)
+            trial.run("ROLLBACK")
+        except CommandFailed as error:
+            if "max_locks_per_transaction" in str(error):
+                yield "the schema needs more locks: raise max_locks_per_transaction in the lakebase's spec.postgres.parameters"
+            else:
+                yield f"the schema cannot be made in {error}: change or drop that object at the source"
 
 
 def _database_obstacles(

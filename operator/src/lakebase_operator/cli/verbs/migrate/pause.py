@@ -6,11 +6,12 @@ opens the database again, unless the holder has committed the move by setting th
 """
 
 import time
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 
 from lakebase_operator.cli.target import PrimaryShell
-from lakebase_operator.cli.verbs.migrate.psql import Database, Session, identifier, literal, shown
+from lakebase_operator.cli.verbs.migrate.dumps import DUMP_APPLICATION
+from lakebase_operator.cli.verbs.migrate.psql import APPLICATION, Database, Session, identifier, literal, shown
 from lakebase_operator.cli.verbs.migrate.roles import READ_ONLY
 from lakebase_operator.platform.user_messages import CommandFailed, names_text
 
@@ -70,15 +71,24 @@ class Holder:
 
         An ordinary user has to lift the limit for a moment. A command that was killed then has left it lifted.
         """
-        self.allow_connections()
-        if not self.session.holds("current_setting('is_superuser')::bool"):
-            self.session.run(f"ALTER DATABASE {self._database} CONNECTION LIMIT -1")
-        try:
+        with self._lifted():
             own = Session(self._shell, database)
-        finally:
-            self._retire()
         self.session.run(f"SELECT pg_terminate_backend(pid) {_others(self._name, own)} AND {_MAY_END}")
         return own
+
+    @contextmanager
+    def admitting_dump(self, has_ended: Callable[[], bool]) -> Generator[None]:
+        """Like `enter`, for a `pg_dump` that the block lets connect."""
+        clients = f"{_others(self._name, None)} AND backend_type = 'client backend'"
+        dumps = f"SELECT pid {clients} AND application_name = '{DUMP_APPLICATION}'"
+        earlier = set(self.session.texts(dumps))
+        with self._lifted():
+            yield
+            # The wait ends at the latest with libpq's connect_timeout.
+            while not has_ended() and set(self.session.texts(dumps)) <= earlier:
+                time.sleep(_POLL_SECONDS)
+        strangers = f"{clients} AND application_name NOT IN ('{APPLICATION}', '{DUMP_APPLICATION}')"
+        self.session.run(f"SELECT pg_terminate_backend(pid) {strangers} AND {_MAY_END}")
 
     def open(self, connection_limit: int, own: Session | None) -> None:
         """Lets clients write. Earlier sessions would stay read-only, so they end."""
@@ -88,6 +98,16 @@ class Holder:
             ALTER DATABASE {self._database} RESET {READ_ONLY};
             COMMIT;
             SELECT pg_terminate_backend(pid) {_others(self._name, own)} AND {_MAY_END}""")
+
+    @contextmanager
+    def _lifted(self) -> Generator[None]:
+        self.allow_connections()
+        if not self.session.holds("current_setting('is_superuser')::bool"):
+            self.session.run(f"ALTER DATABASE {self._database} CONNECTION LIMIT -1")
+        try:
+            yield
+        finally:
+            self._retire()
 
     def _retire(self) -> None:
         self.session.run(f"""

@@ -12,7 +12,7 @@ import signal
 import subprocess
 import time
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Self, TypeVar
@@ -26,19 +26,20 @@ from lakebase_operator.platform.user_messages import CommandFailed
 Row = TypeVar("Row")
 
 # The subscription would not find this user's password file.
-_WITH_PASSWORD = "IFS= read -r PGPASSWORD; export PGPASSWORD PGPASSFILE=/dev/null/none PGCONNECT_TIMEOUT=15"
-# Errors must arrive in order with the output. The shell stays: containerd ends the input when the error stream is closed.
-_MERGING = f'{_WITH_PASSWORD}; "$@" 2>&1; exit'
+WITH_PASSWORD = "IFS= read -r PGPASSWORD; export PGPASSWORD PGPASSFILE=/dev/null/none PGCONNECT_TIMEOUT=15"
+_ERROR_BYTES_MAX = 4000
+# Messages follow the output when psql has ended, so that a trigger's RAISE INFO is not taken for a row.
+# The shell stays: containerd ends the input when the error stream is closed.
+_MESSAGES_LAST = f'{WITH_PASSWORD}; {{ "$@" 2>&1 >&3 | tail -c {_ERROR_BYTES_MAX}; }} 3>&1; exit'
 _PSQL = ("--no-psqlrc", "--no-password", "--quiet", "--tuples-only", "--no-align", "--set=ON_ERROR_STOP=1")
 _READ_BYTES = 1 << 16
-_ERROR_BYTES_MAX = 4000
-_DUMP_SECONDS = 3600
 _END_SECONDS = 1
-_NAME = r'(?:\w+|(?:"[^"]*")+)'
-_COLUMN_OPTIONS = re.compile(
-    rf"^(?P<column>ALTER (?:FOREIGN )?TABLE ONLY {_NAME}\.{_NAME} ALTER COLUMN {_NAME}) SET \((?P<options>[^()\n]+)\);\n",
-    re.MULTILINE,
-)
+APPLICATION = "lakebase migrate"
+# A pooler cannot pass on a client's start-up parameters, since its own connection was there before. It uses SET.
+_GREETING = f"""
+SELECT pg_catalog.current_setting('server_version_num'), source = 'client' AND setting = '{APPLICATION}'
+FROM pg_catalog.pg_settings WHERE name = 'application_name'
+"""
 # The same values give the same text on both sides, and no limit meant for clients ends a copy. Older majors lack some settings.
 SETTINGS = """
 SET client_min_messages = error;
@@ -52,10 +53,25 @@ SELECT pg_catalog.set_config(name, value, false) FROM (VALUES
   ('tcp_keepalives_idle', '10'), ('tcp_keepalives_interval', '5'), ('tcp_keepalives_count', '4')
 ) AS wanted (name, value) JOIN pg_catalog.pg_settings USING (name);
 """
+# An event trigger that logs this command's DDL would write rows that the other side lacks. Not every user may prevent that.
+_WITHOUT_EVENT_TRIGGERS = """
+DO $$ BEGIN
+  IF EXISTS (SELECT FROM pg_event_trigger WHERE evtenabled <> 'D') THEN
+    BEGIN SET event_triggers = off;
+    EXCEPTION WHEN undefined_object OR insufficient_privilege THEN
+      BEGIN SET session_replication_role = replica; EXCEPTION WHEN insufficient_privilege THEN NULL; END;
+    END;
+  END IF;
+END $$
+"""
 
 
 class Overdue(CommandFailed):
     """A session's deadline has passed."""
+
+
+class Pooled(CommandFailed):
+    """The address is that of a pooler, which would hand this command's settings and locks to other clients."""
 
 
 @dataclass(frozen=True)
@@ -82,19 +98,19 @@ class Session:
     """One psql. The first error ends it, and with it an open transaction. Every method may raise CommandFailed."""
 
     def __init__(self, shell: PrimaryShell, database: Database) -> None:
-        self.side, self._password = database.side, database.password
+        self.side, self.database = database.side, database
         self.deadline: float | None = None
         """By the monotonic clock; after it, waiting raises Overdue."""
         self._end = f"{uuid.uuid4().hex}\n".encode()
         self._unread, self._last = bytearray(), b""
-        arguments = (*_PSQL, "--set=SHOW_CONTEXT=never", f"--dbname={_options(database)}")
-        self._process = _start(shell, _MERGING, "psql", arguments, subprocess.STDOUT)
+        arguments = (*_PSQL, "--set=SHOW_CONTEXT=never", f"--dbname={connection_string(database)}")
+        self._process = start_program(shell, _MESSAGES_LAST, "psql", arguments, subprocess.STDOUT)
         assert self._process.stdin is not None, "it is a pipe"
         assert self._process.stdout is not None, "it is a pipe"
         self._input, self._output = self._process.stdin.fileno(), self._process.stdout.fileno()
         os.set_blocking(self._input, False)
         try:
-            self.run(f"{database.password}\n{SETTINGS}")
+            self.major = self._greet()
         except BaseException:
             self.close()
             raise
@@ -118,6 +134,10 @@ class Session:
         """Returns the lines that the statements print."""
         self.send(statements)
         return self.receive()
+
+    def define(self, statements: str) -> None:
+        """Runs DDL whose names are all qualified. The event triggers that it fires find the settings of an ordinary session."""
+        self.run(f"RESET search_path; RESET row_security; {statements};\n{SETTINGS}")
 
     def rows(self, kind: type[Row], query: str) -> list[Row]:
         """Returns a query's rows as dataclasses, whose fields are its columns."""
@@ -161,6 +181,16 @@ class Session:
                 with suppress(BrokenPipeError, BlockingIOError):
                     rest = rest[os.write(self._input, rest) :]
 
+    def _greet(self) -> int:
+        """Returns the server's major. Sets nothing before it knows that the session is this command's alone."""
+        (greeting,) = self.run(f"{self.database.password}\n{_GREETING}")
+        version, is_direct = greeting.split("|")
+        if is_direct != "t":
+            raise Pooled(f"the address of {self.side} is that of a pooler or a proxy: name the server itself")
+        major = int(version) // 10_000
+        self.run(SETTINGS + _WITHOUT_EVENT_TRIGGERS)
+        return major
+
     def _await(self, *, writes: bool) -> bool:
         """Reads output, or waits until psql takes input; returns whether it does."""
         seconds = None if self.deadline is None else self.deadline - time.monotonic()
@@ -169,48 +199,10 @@ class Session:
         readable, writable, _ = select.select([self._output], [self._input] if writes else [], [], seconds)
         if readable:
             if not (read := os.read(self._output, _READ_BYTES)):
-                raise CommandFailed(f"{self.side}: {_reason(self._last, self._password)}")
+                raise failure(self.database, self._last)
             self._unread += read
             self._last = (self._last + read)[-_ERROR_BYTES_MAX:]
         return bool(writable)
-
-
-def dump_schema(shell: PrimaryShell, database: Database) -> str:
-    """Returns a database's schema as a script for psql, by the lakebase's own `pg_dump`. Raises: CommandFailed."""
-    arguments = (
-        *(
-            "--schema-only",
-            "--no-password",
-            "--encoding=UTF8",
-            "--lock-wait-timeout=30000",
-            "--exclude-schema=lakebase",
-        ),
-        *("--no-tablespaces", "--no-publications", "--no-subscriptions", "--no-security-labels"),
-        f"--dbname={_options(database)}",
-    )
-    with _start(shell, f'{_WITH_PASSWORD}; exec "$@"', "pg_dump", arguments, subprocess.PIPE) as process:
-        try:
-            script, errors = process.communicate(f"{database.password}\n".encode(), _DUMP_SECONDS)
-        except subprocess.TimeoutExpired:
-            raise CommandFailed(f"pg_dump has not read the schema within {_DUMP_SECONDS} s") from None
-        finally:
-            process.kill()
-    if process.returncode != 0:
-        raise CommandFailed(f"{database.side}: {_reason(errors[-_ERROR_BYTES_MAX:], database.password)}")
-    return without_column_versions(script.decode())
-
-
-def without_column_versions(script: str) -> str:
-    """Drops the option `pg_attver` from a dump, as the `pg_dump` of 17.12 does.
-
-    That release keeps it on every column for itself. An earlier `pg_dump`, such as that of 18.6, dumps it like a user's option.
-    """
-
-    def rest(found: re.Match[str]) -> str:
-        options = [it for it in found["options"].split(", ") if not it.startswith("pg_attver=")]
-        return f"{found['column']} SET ({', '.join(options)});\n" if options else ""
-
-    return _COLUMN_OPTIONS.sub(rest, script)
 
 
 def identifier(name: str) -> str:
@@ -230,21 +222,22 @@ def shown(quoted: str) -> str:
     )
 
 
-def _options(database: Database) -> str:
-    """Keepalives end the wait for a server that has lost power."""
+def connection_string(database: Database) -> str:
+    """Returns a program's `--dbname`. Keepalives end the wait for a server that has lost power."""
     return make_conninfo(
         database.conninfo,
         client_encoding="UTF8",
-        application_name="lakebase migrate",
+        application_name=APPLICATION,
         keepalives_idle=10,
         keepalives_interval=5,
         keepalives_count=4,
     )
 
 
-def _start(
-    shell: PrimaryShell, script: str, program: str, arguments: tuple[str, ...], errors: int
+def start_program(
+    shell: PrimaryShell, script: str, program: str, arguments: Sequence[str], errors: int
 ) -> subprocess.Popen[bytes]:
+    """Runs one of PostgreSQL's programs beside the primary, as the arguments of a script for `sh`. Raises: CommandFailed."""
     command = [*shell.prefix, "sh", "-c", script, "sh", f"{shell.bin_dir}/{program}", *arguments]
     try:
         # In a session of its own: Ctrl-C must not cancel the statement that opens a paused database again.
@@ -261,10 +254,15 @@ def _start(
         raise CommandFailed(f"{command[0]} cannot be run: {error.strerror}") from error
 
 
+def failure(database: Database, output: bytes) -> CommandFailed:
+    """Returns the error of a program that has ended with this output."""
+    return CommandFailed(f"{database.side}: {_reason(output[-_ERROR_BYTES_MAX:], database.password)}")
+
+
 def _reason(output: bytes, password: str) -> str:
     """The error at the end of a program's output, without the quoted statement, which may have a password."""
     text = output.decode(errors="replace")
-    first = re.search(r"^(psql|pg_dump|ERROR|FATAL|PANIC)\b", text, re.MULTILINE)
+    first = re.search(r"^(psql|pg_dump|pg_dumpall|ERROR|FATAL|PANIC)\b", text, re.MULTILINE)
     lines = text[first.start() :].splitlines() if first else text.splitlines()[-3:]
     kept = [it.strip() for it in lines if not re.match(r"LINE \d+:|\s*\^$|QUERY:|command terminated", it)]
     reason = re.sub(r"^(psql: error:|ERROR:) +", "", " ".join(kept)) or "the connection has ended"

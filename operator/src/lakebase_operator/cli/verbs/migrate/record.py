@@ -1,5 +1,7 @@
 """What a migration remembers between commands: a row in the lakebase's database `postgres`, as durable as any commit."""
 
+import hashlib
+import json
 from enum import StrEnum
 
 from pydantic import BaseModel, Field
@@ -29,6 +31,27 @@ class Step(StrEnum):
     OPEN_BACK = "open at the source"
 
 
+class AccessBaseline(BaseModel):
+    """Roles, and the database's rights and defaults, at the beginning of a stream (`access.py`). Values are digests."""
+
+    accepted: set[str]
+    """The differences between the two sides that may stay."""
+    origin: dict[str, str]
+    roles: set[str]
+    """Of the origin."""
+    passwords: dict[str, set[str]]
+    """Those that each role was seen to have at the origin."""
+
+
+class Baseline(BaseModel):
+    """What later changes are measured against, for one direction."""
+
+    access: AccessBaseline | None = None
+    origin_tables: dict[str, str] = {}
+    destination_tables: dict[str, str] = {}
+    """The version of each table's definition when its rows were last known to be equal (`redefined.py`)."""
+
+
 class Migration(BaseModel):
     """The move of one database."""
 
@@ -49,14 +72,15 @@ class Migration(BaseModel):
     step: Step = Step.PREPARING
     started_seconds: float
     total_bytes: int
-    shapes: dict[str, str]
-    """The schema of the side that takes writes, as of the beginning of the stream (`schema.py`)."""
     earlier_database: str
     """The statement that makes the lakebase's empty database again; empty if there was none."""
     earlier_contents: str
     keeps_source: bool = False
-    shapes_back: dict[str, str] = {}
-    """The lakebase's schema at the move, until it replaces `shapes`."""
+    baseline: Baseline = Baseline()
+    """Empty in a record of an earlier release, whose tables are therefore all compared whole."""
+    baseline_back: Baseline = Baseline()
+    verdicts: dict[str, bool] = {}
+    """For each object that is dumped in two ways, by a digest of both texts: whether they mean the same (`schema.py`)."""
 
     @property
     def source(self) -> Database:
@@ -67,6 +91,16 @@ class Migration(BaseModel):
     def name_back(self) -> str:
         """Of the publication, the slot, the subscription and the role of the way back."""
         return f"{self.name}_back"
+
+    @property
+    def name_trial(self) -> str:
+        """Of the scratch database in which dumps are restored to compare them."""
+        return f"{self.name}_trial"
+
+
+def digest(*values: str | None) -> str:
+    """Returns a short text that stands for these values in a record."""
+    return hashlib.sha256(json.dumps(values).encode()).hexdigest()[:32]
 
 
 def lock(session: Session) -> None:
@@ -95,7 +129,15 @@ def save(control: Session, migration: Migration) -> None:
         ON CONFLICT (database) DO UPDATE SET record = excluded.record""")
 
 
+def save_verdicts(control: Session, migration: Migration) -> None:
+    """Writes only `verdicts`, which a command may do without the lock."""
+    verdicts = literal(json.dumps({"verdicts": migration.verdicts}))
+    control.run(f"UPDATE {_TABLE} SET record = record || {verdicts} WHERE database = {literal(migration.database)}")
+
+
 def forget(control: Session, migration: Migration) -> None:
     """Removes a migration's record, and the table with the last one."""
+    # A killed command may have left it.
+    control.run(f"DROP DATABASE IF EXISTS {migration.name_trial} WITH (FORCE)")
     control.run(f"BEGIN; DELETE FROM {_TABLE} WHERE database = {literal(migration.database)}")
     control.run("COMMIT" if read_all(control) else f"DROP SCHEMA {SCHEMA} CASCADE; COMMIT")

@@ -1,70 +1,123 @@
-"""Finds changes of the schema, which logical replication does not carry."""
+"""Finds where the two schemas differ, by what `pg_dump` says of both. Logical replication does not carry DDL.
 
-from dataclasses import dataclass
+Equal objects may be dumped differently: by two majors, or after a restore, which changes some parentheses and casts. So a
+difference counts only if it remains when the dumps are restored into a scratch database of the lakebase and dumped again.
+"""
 
-from lakebase_operator.cli.verbs.migrate.psql import Session, shown
-from lakebase_operator.cli.verbs.migrate.tables import USER_SCHEMAS, not_of_extension
+import re
+from collections.abc import Mapping
 
+from lakebase_operator.cli.verbs.migrate import dumps, record, roles
+from lakebase_operator.cli.verbs.migrate.psql import Session, identifier, shown
+from lakebase_operator.cli.verbs.migrate.record import digest
+from lakebase_operator.cli.verbs.migrate.sides import Sides
 
-def _rights(acl: str, owner: str) -> str:
-    """SQL for the rights of others than the owner. MAINTAIN is new in 17."""
-    return f"""{owner}::regrole, ARRAY(SELECT concat_ws(' ', grantee::regrole, privilege_type, is_grantable) COLLATE "C"
-      FROM aclexplode({acl}) WHERE grantee <> {owner} AND privilege_type <> 'MAINTAIN' ORDER BY 1)"""
-
-
-# What a person could change by DDL, and nothing that VACUUM, TRUNCATE or REINDEX changes.
-_SHAPES = f"""
-WITH relations AS (SELECT tableoid, * FROM pg_class c
-                   WHERE relnamespace IN {USER_SCHEMAS} AND {not_of_extension("c.tableoid", "c.oid")}),
-shapes (catalog, object, shape) AS (
-  SELECT tableoid, c.oid, ROW(relpersistence, relrowsecurity, relforcerowsecurity, pg_get_expr(relpartbound, c.oid),
-    {_rights("relacl", "relowner")}, CASE WHEN relkind IN ('v', 'm') THEN ROW(pg_get_viewdef(c.oid), reloptions)::text END,
-    relreplident, ARRAY(SELECT inhparent::regclass FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno),
-    (SELECT ROW(seqincrement, seqmin, seqmax, seqcycle) FROM pg_sequence WHERE seqrelid = c.oid),
-    ARRAY(SELECT ROW(attname, format_type(atttypid, atttypmod), attnotnull, attidentity, attgenerated, attacl,
-                     attcollation::regcollation, pg_get_expr(adbin, adrelid))::text
-          FROM pg_attribute LEFT JOIN pg_attrdef ON (adrelid, adnum) = (attrelid, attnum)
-          WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attname))::text
-  FROM relations c WHERE relkind NOT IN ('i', 'I')
-  UNION ALL SELECT 'pg_class'::regclass, indexrelid, pg_get_indexdef(indexrelid) FROM pg_index
-    WHERE indisvalid AND indrelid IN (SELECT oid FROM relations)
-  UNION ALL SELECT tableoid, oid, pg_get_constraintdef(oid) FROM pg_constraint
-    WHERE connamespace IN {USER_SCHEMAS} AND contype <> 'n' AND conparentid = 0
-  UNION ALL SELECT tableoid, oid, ROW(pg_get_triggerdef(oid), tgenabled)::text FROM pg_trigger
-    WHERE NOT tgisinternal AND tgrelid IN (SELECT oid FROM relations)
-  UNION ALL SELECT tableoid, oid, pg_get_ruledef(oid) FROM pg_rewrite
-    WHERE rulename <> '_RETURN' AND ev_class IN (SELECT oid FROM relations)
-  UNION ALL SELECT tableoid, oid, ROW(polcmd, polpermissive, polroles::regrole[], pg_get_expr(polqual, polrelid),
-    pg_get_expr(polwithcheck, polrelid))::text FROM pg_policy WHERE polrelid IN (SELECT oid FROM relations)
-  UNION ALL SELECT tableoid, oid, ROW(CASE prokind WHEN 'a' THEN prosrc ELSE pg_get_functiondef(oid) END,
-    {_rights("proacl", "proowner")})::text FROM pg_proc p
-    WHERE pronamespace IN {USER_SCHEMAS} AND {not_of_extension("p.tableoid", "p.oid")}
-  UNION ALL SELECT tableoid, oid, ROW(typbasetype::regtype, typnotnull,
-    ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = t.oid ORDER BY enumsortorder))::text FROM pg_type t
-    WHERE typnamespace IN {USER_SCHEMAS} AND typtype IN ('d', 'e', 'r')
-  UNION ALL SELECT tableoid, oid, ROW({_rights("nspacl", "nspowner")})::text FROM pg_namespace WHERE oid IN {USER_SCHEMAS}
-  UNION ALL SELECT tableoid, oid, ROW({_rights("defaclacl", "defaclrole")})::text FROM pg_default_acl
-  UNION ALL SELECT tableoid, oid, extversion FROM pg_extension
-)
-SELECT type || ' ' || identity AS name, hashtextextended(shape COLLATE "C", 0)::text AS digest
-FROM shapes, pg_identify_object(catalog, object, 0) WHERE identity IS NOT NULL AND shape IS NOT NULL
+_MAINTAIN_MAJOR = 17
+_TRIAL_LOCK = "hashtext('lakebase migrate trial')"
+# Roles and databases have no readable version of their rows. The pause itself changes the rest of the database's row.
+_SHARED_STATE = """
+SELECT r::text FROM pg_roles r UNION ALL SELECT m::text FROM pg_auth_members m
+UNION ALL SELECT s::text FROM pg_db_role_setting s UNION ALL SELECT d::text FROM pg_shdescription d
+UNION ALL SELECT u::text FROM pg_user_mappings u
+UNION ALL SELECT ROW(datdba, datacl)::text FROM pg_database WHERE datname = current_database()
+"""
+# Every catalog, with the column that names the object of a row. Those left out have statistics, data, or what stays behind.
+_CATALOGS = """
+SELECT format('SELECT xmin::text FROM %s %s', c.oid::regclass, (
+  SELECT format('WHERE NOT EXISTS (SELECT FROM passing WHERE object = %s.%I)', relname, attname) FROM pg_attribute
+  WHERE attrelid = c.oid AND atttypid = 'oid'::regtype AND (attnum = 1 OR attname = 'objid') ORDER BY attnum DESC LIMIT 1))
+FROM pg_class c WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND has_table_privilege(c.oid, 'SELECT')
+  AND (NOT relisshared OR relname IN ('pg_authid', 'pg_parameter_acl'))
+  AND relname !~ '^pg_(class|statistic|statistic_ext_data|largeobject.*|publication.*|subscription.*)$'
+"""
+# Temporary objects come and go, and TRUNCATE, VACUUM and REFRESH change how a relation is stored. None of that is in a dump.
+_FINGERPRINT = """
+WITH RECURSIVE passing (object) AS (
+  SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_(toast_)?temp_' UNION SELECT oid FROM pg_class WHERE relkind = 't'
+  UNION SELECT objid FROM pg_depend JOIN passing ON refobjid = object)
+SELECT count(*) || ' ' || sum(hashtextextended(state COLLATE "C", 0)) FROM (
+  SELECT (to_jsonb(c) - ARRAY['relfilenode', 'reltoastrelid', 'relpages', 'reltuples', 'relallvisible', 'relallfrozen',
+    'relfrozenxid', 'relminmxid', 'relhasindex', 'relhasrules', 'relhastriggers', 'relhassubclass', 'relispopulated'])::text
+    || coalesce((SELECT reloptions::text FROM pg_class WHERE oid = c.reltoastrelid), '')
+  FROM pg_class c WHERE NOT EXISTS (SELECT FROM passing WHERE object = c.oid)
+  UNION ALL {states}
+) AS states (state)
 """
 
 
-@dataclass(frozen=True)
-class _Shape:
-    name: str
-    digest: str
+def fingerprints(*sessions: Session) -> list[str]:
+    """Returns for each side a text that changes with every change of its schema, rights or roles. Far cheaper than a dump."""
+    for session in sessions:
+        session.send(_FINGERPRINT.format(states=" UNION ALL ".join([_SHARED_STATE, *session.texts(_CATALOGS)])))
+    return [line for session in sessions for line in session.receive()]
 
 
-def read_shapes(session: Session) -> dict[str, str]:
-    """Returns a digest of the definition of each object, by its kind and name."""
-    return {it.name: it.digest for it in session.rows(_Shape, _SHAPES)}
+def differences(sides: Sides, *, trusts_verdicts: bool) -> list[str]:
+    """Names the objects that the two sides do not have alike. Raises: CommandFailed.
+
+    trusts_verdicts: takes an earlier finding that two texts differ for good. That two are equivalent is always taken.
+    """
+    migration = sides.migration
+    scripts = sides.dump_source(), dumps.dump_schema(sides.shell, sides.postgres.named(migration.database))
+    has_maintain = sides.there.major >= _MAINTAIN_MAJOR
+    theirs, ours = (_entries(it, has_maintain=has_maintain) for it in scripts)
+    keys = {
+        name: digest(name, theirs.get(name), ours.get(name))
+        for name in sorted({*theirs, *ours})
+        if theirs.get(name) != ours.get(name)
+        and not _is_expected(name, theirs.get(name), ours.get(name), migration.earlier_contents)
+    }
+    known = {key: is_same for key, is_same in migration.verdicts.items() if is_same or trusts_verdicts}
+    forms = {name: ({theirs.get(name)}, {ours.get(name)}) for name, key in keys.items() if key not in known}
+    for side, script in enumerate(scripts):
+        if all(a & b for a, b in forms.values()):
+            break
+        again, failed = _restored(sides, script)
+        entries = _entries(again, has_maintain=has_maintain)
+        for name in forms.keys() - failed:
+            forms[name][side].add(entries.get(name))
+    verdicts = {
+        key: known[key] if key in known else bool(forms[name][0] & forms[name][1]) for name, key in keys.items()
+    }
+    if verdicts != migration.verdicts:
+        sides.migration = migration.model_copy(update={"verdicts": verdicts})
+        record.save_verdicts(sides.control, sides.migration)
+    return [shown(name) for name, key in keys.items() if not verdicts[key]]
 
 
-def unmatched_changes(earlier: dict[str, str], origin: Session, destination: Session) -> list[str]:
-    """Names the objects that have changed at the origin since `earlier`, unless the destination has the same change."""
-    present = read_shapes(origin)
-    changed = sorted(name for name in {*earlier, *present} if earlier.get(name) != present.get(name))
-    there = read_shapes(destination) if changed else {}
-    return [shown(name) for name in changed if there.get(name) != present.get(name)]
+def _entries(script: str, *, has_maintain: bool) -> Mapping[str, str]:
+    entries = dumps.split_entries(script)
+    if has_maintain:
+        return entries
+    # A REVOKE of another right leaves MAINTAIN in the lakebase, and an older source has no such right.
+    return {
+        name: text.replace(",MAINTAIN", "") if name.startswith(("rights on", "default acl")) else text
+        for name, text in entries.items()
+    }
+
+
+def _is_expected(name: str, theirs: str | None, ours: str | None, earlier_contents: str) -> bool:
+    """The lakebase's database may have had extensions before, and a mapping's options may be hidden from the source's user."""
+    if theirs is not None:
+        return name.startswith("user mapping") and ours is not None and "OPTIONS" not in theirs
+    found = re.fullmatch(r"(?:comment on )?(extension|schema) (.*)", shown(name))
+    if found is None:
+        return False
+    quoted = identifier(found[2].strip('"'))
+    return f"{found[1].upper()} IF NOT EXISTS {quoted}" in earlier_contents
+
+
+def _restored(sides: Sides, script: str) -> tuple[str, set[str]]:
+    """Returns the dump of a restored dump, and the entries that could not be restored."""
+    control, name = sides.control, sides.migration.name_trial
+    properties = roles.read_properties(control, sides.migration.database)
+    assert properties is not None, "it was just dumped"
+    dropping = f"DROP DATABASE IF EXISTS {name} WITH (FORCE)"
+    control.run(f"""
+        SET lock_timeout = 0; SELECT pg_advisory_lock({_TRIAL_LOCK}); SET lock_timeout = '30s';
+        {dropping}; {properties.creation(name)} CONNECTION LIMIT 0""")
+    try:
+        failed = dumps.restore(sides.shell, sides.postgres.named(name), script)
+        return dumps.dump_schema(sides.shell, sides.postgres.named(name)), failed
+    finally:
+        control.run(f"{dropping}; SELECT pg_advisory_unlock({_TRIAL_LOCK})")

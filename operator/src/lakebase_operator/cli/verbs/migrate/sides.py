@@ -7,12 +7,14 @@ from functools import cached_property
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.cli.target import PrimaryShell, Target
-from lakebase_operator.cli.verbs.migrate import record
+from lakebase_operator.cli.verbs.migrate import dumps, record
 from lakebase_operator.cli.verbs.migrate.pause import Holder
 from lakebase_operator.cli.verbs.migrate.psql import Database, Session
 from lakebase_operator.cli.verbs.migrate.record import Migration, Step
 from lakebase_operator.platform.bootstrap_database import shield
 from lakebase_operator.platform.user_messages import CommandFailed, names_text
+
+_SOURCE_IS_OPEN = (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK)
 
 
 def own_database(shell: PrimaryShell) -> Database:
@@ -49,6 +51,11 @@ class Sides:
         self.migration = self.migration.model_copy(update={"step": step, **changes})
         record.save(self.control, self.migration)
 
+    def dump_source(self) -> str:
+        """Returns the source's schema, also if it admits no users any more. Raises: CommandFailed."""
+        admission = None if self.migration.step in _SOURCE_IS_OPEN else self.source_holder.admitting_dump
+        return dumps.dump_schema(self.shell, self.migration.source, admission)
+
     def close(self) -> None:
         """Ends all sessions."""
         self._stack.close()
@@ -71,19 +78,19 @@ class Sides:
     @cached_property
     def there(self) -> Session:
         """In the source's database, also if it admits no users any more."""
-        if self.migration.step in (Step.PREPARING, Step.COPYING, Step.FOLLOWING, Step.OPEN_BACK):
+        if self.migration.step in _SOURCE_IS_OPEN:
             return self._open(self.migration.source)
         return self._stack.enter_context(self.source_holder.enter(self.migration.source))
 
     @cached_property
     def beside_source(self) -> Session:
         """In another database of the source."""
-        return self._open(self._maintenance)
+        return self._open(self.maintenance)
 
     @cached_property
     def source_holder(self) -> Holder:
         """Pauses and opens the source's database."""
-        return Holder(self.shell, self._maintenance, self.migration.source_database, self.beside_source)
+        return Holder(self.shell, self.maintenance, self.migration.source_database, self.beside_source)
 
     @cached_property
     def own_holder(self) -> Holder:
@@ -91,7 +98,8 @@ class Sides:
         return Holder(self.shell, self.postgres, self.migration.database, self._open(self.postgres))
 
     @property
-    def _maintenance(self) -> Database:
+    def maintenance(self) -> Database:
+        """Another database of the source."""
         return self.migration.source.named(self.migration.maintenance_database)
 
     def _open(self, database: Database) -> Session:

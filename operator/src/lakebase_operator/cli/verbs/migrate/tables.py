@@ -13,6 +13,12 @@ def not_of_extension(catalog: str, oid: str) -> str:
     return f"NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ({catalog}, {oid}, 'e'))"
 
 
+def may_write(role: str, relation: str) -> str:
+    """Returns the condition that a role may apply every kind of change to a table. Both arguments are SQL."""
+    rights = ("SELECT", "INSERT", "UPDATE", "DELETE", "TRUNCATE")
+    return "(" + " AND ".join(f"has_table_privilege({role}, {relation}, '{it}')" for it in rights) + ")"
+
+
 @dataclass(frozen=True)
 class Table:
     """A table with rows of its own: also a partition, but not its parent."""
@@ -35,6 +41,17 @@ class Table:
     has_triggers: bool
 
 
+# The stream finds a row without a key by comparing all columns. Domains, arrays and rows have equality if their parts have.
+_LACKS_EQUALITY = """EXISTS (
+  WITH RECURSIVE parts (type) AS (
+    SELECT atttypid FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
+    UNION SELECT part FROM parts JOIN pg_type t ON t.oid = type, LATERAL (
+      VALUES (typbasetype), (CASE typlen WHEN -1 THEN typelem END)
+      UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0) AS found (part))
+  SELECT FROM parts JOIN pg_type t ON t.oid = type WHERE typtype = 'b' AND NOT (typlen = -1 AND typelem <> 0) AND NOT EXISTS (
+    SELECT FROM pg_opclass JOIN pg_am m ON m.oid = opcmethod WHERE opcdefault AND amname IN ('btree', 'hash')
+      AND (opcintype = t.oid OR opcintype IN (
+        SELECT casttarget FROM pg_cast WHERE castsource = t.oid AND castmethod = 'b' AND castcontext = 'i'))))"""
 # An UPDATE fails in a published table whose replica identity is missing or, from PostgreSQL 18 on, has a generated column.
 _TABLES = f"""
 SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS size_bytes, coalesce(a.columns, '') AS columns,
@@ -42,7 +59,8 @@ SELECT c.oid::regclass::text AS name, pg_table_size(c.oid) AS size_bytes, coales
        WHEN c.relpersistence = 'u' THEN 'is unlogged'
        WHEN i.indkey IS NULL AND c.relreplident <> 'f' THEN 'has no replica identity'
        WHEN a.is_identity_generated THEN 'has a generated column in its replica identity'
-       WHEN c.relreplident = 'f' AND k.indkey IS NULL AND a.lacks_equality THEN 'has no key, and a column without equality'
+       WHEN c.relreplident = 'f' AND k.indkey IS NULL AND {_LACKS_EQUALITY}
+         THEN 'has no key, and a column without equality'
        ELSE '' END AS why_not_streamed,
   EXISTS (SELECT FROM pg_publication_rel r JOIN pg_publication p ON p.oid = r.prpubid
           WHERE r.prrelid = c.oid AND p.pubname = {{publication}}) AS is_published,
@@ -61,9 +79,8 @@ LEFT JOIN pg_index i ON i.indrelid = c.oid AND i.indimmediate AND i.indisvalid
   AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END,
 LATERAL (
   SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FILTER (WHERE attgenerated = '') AS columns,
-    bool_or(attgenerated <> '' AND (c.relreplident = 'f' OR attnum = ANY (i.indkey))) AS is_identity_generated,
-    bool_or(typcategory = 'G' OR typname ~ '^_?(json|jsonpath|xml)$') AS lacks_equality
-  FROM pg_attribute JOIN pg_type t ON t.oid = atttypid WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+    bool_or(attgenerated <> '' AND (c.relreplident = 'f' OR attnum = ANY (i.indkey))) AS is_identity_generated
+  FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
 ) AS a
 WHERE c.relkind = 'r' AND c.relnamespace IN {USER_SCHEMAS} AND (e.oid IS NOT NULL OR {not_of_extension("c.tableoid", "c.oid")})
 ORDER BY 2, 1
