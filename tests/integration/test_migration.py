@@ -413,13 +413,15 @@ def test_a_branch_is_the_rehearsal(lakebase: LocalLakebase) -> None:
 
 @pytest.mark.soak
 def test_a_restore_ends_the_migration(lakebase: LocalLakebase) -> None:
-    """The slot has gone on, so the changes since the restored moment would be missing."""
+    """A restore to a moment during an earlier migration brings its record back, without the changes since."""
     with source(TESTED_MAJOR, SMALL) as old:
         migrate(lakebase, "start", "--from", old.url)
         with inside(lakebase, "postgres") as connection:
             connection.execute("select pg_create_restore_point('following')")
         old.run("insert into acknowledged (note) values ('later')")
+        migrate(lakebase, "abort")
         lakebase.restore("following")
+        lakebase.wait_status("the condition", lambda it: it.reason("MigrationInterrupted"))
         with inside(lakebase) as connection:
             name = value(connection, "select subname from pg_subscription")
             connection.execute("set default_transaction_read_only = off")
