@@ -139,7 +139,7 @@ bench: setup ## Benchmark against reference systems; prints a table and writes b
 	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p page-load"
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
-soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations)
+soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations soak-stores)
 soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and shards, 1.5 GB imported and exported, consensus to its full bounds, ten minutes of chaos without and with page servers, 200 fenced reads, the pure crates on emulated arm64 (ONLY="soak-redo soak-chaos" for some)
 	@$(MAKE) build PROFILE=release
 	@scripts/test --soak $(ONLY)

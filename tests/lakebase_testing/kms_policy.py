@@ -3,21 +3,18 @@
 It shows what the engine asks for. It encrypts nothing.
 """
 
-import http.client
 import os
 import re
-import threading
 from collections.abc import Generator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from dataclasses import dataclass
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import cast
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import urlsplit
 
+from lakebase_testing.amazon_rules import refusal
+from lakebase_testing.http_proxy import Answer, Request, serving, upstream
 from lakebase_testing.s3 import s3_url
 
 _KIND, _KEY = "x-amz-server-side-encryption", "x-amz-server-side-encryption-aws-kms-key-id"
-_UPSTREAM_SECONDS = 120
 
 
 @dataclass(frozen=True)
@@ -30,16 +27,13 @@ class Write:
     is_conditional: bool
 
 
-class KmsPolicy(ThreadingHTTPServer):
+class KmsPolicy:
     """The proxy. A test fills `keys`, and gives `variables` to the engine."""
 
-    request_queue_size = 64
-
     def __init__(self) -> None:
-        super().__init__(("127.0.0.1", 0), _Handler)
         self.url = s3_url()
-        self.upstream = urlsplit(os.environ["AWS_ENDPOINT_URL"]).netloc
-        self.variables = {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.server_port}"}
+        self._server = upstream(urlsplit(os.environ["AWS_ENDPOINT_URL"]).netloc)
+        self.variables: dict[str, str] = {}
         self.keys: dict[str, set[str]] = {}
         """The keys that writes may name, for each directory at the top of the bucket."""
         self.writes: list[Write] = []
@@ -51,52 +45,29 @@ class KmsPolicy(ThreadingHTTPServer):
         """Returns the admitted writes to a directory at the top of the bucket."""
         return [write for write in self.writes.copy() if write.path.split("/")[2] == directory]
 
+    def __call__(self, request: Request) -> Answer:
+        self.requests.append(f"{request.method} {request.target}")
+        if self._is_admitted(request):
+            return self._server(request)
+        self.refused.append(f"{request.method} {request.target} with the key {request.headers.get(_KEY)}")
+        return refusal(403, "AccessDenied", "not the bucket's key")
+
+    def _is_admitted(self, request: Request) -> bool:
+        """S3 takes a key only with the request that begins an object, and only if it is signed."""
+        headers, is_in_parts = request.headers, request.method == "POST" and "uploads" in request.query
+        if not is_in_parts and (request.method != "PUT" or "uploadId" in request.query):
+            return _KEY not in headers
+        signed = re.split("[=;,]", headers["authorization"])
+        is_named = headers.get(_KIND) == "aws:kms" and {_KIND, _KEY} <= set(signed)
+        if not is_named or headers[_KEY] not in self.keys[request.path.split("/")[2]]:
+            return False
+        self.writes.append(Write(request.path, headers[_KEY], is_in_parts, "if-none-match" in headers))
+        return True
+
 
 @contextmanager
 def kms_policy() -> Generator[KmsPolicy]:
     """Serves the bucket of `s3_url`."""
-    with KmsPolicy() as policy:
-        threading.Thread(target=policy.serve_forever, args=(0.02,), daemon=True).start()
-        try:
-            yield policy
-        finally:
-            policy.shutdown()
-
-
-class _Handler(BaseHTTPRequestHandler):
-    def _pass_on(self) -> None:
-        policy, body = cast("KmsPolicy", self.server), self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        policy.requests.append(f"{self.command} {self.path}")
-        if not self._is_admitted(policy):
-            policy.refused.append(f"{self.command} {self.path} with the key {self.headers[_KEY]}")
-            self._answer(403, [], b"<Error><Code>AccessDenied</Code><Message>not the bucket's key</Message></Error>")
-            return
-        # `Host` stays as it is, because it is signed.
-        with closing(http.client.HTTPConnection(policy.upstream, timeout=_UPSTREAM_SECONDS)) as upstream:
-            upstream.request(self.command, self.path, body, dict(self.headers))
-            answer = upstream.getresponse()
-            headers = [(name, text) for name, text in answer.getheaders() if name.lower() != "transfer-encoding"]
-            self._answer(answer.status, headers, answer.read())
-
-    do_GET = do_HEAD = do_PUT = do_POST = do_DELETE = _pass_on  # The names are those of `http.server`.
-
-    def _is_admitted(self, policy: KmsPolicy) -> bool:
-        """S3 takes a key only with the request that begins an object, and only if it is signed."""
-        address = urlsplit(self.path)
-        query = parse_qs(address.query, keep_blank_values=True)
-        is_in_parts = self.command == "POST" and "uploads" in query
-        if not is_in_parts and (self.command != "PUT" or "uploadId" in query):
-            return _KEY not in self.headers
-        signed = re.split("[=;,]", self.headers["Authorization"])
-        is_named = self.headers[_KIND] == "aws:kms" and {_KIND, _KEY} <= set(signed)
-        if not is_named or self.headers[_KEY] not in policy.keys[address.path.split("/")[2]]:
-            return False
-        policy.writes.append(Write(address.path, self.headers[_KEY], is_in_parts, "If-None-Match" in self.headers))
-        return True
-
-    def _answer(self, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
-        self.send_response_only(status)
-        for name, text in headers:
-            self.send_header(name, text)
-        self.end_headers()
-        self.wfile.write(body)
+    policy = KmsPolicy()
+    with serving(policy) as policy.variables["AWS_ENDPOINT_URL"]:
+        yield policy

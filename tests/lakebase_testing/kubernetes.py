@@ -118,15 +118,19 @@ class Namespace:
 
 def object_store() -> str:
     """Returns examples/objectstore.yaml, changed to run on the control plane's node, which no test stops: a real store survives
-    such faults, too.
+    such faults, too. Clients reach it through the front with Amazon's rules.
     """
     documents = cast("list[Document]", list(yaml.safe_load_all((TOP / "examples" / "objectstore.yaml").read_text())))
     server = cast("dict[str, dict[str, Document]]", next(each for each in documents if each["kind"] == "Deployment"))
     there = {"matchExpressions": [{"key": _CONTROL_PLANE, "operator": "Exists"}]}
     preferred = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "preference": there}]}
     pod = cast("dict[str, Document]", server["spec"]["template"])["spec"]
-    for container in cast("list[Document]", pod["containers"]):
-        container["resources"] = _SHARE
+    [s3] = cast("list[Document]", pod["containers"])
+    s3["resources"] = _SHARE
+    front = s3 | {"name": "front", "image": "lakebase/s3-front:dev", "args": [":9000", "127.0.0.1:9001"]}
+    s3["args"] = [word.replace(":9000", "127.0.0.1:9001") for word in cast("list[str]", s3["args"])]
+    del s3["ports"], s3["readinessProbe"]
+    pod["containers"] = [s3, front]
     pod |= {"tolerations": [{"key": _CONTROL_PLANE, "operator": "Exists"}], "affinity": {"nodeAffinity": preferred}}
     return yaml.safe_dump_all(documents)
 

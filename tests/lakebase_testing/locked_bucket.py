@@ -11,6 +11,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from lakebase_testing.amazon_rules import AmazonRules
+from lakebase_testing.http_proxy import serving, upstream
 from lakebase_testing.ports import free_port
 from lakebase_testing.s3 import SCRIPT
 from lakebase_testing.waiting import wait_for
@@ -30,11 +32,13 @@ class LockedBucket:
     """A running server. Its users are `owner`, `writer`, who may not delete, and `reader`."""
 
     endpoint: str
+    front: str
+    """The URL for the engine, where Amazon's rules hold."""
 
     def variables(self, user: str) -> dict[str, str]:
         """Returns the environment with which the engine uses this server for backups."""
         named = {
-            "ENDPOINT_URL": self.endpoint,
+            "ENDPOINT_URL": self.front,
             "ALLOW_HTTP": "true",
             "ACCESS_KEY_ID": user,
             "SECRET_ACCESS_KEY": _SECRET,
@@ -79,9 +83,11 @@ def locked_bucket(directory: Path) -> Generator[LockedBucket]:
     address = f"127.0.0.1:{free_port()}"
     line = [program, "--quiet", "--port", address, "--iam-dir", directory / "users"]
     line += ["posix", "--versioning-dir", directory / "versions", directory / "buckets"]
-    with subprocess.Popen(line, env={**os.environ, "ROOT_ACCESS_KEY": "owner", "ROOT_SECRET_KEY": _SECRET}) as server:
+    rules = AmazonRules(upstream(address), dict.fromkeys(("owner", *_RIGHTS), _SECRET))
+    variables = {**os.environ, "ROOT_ACCESS_KEY": "owner", "ROOT_SECRET_KEY": _SECRET}
+    with serving(rules) as front, subprocess.Popen(line, env=variables) as server:
         try:
-            bucket = LockedBucket(f"http://{address}")
+            bucket = LockedBucket(f"http://{address}", front)
             wait_for("the S3 server", lambda: bucket.request("GET", ""))
             assert bucket.request("PUT", BUCKET, "", "x-amz-bucket-object-lock-enabled: true") is not None
             assert bucket.request("PUT", f"{BUCKET}?object-lock=", _LOCK) is not None

@@ -69,6 +69,23 @@ def base_backup(segment_mib: int = 16, name: str = "base") -> Path:
     return directory
 
 
+def stopped_database(noise_mib: int) -> Path:
+    """Returns a cleanly shut down PGDATA with so much data that cannot be compressed. Tests share it, and only read it."""
+    directory = _templates() / f"noise-{noise_mib}"
+    if not directory.exists():
+        directory.mkdir()
+        server = StockServer.create(directory, base_backup())
+        server.start()
+        try:
+            with server.connect() as connection:
+                connection.execute("create table noise (bytes bytea)")
+                for _ in range(noise_mib):
+                    connection.execute("insert into noise values (%b)", [os.urandom(1 << 20)])
+        finally:
+            server.stop()
+    return directory / "data"
+
+
 def remove_templates() -> None:
     """Removes the base backups."""
     if _templates.cache_info().currsize:

@@ -3,8 +3,13 @@
 import os
 import shutil
 import subprocess
+from collections.abc import Mapping
 from functools import cache
 from pathlib import Path
+from typing import Any, cast
+
+import boto3
+from botocore.config import Config
 
 from lakebase_testing.environment import scratch
 from lakebase_testing.ports import free_port
@@ -33,6 +38,25 @@ def s3_url() -> str:
         name, _, setting = line.removeprefix("export ").partition("=")
         os.environ[name] = setting
     return os.environ["LAKEBASE_TEST_S3_URL"]
+
+
+def amazons_client(variables: Mapping[str, str] = os.environ, attempts: int = 5) -> Any:
+    """Returns Amazon's own client for the server and the keys that AWS_* name. It has no types."""
+    return cast("Any", boto3).client(
+        "s3",
+        endpoint_url=variables["AWS_ENDPOINT_URL"],
+        region_name=variables["AWS_REGION"],
+        aws_access_key_id=variables["AWS_ACCESS_KEY_ID"],
+        aws_secret_access_key=variables["AWS_SECRET_ACCESS_KEY"],
+        config=Config(retries={"total_max_attempts": attempts}, proxies={}),
+    )
+
+
+def stored_keys(url: str, variables: Mapping[str, str] = os.environ) -> list[str]:
+    """Returns the keys of all objects below s3://BUCKET/PREFIX, without the prefix, as Amazon's client lists them."""
+    bucket, _, prefix = url.removeprefix("s3://").partition("/")
+    pages = amazons_client(variables).get_paginator("list_objects_v2").paginate(Bucket=bucket, Prefix=f"{prefix}/")
+    return [entry["Key"].removeprefix(f"{prefix}/") for page in pages for entry in page.get("Contents", ())]
 
 
 def own_s3() -> Path | None:

@@ -151,7 +151,8 @@ class Rig:
         """Returns the environment of its clients."""
         directory, address = self._root / "s3", self.address(_S3)
         self._stack.callback(run, s3.SCRIPT, "stop", directory)
-        said = run(*self._enter(_S3), "env", f"LAKEBASE_S3_PORT={_SERVER_PORT}", s3.SCRIPT, "start", directory)
+        settings = (f"LAKEBASE_S3_PORT={_SERVER_PORT}", "LAKEBASE_S3_FRONT=none")
+        said = run(*self._enter(_S3), "env", *settings, s3.SCRIPT, "start", directory)
         command = [str(TOOLS / "toxiproxy"), f"-host={address}", f"-port={_CONTROL_PORT}"]
         proxy = Process("toxiproxy", command, self._root / "toxiproxy.log", wrapper=self._enter(_S3))
         proxy.start()
