@@ -10,7 +10,7 @@ use crate::{
     bulk_writer,
     fd_table::{self, Entry},
     futex::{self, KeepErrno, set_errno},
-    guard, handover, lease, names,
+    guard, handover, lease, mirror_session, names,
     paths::{PathKind, is_of_tablespace},
     pooled, real,
     relation::{Relations, has_no_room},
@@ -655,6 +655,7 @@ unsafe extern "C" fn send(fd: c_int, buffer: *const c_void, count: size_t, flags
         bulk_writer::pause(server, Call::Other);
         server.note_answer();
         pooled::notice_pooler();
+        mirror_session::notice_login();
         if server.area.is_writer() {
             // SAFETY: the caller's arguments.
             return unsafe { lease::send(server, fd, buffer, count, flags) }.unwrap_or_else(fail);

@@ -14,7 +14,7 @@
 //! `timely.rs` (send), `relation.rs` (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file),
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
-//! `slots.rs` (logical slots), `trust.rs` (start).
+//! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
 
@@ -32,6 +32,8 @@ mod handover;
 #[cfg(not(test))]
 mod hooks;
 pub mod lease;
+#[cfg(not(test))]
+mod mirror_session;
 mod names;
 mod page;
 pub mod paths;
@@ -69,6 +71,7 @@ extern "C" fn start(argument_count: core::ffi::c_int, arguments: *const *mut cor
             // SAFETY: the program's arguments, before its `main` reads them.
             unsafe { trust::answer_challenge(argument_count, arguments) };
             pooled::prepare();
+            mirror_session::prepare();
             server::set(server);
         }
         Err(refusal) => report::refuse(format_args!("{refusal}; PostgreSQL is not started")),
