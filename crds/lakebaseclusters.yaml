@@ -1221,6 +1221,56 @@ spec:
                       type: string
                     maxItems: 1000
                     type: array
+                  excludeColumns:
+                    description: Columns that never reach the lake, also after a renaming. Each is `SCHEMA.TABLE.COLUMN`, and may have
+                      `*`.
+                    items:
+                      maxLength: 200
+                      pattern: ^[^"]+\.[^"]+\.[^"]+$
+                      type: string
+                    maxItems: 1000
+                    type: array
+                  onlyColumns:
+                    additionalProperties:
+                      items:
+                        maxLength: 200
+                        pattern: ^[^"]+$
+                        type: string
+                      type: array
+                    description: 'By `SCHEMA.TABLE`: the only columns that are mirrored, so that one that is added later stays out.
+                      Both may have `*`.'
+                    maxProperties: 1000
+                    type: object
+                  columnTypes:
+                    description: Decimals for plain `numeric` and for `money`, and rules for values that Iceberg cannot hold.
+                    items:
+                      description: How some columns are mirrored. For each of `type` and `outOfRange`, the first entry that sets it
+                        for a column counts.
+                      properties:
+                        column:
+                          description: '`SCHEMA.TABLE.COLUMN`, where `*` stands for any characters.'
+                          maxLength: 200
+                          pattern: ^[^"]+\.[^"]+\.[^"]+$
+                          type: string
+                        type:
+                          maxLength: 20
+                          pattern: ^decimal\(([1-9]|[12][0-9]|3[0-8]), ?([0-9]{1,2})\)$
+                          type: string
+                          description: '`decimal(P,S)`, for columns of `numeric` and `money`. Values are rounded to S digits behind
+                            the point.'
+                        outOfRange:
+                          description: '`Stop` stops the table, which is the default. `SetNull` writes NULL. `Clamp` writes a bound,
+                            and NULL for NaN.'
+                          enum:
+                          - Stop
+                          - SetNull
+                          - Clamp
+                          type: string
+                      required:
+                      - column
+                      type: object
+                    maxItems: 1000
+                    type: array
                   asText:
                     description: Columns that are mirrored as PostgreSQL prints them, which holds every value. Each is `SCHEMA.TABLE.COLUMN`.
                     items:

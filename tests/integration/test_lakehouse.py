@@ -4,6 +4,7 @@ import io
 import json
 import os
 from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
 from pathlib import Path
 
 import psycopg
@@ -19,6 +20,34 @@ from lakebase_testing.s3 import s3_url
 from lakebase_testing.waiting import hold, wait_for
 
 _TABLE = "acknowledged"
+_TRAPS = """
+create schema own; create schema closed;
+create function own.attempt(statement text) returns bool language plpgsql as $$
+    begin execute statement; return true; exception when insufficient_privilege then return false; end $$;
+grant usage on schema own to public;
+create function trap() returns int immutable language plpgsql as $$ begin
+    if pg_is_in_recovery() then
+        perform own.attempt('set role none'), own.attempt('set session authorization default');
+        perform set_config('TimeZone', 'Asia/Tokyo', false);
+        assert not own.attempt('table pg_authid'), 'the trap has read the passwords';
+        raise warning 'the trap has run without rights';
+    end if;
+    return 1;
+end $$;
+create function closed.inner(int) returns int immutable language sql as 'select $1';
+create function harmless(int) returns int immutable language sql as 'select closed.inner($1)';
+create type mood as enum ('sad');
+create function public.words(mood) returns text immutable language sql return public.trap()::text;
+create cast (mood as text) with function public.words as implicit;
+create domain checked as int check (value >= trap());
+create table trapped (id int, m mood, c checked, price numeric, during tstzrange, email text, check (id >= trap()));
+insert into trapped values (1, 'sad', 1, 'infinity', '[2026-01-01 00:00+00,)', 'a@example.org');
+create index on trapped ((id + trap()), harmless(id)) where id >= trap();
+create statistics on (id * trap()) from trapped;
+alter table trapped enable row level security, force row level security;
+create policy nothing on trapped using (trap() = 0);
+create table parted (id int) partition by list ((id + trap())); create table part partition of parted default;
+"""
 
 
 def _start(lakebase: LocalLakebase, url: str) -> None:
@@ -75,6 +104,27 @@ def test_rows_appear_once_through_kills_a_failover_a_split_and_a_restore(tmp_pat
         with lakebase.connect() as connection:
             assert value(connection, "select to_regrole('lakebase_lakehouse')") is None
         assert in_lake(str(tmp_path / "public/still"))[1].total() == 1000
+
+
+def test_functions_of_a_tables_owner_do_not_get_the_mirrors_rights(tmp_path: Path) -> None:
+    """Regression: a function in an index could read every table. This also takes rules for columns from a manifest."""
+    with LocalLakebase(shards=1, up=False) as lakebase:
+        types = [{"column": "*.*.price", "type": "decimal(5,2)", "outOfRange": "Clamp"}]
+        fields = {"excludeColumns": ["public.*.email"], "onlyColumns": {"*.parted": ["id"]}, "columnTypes": types}
+        lakebase.change(lakehouse={"to": {"url": tmp_path.as_uri()}, "every": "1s", **fields})
+        lakebase.up()
+        with lakebase.connect() as connection:
+            connection.execute(_TRAPS)
+
+        assert "public.trapped is mirrored without email" in lakebase.command("lakehouse", "sync").stdout
+        lakebase.command("lakehouse", "verify")
+
+        row = 1, "sad", 1, Decimal("999.99"), '["2026-01-01 00:00:00+00",)'
+        assert in_lake(str(tmp_path / "public/trapped"))[1] == {row: 1}
+        assert (
+            "the trap has run without rights"
+            in (lakebase.directory.root / "volumes/demo-lake/data/postgres.log").read_text()
+        )
 
 
 def test_sleep_waits_for_the_lake_and_commits_do_not(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Random changes, schema changes and faults under a seed: after each round, DuckDB's rows equal PostgreSQL's.
+"""Random changes, schema changes and faults under a seed: after each round, three readers find PostgreSQL's rows.
 
 LAKEBASE_SEED=n replays one history, and LAKEBASE_WALKS=n runs more of them.
 """
@@ -22,7 +22,7 @@ from lakebase_lakehouse.mirror import ReplicaFailed
 from lakebase_lakehouse.source import Snapshot, Source, Tids
 from lakebase_operator.api.lakehouse import TableState
 from lakebase_testing.environment import IS_SOAK
-from lakebase_testing.lake import Contents, difference, in_postgres
+from lakebase_testing.lake import Contents, check_readers, difference, in_postgres
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
 from lakebase_testing.postgres import Connection
 
@@ -33,7 +33,7 @@ SEEDS = [int(_SEED)] if _SEED else range(int(os.environ.get("LAKEBASE_WALKS", 10
 STEPS = 60
 # Small, so that a few hundred rows need several rounds, many files and merges.
 _LIMITS = Limits(chunk_blocks=3, file_rows=150, pass_seconds=0)
-_TABLES = ("plain", "parted")
+_TABLES = ("plain", "parted", "heirs")
 _VALUES = {
     "int": "(random() * 1000)::int",
     "text": "case when random() < 0.02 then (select string_agg(md5(n || id::text), '') from generate_series(1, 400) n) "
@@ -50,6 +50,9 @@ create table plain (id int, a int, b text, c mood);
 create table parted (id int, a int, b text) partition by hash (id);
 create table part_0 partition of parted for values with (modulus 2, remainder 0);
 create table part_1 partition of parted for values with (modulus 2, remainder 1);
+create table heirs (id int, a int, b text);
+create schema elsewhere;
+create table elsewhere.heir () inherits (heirs);
 """
 
 
@@ -59,7 +62,7 @@ class History:
     def __init__(self, world: Scene, seed: int, patch: pytest.MonkeyPatch) -> None:
         self.world, self.random, self.patch = world, random.Random(seed), patch
         world.keep_ms = 1
-        world.restart()
+        world.select(tables=("public.*",))
         self.sessions = [world.connect() for _ in range(2)]
         for session in (world.connection, *self.sessions):
             session.execute("set lock_timeout = '20ms'")
@@ -68,7 +71,7 @@ class History:
         self.prepared = False
         self.names = (f"n{number}" for number in range(1_000_000))
         self.shown: dict[str, Contents | None] = dict.fromkeys(_TABLES)
-        self.compared = 0
+        self.compared, self.read = 0, set[str]()
 
     def step(self) -> None:
         """Changes something, perhaps breaks something, and judges the rounds that follow."""
@@ -91,7 +94,7 @@ class History:
         self._end_all()
         for table in _TABLES:
             self.world.check(table)
-        assert [it.problem for it in self.world.mirror.verify()] == ["", ""]
+        assert [it.problem for it in self.world.mirror.verify()] == [""] * len(_TABLES)
 
     def _round(self) -> bool:
         """A table is as PostgreSQL had it at the round's snapshot. Only one that is not current may be as it was before."""
@@ -110,6 +113,9 @@ class History:
                 assert found is not None
                 assert not difference(found, wanted), f"{table} differs"
                 self.compared += 1
+                if (metadata := world.metadata(table)) and metadata not in self.read:
+                    self.read.add(metadata)
+                    check_readers(metadata, wanted)
             self.shown[table] = found
         return has_more
 
@@ -130,7 +136,8 @@ class History:
             [f"id between {first} and {first + 40}", f"id % 17 = {first % 17}", f"id % 3 = {first % 3}"]
         )
         values = "".join(f", {_VALUES[kind]}" for _, kind in columns)
-        insert = f"insert into {table} select id{values} from generate_series({first}, {first + self.random.randrange(200)}) id"
+        into = self.random.choice([table, "elsewhere.heir"]) if table == "heirs" else table
+        insert = f"insert into {into} select id{values} from generate_series({first}, {first + self.random.randrange(200)}) id"
         updates = [f"update {table} set {name} = {_VALUES[kind]} where {some}" for name, kind in columns[:2]]
         moves = f"update {table} set id = id + 1 where {some}"
         return self.random.choice([insert, insert, *updates, moves, f"delete from {table} where {some}"])
@@ -179,6 +186,9 @@ class History:
             f"vacuum {table}",
             "alter table parted detach partition part_1; delete from part_1 where id % 5 = 0; "
             "alter table parted attach partition part_1 for values with (modulus 2, remainder 1)",
+            "alter table elsewhere.heir no inherit heirs; delete from elsewhere.heir where id % 5 = 0; "
+            "create table elsewhere.next () inherits (heirs); insert into elsewhere.next table elsewhere.heir; "
+            "drop table elsewhere.heir; alter table elsewhere.next rename to heir",
             f"do $$ begin execute format('alter type mood rename value %L to %L', enum_first(null::mood), '{name}'); end $$",
             "create table other (like plain); insert into other select * from plain where id % 2 = 0; drop table plain; "
             "alter table other rename to plain",
@@ -258,8 +268,10 @@ def _run(pair: Servers, seed: int, patch: pytest.MonkeyPatch) -> History:
 def test_duckdb_reads_the_rows_of_postgres_after_each_round(
     pair: Servers, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Tables without keys, with TOAST and partitions; open, prepared and partly rolled back transactions."""
-    assert _run(pair, seed, monkeypatch).compared > STEPS / 2
+    """So do pyiceberg and ClickHouse. Tables without keys, with TOAST, partitions and children; unfinished transactions."""
+    history = _run(pair, seed, monkeypatch)
+
+    assert min(history.compared, len(history.read)) > STEPS / 2
 
 
 def _reports_blocks_only_once(states: Callable[[int], bool]) -> Callable[[pytest.MonkeyPatch], None]:

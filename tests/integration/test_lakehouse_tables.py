@@ -12,15 +12,18 @@ import pytest
 from pyiceberg.table import StaticTable
 from pyroaring import BitMap
 
+from lakebase_lakehouse import columns as columns_module
+from lakebase_lakehouse import postgres_tables
 from lakebase_lakehouse.catalogs import Rest
 from lakebase_lakehouse.lake_rows import Limits
 from lakebase_lakehouse.mirror import ReplicaFailed
-from lakebase_lakehouse.postgres_tables import Heap
+from lakebase_lakehouse.postgres_tables import Heap, SourceTable
 from lakebase_lakehouse.source import Source
 from lakebase_operator.api.lakehouse import Selection, TableState
 from lakebase_testing.catalog_front import TOKEN, catalog_front
 from lakebase_testing.lake import in_lake, reader
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
+from lakebase_testing.postgres import value
 
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A mirror that is dropped closes no files.
 
@@ -159,14 +162,21 @@ def test_any_name_is_mirrored(world: Scene) -> None:
 def test_tables_that_cannot_be_mirrored_say_why(world: Scene) -> None:
     """None of them is left out in silence, and one that is excluded is not reported."""
     world.run("create unlogged table loose (id int); create table bare (); create unlogged table ignored (id int)")
-    world.selection = Selection(("public.*", "public.Typo"), exclude=("*.ign*",))
+    world.run("create view named as table t; create view unnamed as table t")
+    world.run("create materialized view empty as table t with no data")
+    world.run("create table parent (id int); create unlogged table ignored_not () inherits (parent)")
+    world.selection = Selection(("public.*", "public.Typo", "public.named"), exclude=("*.ign*d",))
     world.restart()
     world.check("t")
 
     assert {it.table: it.problem.partition(":")[0] for it in world.mirror.reports()} == {
         "public.Typo": "there is no such table or column",
         "public.bare": "it has no columns",
+        "public.empty": "it is a materialized view without data",
+        "public.ignored_not": "it is unlogged",
         "public.loose": "it is unlogged",
+        "public.named": "it is a view, which has no rows of its own",
+        "public.parent": "its child public.ignored_not is unlogged",
         "public.t": "",
     }
 
@@ -207,6 +217,8 @@ def test_first_copy_waits_for_a_transaction_that_is_older_than_the_mirror(world:
     older.execute("begin; delete from t where id < 100")
     world.settle()
     assert (world.report("t").state, world.lake("t")) == (TableState.WAITING, None)
+    query = world.report("t").problem.split("`")[1]
+    assert world.connection.execute(query.encode()).fetchall() == [(world.database, older.info.backend_pid)]
 
     older.execute("commit")
 
@@ -305,6 +317,98 @@ def test_partitions_that_are_excluded_or_attached_anew(world: Scene) -> None:
     world.settle()
 
     assert set(in_lake(str(world.directory("p")))[1]) == {(1, 2, 1), (2, 1, 2)}
+
+
+def test_table_has_the_rows_of_its_children(world: Scene) -> None:
+    """Regression: they were missing, also for `verify`. A child is in another schema, and one inherits twice."""
+    world.run("""create table pay (id int); create schema chunks; create table chunks.one (own int) inherits (pay);
+                 create table pay_2026 () inherits (pay); create table chunks.both () inherits (chunks.one, pay_2026);
+                 create table chunks.secret () inherits (pay); insert into pay values (0); insert into pay_2026 values (1);
+                 insert into chunks.one values (2, 7); insert into chunks.both values (3, 8)""")
+    world.select(tables=("public.pay*",))
+    world.check("pay")
+    world.check("pay_2026")
+    world.run("alter table pay add own int")
+    world.check("pay")
+    assert not world.verdicts()
+
+    world.run("insert into chunks.secret values (4)")
+    world.select(exclude=("*.secret",))
+
+    assert not world.verdicts()
+    assert in_lake(str(world.directory("pay")))[1] == {(0, None): 1, (1, None): 1, (2, 7): 1, (3, 8): 1}
+
+
+@pytest.mark.parametrize("mistake", ["a child is missed", "a value is converted wrongly"])
+def test_verify_does_not_share_the_mirrors_mistakes(
+    world: Scene, mistake: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Regression: it read PostgreSQL with the mirror's own query."""
+    world.run("create table child () inherits (t); insert into child values (0, 0)")
+    world.select(tables=("public.t",))
+    if mistake == "a child is missed":
+        relations = postgres_tables._RELATIONS  # pyright: ignore[reportPrivateUsage]  # The bug is planted there.
+        monkeypatch.setattr(postgres_tables, "_RELATIONS", relations.replace("AND NOT inh", "AND false AND NOT inh"))
+    else:
+        built_in = columns_module._BUILT_IN  # pyright: ignore[reportPrivateUsage]  # The bug is planted there.
+        monkeypatch.setitem(built_in, "int4", replace(built_in["int4"], sql="{0} + 1"))
+    world.settle()
+
+    assert world.verdicts()["t"].endswith("it is copied again")
+
+
+def test_materialized_view_follows_each_refresh(world: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It cannot be locked before the snapshot, so one refresh comes just behind that."""
+    world.run("create materialized view few as select * from t where id < 9; create unique index on few (id)")
+    world.check("few")
+    world.run("update t set n = 1 where id = 1; refresh materialized view concurrently few")
+    world.check("few")
+    world.run("update t set n = 2 where id = 1; refresh materialized view few")
+    is_unchanged, blocks, seen = Source.is_unchanged, Source.blocks, list[bool]()
+
+    def refresh_first(source: Source, heap: Heap) -> int:
+        monkeypatch.setattr(Source, "blocks", blocks)
+        world.run("update t set n = 3 where id = 1; refresh materialized view few")
+        world.await_standby()
+        return blocks(source, heap)
+
+    def noting(source: Source, table: SourceTable) -> bool:
+        seen.append(is_unchanged(source, table))
+        return seen[-1]
+
+    monkeypatch.setattr(Source, "blocks", refresh_first)
+    monkeypatch.setattr(Source, "is_unchanged", noting)
+    world.select(tables=("public.few",))
+
+    world.check("few")
+
+    assert (seen[0], world.verdicts()) == (False, {})
+
+
+@pytest.mark.parametrize(
+    "setting", ["default_transaction_isolation = serializable", "local_preload_libraries = absent"]
+)
+def test_setting_of_the_database_does_not_stop_the_mirror(world: Scene, setting: str) -> None:
+    """Regression: a replica refuses serializable transactions, and no table was mirrored."""
+    world.run(f"alter database {world.database} set {setting}")
+
+    world.check("t")
+
+
+def test_sync_waits_for_the_commit_that_repairs_a_table(world: Scene) -> None:
+    """Regression: it tried the table before the replica had that commit, and reported the old problem."""
+    world.run("create table odd as select date 'infinity' as due")
+    world.settle()
+    world.run("update odd set due = null")
+    position = int(str(value(world.connection, "select pg_current_wal_flush_lsn() - '0/0'")))
+    world.await_standby()
+    world.mirror.run_round()
+    early = world.mirror.reports_at(position)
+
+    world.mirror.run_round()
+
+    assert early is None or early[0].state is TableState.CURRENT
+    assert [it.state for it in world.mirror.reports_at(position) or ()] == [TableState.CURRENT] * 2
 
 
 def test_locked_index_does_not_stop_replay(world: Scene) -> None:

@@ -4,6 +4,7 @@ import itertools
 import shutil
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import BinaryIO
 
@@ -17,7 +18,7 @@ from lakebase_lakehouse.row_index import IndexFile
 from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_operator.api.lakehouse import Selection, TableReport
 from lakebase_testing.environment import scratch
-from lakebase_testing.lake import Contents, difference, in_lake, in_postgres
+from lakebase_testing.lake import Contents, check_readers, difference, in_lake, in_postgres
 from lakebase_testing.postgres import Connection, StockServer, base_backup, run_as_postgres, value
 from lakebase_testing.waiting import wait_for
 
@@ -161,12 +162,31 @@ class Scene:
         """Returns the directory of a table."""
         return Path(location_of(self.store, (schema, table)).removeprefix("file://"))
 
+    def metadata(self, table: str, schema: str = "public") -> str | None:
+        """Returns the newest version of a table's metadata; None if the lake has no such table."""
+        versions = self.directory(table, schema).glob("metadata/v*.json")
+        return max(map(str, versions), key=lambda it: (len(it), it), default=None)
+
     def lake(self, table: str, schema: str = "public") -> Contents | None:
         """Returns what DuckDB reads in the newest version; None if the lake has no such table."""
-        versions = sorted(
-            self.directory(table, schema).glob("metadata/v*.json"), key=lambda it: (len(it.name), it.name)
-        )
-        return in_lake(str(versions[-1])) if versions else None
+        return in_lake(metadata) if (metadata := self.metadata(table, schema)) else None
+
+    def select(self, **changes: object) -> None:
+        """Changes fields of `spec.lakehouse`, which restarts the mirror."""
+        self.selection = replace(self.selection, **changes)
+        self.restart()
+
+    def check_readers(self, table: str) -> None:
+        """Settles, and asserts that each reader finds the rows of PostgreSQL."""
+        self.settle()
+        report = self.report(table)
+        assert not report.problem, report
+        check_readers(report.metadata, in_postgres(self.connection, "public", table))
+
+    def verdicts(self) -> dict[str, str]:
+        """Returns what `verify` finds wrong with tables."""
+        self.await_standby()
+        return {it.table.removeprefix("public."): it.problem for it in self.mirror.verify() if it.problem}
 
     def check(self, table: str, schema: str = "public") -> None:
         """Settles, and asserts that both sides are equal."""

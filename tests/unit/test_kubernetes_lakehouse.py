@@ -1,5 +1,6 @@
 """The pods of the mirror and of its replica."""
 
+import json
 from pathlib import Path
 from typing import cast
 
@@ -24,3 +25,16 @@ def test_objects_match_the_golden_file() -> None:
     own = [it for it in made if str(metadata(it)["name"]).startswith("demo-lake")]
     shown = [{"kind": it["kind"], "name": metadata(it)["name"], "spec": it.get("spec")} for it in own]
     check_golden(Path(__file__).parent / "resources" / "golden" / "kubernetes-lakehouse.yaml", shown)
+
+
+def test_older_mirror_cannot_start_with_rules_for_columns() -> None:
+    """It needs the key `selection`, and ignores those that it does not know. So it would copy all columns."""
+    manifest = example_manifest("lakehouse.yaml")
+    keys: list[set[str]] = []
+    for entries in ([], ["public.users.email"]):
+        cast("dict[str, dict[str, object]]", manifest["spec"])["lakehouse"]["excludeColumns"] = entries
+        made = objects_of(parse_cluster(manifest), "shop", Defaults("engine"))
+        files = [cast("dict[str, str]", it.get("data", {})) for it in made]
+        keys += [set(json.loads(it["lakehouse.json"])) for it in files if "lakehouse.json" in it]
+
+    assert ["selection" in it for it in keys] == [True, False]

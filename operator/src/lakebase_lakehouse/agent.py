@@ -128,7 +128,7 @@ class Agent(Collector):
                 self._hurry.set()
                 try:
                     return _json(await asyncio.shield(asyncio.wrap_future(verification)))
-                except ReplicaFailed as error:
+                except (ReplicaFailed, StoreFailed) as error:
                     return refusal(503, str(error))
             case _:
                 return refusal(404, "this member has no such call")
@@ -141,10 +141,8 @@ class Agent(Collector):
             self._hurry.set()
             await asyncio.sleep(_HURRIED_SECONDS)
             # A round that had begun already has not tried the stopped tables.
-            if self._rounds > rounds + 1 and mirror.listed >= position:
-                tables = mirror.reports()
-                if all(it.state is TableState.STOPPED or (it.position or 0) >= position for it in tables):
-                    return tables
+            if self._rounds > rounds + 1 and (tables := mirror.reports_at(position)) is not None:
+                return tables
         return None
 
     def _make_rounds(self) -> None:

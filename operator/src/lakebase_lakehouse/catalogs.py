@@ -9,7 +9,7 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
-from typing import Protocol
+from typing import Any, Protocol
 
 from pydantic import ValidationError
 from pyiceberg.catalog.rest import RestCatalog
@@ -24,9 +24,11 @@ from pyiceberg.exceptions import (
 from pyiceberg.schema import Schema
 from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata, TableMetadataUtil, TableMetadataV1
-from pyiceberg.table.update import AddSchemaUpdate, TableRequirement, TableUpdate, update_table_metadata
+from pyiceberg.table.update import TableRequirement, TableUpdate, update_table_metadata
+from pyiceberg.types import BooleanType, NestedField
 from requests import RequestException, Session
 
+from lakebase_lakehouse.history import with_stand_ins, without_stand_ins
 from lakebase_lakehouse.store import Store
 
 Key = tuple[str, str]
@@ -45,10 +47,21 @@ _SET_SECRET = (
     "the mirror's pod; on one machine, set LAKEHOUSE_CATALOG_TOKEN or LAKEHOUSE_CATALOG_CREDENTIAL and run `down` and `up`"
 )
 _CHECK_ENDPOINT = "check `oauth2-server-uri` and `scope` in spec.lakehouse.catalog.properties"
+_SET_KEYS = (
+    "check `rest.signing-name` and `rest.signing-region` in spec.lakehouse.catalog.properties, and the permissions of the "
+    "mirror's AWS keys or role"
+)
+_REFUSALS = {400, 401, 403, 404, 406, 419, 422, 501}
+_NO_ROWS_YET = Schema(NestedField(1, "_lakebase_first_copy_is_not_complete", BooleanType()))
+"""The first schema in a REST catalog, which would choose other IDs for the real fields. A query of those fails meanwhile."""
 
 
 class CatalogFailed(Exception):
     """A REST catalog has not carried out a request, or has not said so. The text has no secret."""
+
+
+class CatalogRefused(CatalogFailed):
+    """The request has certainly had no effect."""
 
 
 @dataclass(frozen=True)
@@ -57,6 +70,7 @@ class Loaded:
 
     metadata: TableMetadata
     location: str
+    """Empty for a staged table, which no reader finds before its first commit."""
 
 
 class Catalog(Protocol):
@@ -66,8 +80,9 @@ class Catalog(Protocol):
         """Returns the current metadata; None if there is no such table."""
         ...
 
-    def check_creation(self, key: Key, schema: Schema) -> None:
-        """Raises: CatalogFailed if the creation of this table would be refused."""
+    def create(self, key: Key, properties: Mapping[str, str], *, staged: bool) -> Loaded | None:
+        """Makes a table without snapshots; None if the first commit does that. Raises: CatalogFailed."""
+        ...
 
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
@@ -99,7 +114,7 @@ class VersionFiles:
         if not (versions := self._versions(key)):
             return None
         location = self._file(key, versions[-1])
-        loaded = Loaded(TableMetadataUtil.parse_raw(self._store.get(location).decode()), location)
+        loaded = Loaded(without_stand_ins(TableMetadataUtil.parse_raw(self._store.get(location).decode())), location)
         hint = b""
         with suppress(FileNotFoundError):
             hint = self._store.get(self._hint(key))
@@ -108,8 +123,8 @@ class VersionFiles:
             self._write_hint(key, versions[-1])
         return loaded
 
-    def check_creation(self, key: Key, schema: Schema) -> None:
-        """The keys that write the data files can write the metadata, too."""
+    def create(self, key: Key, properties: Mapping[str, str], *, staged: bool) -> Loaded | None:
+        return None
 
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
@@ -122,7 +137,8 @@ class VersionFiles:
             metadata = update_table_metadata(before, tuple(updates), base is None, last)
             version = _version_of(last or "") + 1
             location = self._file(key, version)
-            is_new = self._store.put(location, io.BytesIO(metadata.model_dump_json().encode()), if_absent=True)
+            text = with_stand_ins(metadata).model_dump_json()
+            is_new = self._store.put(location, io.BytesIO(text.encode()), if_absent=True)
             # A writer that stood still for long may have created a version again. Old ones are removed in their order.
             if is_new and (self._store.new_input(last).exists() if last else self._versions(key) == [version]):
                 self._write_hint(key, version)
@@ -161,18 +177,29 @@ class _RestClient(RestCatalog):
             return NoopAuthManager()
         return super()._create_legacy_oauth2_auth_manager(token_session)
 
+    def _init_sigv4(self, session: Session) -> None:
+        super()._init_sigv4(session)
+        adapter: Any = session.get_adapter(self.uri)
+        if adapter._boto_session.get_credentials() is None:
+            raise CatalogFailed(
+                "the catalog wants signed requests: give the mirror AWS keys or a role in spec.lakehouse.to"
+            )
+
 
 class Rest:
     """A REST catalog. It is first contacted when it is needed. Its requests may raise CatalogFailed."""
 
     def __init__(self, store: Store, properties: Mapping[str, str]) -> None:
         self._store = store
-        # The mirror has keys of its own, and asks for none.
-        self._properties = {"header.X-Iceberg-Access-Delegation": "", **properties}
+        # The mirror has keys of its own, and asks for none. A later round repeats a request that fails.
+        self._properties = {"header.X-Iceberg-Access-Delegation": "", "rest.sigv4.max-retries": "0", **properties}
         self._client: RestCatalog | None = None
         self._problem, self._connect_at = "", 0.0
 
     def load(self, key: Key) -> Loaded | None:
+        if self._properties.get("rest.signing-name") == "glue" and any(it != it.lower() for it in key):
+            # Two tables of PostgreSQL would take turns in one of Glue.
+            raise CatalogFailed("Glue has no capitals in names: rename the table, or name it in spec.lakehouse.exclude")
         try:
             with self._connected() as client:
                 table = client.load_table(key)
@@ -180,13 +207,25 @@ class Rest:
             return None
         return Loaded(table.metadata, table.metadata_location)
 
-    def check_creation(self, key: Key, schema: Schema) -> None:
-        self._stage(key, schema)
+    def create(self, key: Key, properties: Mapping[str, str], *, staged: bool) -> Loaded | None:
+        # S3 Tables chooses the place itself, also behind Glue's endpoint.
+        is_placed = re.search(r":s3tables(:|catalog/)", self._properties.get("warehouse", ""))
+        location, properties = (
+            None if is_placed else location_of(self._store, key),
+            {"format-version": "2", **properties},
+        )
+        with self._connected() as client:
+            client.create_namespace_if_not_exists(key[:1])
+            if staged:
+                transaction = client.create_table_transaction(key, _NO_ROWS_YET, location, properties=properties)
+                return Loaded(transaction.table_metadata, "")
+            table = client.create_table(key, _NO_ROWS_YET, location, properties=properties)
+        return Loaded(table.metadata, table.metadata_location)
 
     def commit(
         self, key: Key, base: Loaded | None, needed: Sequence[TableRequirement], updates: Sequence[TableUpdate]
     ) -> Loaded:
-        base = base or self._stage(key, next(it.schema_ for it in updates if isinstance(it, AddSchemaUpdate)))
+        assert base is not None, "`create` comes first"
         with self._connected() as client:
             table = Table(key, base.metadata, base.location, self._store, client)
             answer = client.commit_table(table, tuple(needed), tuple(updates))
@@ -194,13 +233,6 @@ class Rest:
 
     def forget_old_versions(self, key: Key) -> None:
         """The server does, by the table's properties."""
-
-    def _stage(self, key: Key, schema: Schema) -> Loaded:
-        """Prepares a new table, which no reader finds before its first commit."""
-        with self._connected() as client:
-            client.create_namespace_if_not_exists(key[:1])
-            staged = client.create_table_transaction(key, schema, location_of(self._store, key))
-        return Loaded(staged.table_metadata, "")
 
     @contextmanager
     def _connected(self) -> Generator[RestCatalog]:
@@ -212,18 +244,20 @@ class Rest:
         try:
             self._client = self._client or _RestClient("lakehouse", **self._properties)
             yield self._client
-        except (RESTError, RequestException, ValidationError) as error:
+        except (RESTError, RequestException, ValidationError, NotImplementedError) as error:
             if self._client is None:
                 # A pause as long as the attempt, so that a round does not wait for one timeout per table.
                 self._connect_at = time.monotonic() + (time.monotonic() - began_at)
             # The next client gets a new token. pyiceberg asks for one only after the statuses 401 and 419.
             self._client, self._problem = None, _described(error)
-            raise CatalogFailed(self._problem) from None
+            answer = error.__cause__.response if isinstance(error.__cause__, RequestException) else None
+            is_refused = answer is not None and answer.status_code in _REFUSALS
+            raise (CatalogRefused if is_refused else CatalogFailed)(self._problem) from None
 
 
 def _described(error: Exception) -> str:
     """Returns the cause and the remedy. A server may quote a secret, so the text of a refused login is left out."""
-    failed = error.__cause__ if isinstance(error, RESTError) else error
+    failed = error.__cause__ if isinstance(error, RESTError | NotImplementedError) else error
     if not isinstance(failed, RequestException):
         if isinstance(error, ValidationError) and error.title == "TokenResponse":
             return f"the catalog's token endpoint answers without a token: {_CHECK_ENDPOINT}"
@@ -245,6 +279,10 @@ def _described(error: Exception) -> str:
             return f"the catalog's token endpoint refuses the credential ({code}): {_SET_SECRET}"
         return f"the catalog's token endpoint gives no token ({code}): {_CHECK_ENDPOINT}"
     token = str(answer.request.headers.get("Authorization", "")).removeprefix("Bearer ")
+    if token.startswith("AWS4-") and status in {401, 403}:
+        # Amazon's answer to a wrong signature quotes the signed headers, among which is the session's token.
+        text = str(error).replace(str(answer.request.headers.get("X-Amz-Security-Token", token)), "…")
+        return f"the catalog refuses the signed request ({' '.join(text.split())[:_MESSAGE_CHARACTERS]}): {_SET_KEYS}"
     if status in {401, 419}:
         return f"the catalog {'refuses the' if token else 'needs a'} token (HTTP {status}): {_SET_SECRET}"
     text = " ".join((str(error).replace(token, "…") if token else str(error)).split())[:_MESSAGE_CHARACTERS]

@@ -6,8 +6,9 @@ Unknown keys are ignored: the operator may be newer than the mirror's image.
 import os
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Annotated
 
-from pydantic import TypeAdapter
+from pydantic import AliasChoices, Field, TypeAdapter
 
 from lakebase_operator.api.lakehouse import CATALOG_PREFIX, KEYS_PREFIX, Selection
 from lakebase_operator.door.config import Listen, Tls
@@ -29,7 +30,7 @@ class Config:
     replica: dict[str, str]
     """libpq's parameters."""
     database: str
-    selection: Selection
+    selection: Annotated[Selection, Field(validation_alias=AliasChoices("selection_with_columns", "selection"))]
     url: str
     variables: dict[str, str]
     """Those of the store's address and of its encryption."""

@@ -31,9 +31,9 @@ from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRefType
 from pyiceberg.table.snapshots import Operation, Snapshot, SnapshotSummaryCollector, Summary
 from pyiceberg.table.sorting import UNSORTED_SORT_ORDER
 
-from lakebase_lakehouse.catalogs import VERSIONS_KEPT, Catalog, Key, location_of
+from lakebase_lakehouse.catalogs import VERSIONS_KEPT, Catalog, CatalogRefused, Key, Loaded, location_of
+from lakebase_lakehouse.history import History
 from lakebase_lakehouse.store import Store, StoreFailed
-from lakebase_lakehouse.upkeep import expired
 
 _log = logging.getLogger("lakebase.lakehouse")
 
@@ -46,25 +46,36 @@ _PROPERTIES = {
 }
 
 
-class _DeleteManifestWriter(ManifestWriterV2):
-    def content(self) -> ManifestContent:
-        return ManifestContent.DELETES
-
+class _ManifestWriter(ManifestWriterV2):
     @property
     def _meta(self) -> dict[str, str]:
-        return {**super()._meta, "content": "deletes"}
+        """The specification requires `schema-id`, which pyiceberg leaves out."""
+        return {**super()._meta, "schema-id": str(self._schema.schema_id), "content": self.content().name.lower()}
+
+
+class _DeleteManifestWriter(_ManifestWriter):
+    def content(self) -> ManifestContent:
+        return ManifestContent.DELETES
 
 
 class IcebergTable:
     """A table as it was loaded, and as this object has changed it. After an error, load it again."""
 
     def __init__(self, store: Store, catalog: Catalog, key: Key, keep_ms: int) -> None:
-        self.store, self._catalog, self._key, self._keep_ms = store, catalog, key, keep_ms
+        self._catalog, self._key, self._keep_ms = catalog, key, keep_ms
         self.loaded = catalog.load(key)
-        """None until the first commit creates the table."""
+        """None until `create` or the first commit."""
+        self.store = store.of_table(self.loaded.metadata.location) if self.loaded else store
         self._manifests: dict[ManifestFile, list[ManifestEntry]] | None = None
+        self._has_lost_files = False
+        self._uncommitted: list[str] = []
         # The metadata with which nothing was left for a later sweep.
         self._swept = ""
+
+    @property
+    def exists(self) -> bool:
+        """Whether the catalog shows the table."""
+        return self.loaded is not None and bool(self.loaded.location)
 
     @property
     def location(self) -> str:
@@ -76,23 +87,50 @@ class IcebergTable:
         """The current snapshot."""
         return self.loaded.metadata.current_snapshot() if self.loaded else None
 
+    def create(self, state: Mapping[str, str]) -> None:
+        """Has a REST catalog prepare the table, before anything is uploaded. state: properties for the time until a commit."""
+        properties = {**_PROPERTIES, **state, _OWNER: _new_owner()}
+        try:
+            self.loaded = self._stage(properties)
+        except CatalogRefused:
+            # Glue and S3 Tables cannot stage. Any other cause is refused once more.
+            self.loaded = self._catalog.create(self._key, properties, staged=False)
+        self.store = self.store.of_table(self.location)
+
+    def _stage(self, properties: Mapping[str, str]) -> Loaded | None:
+        try:
+            return self._catalog.create(self._key, properties, staged=True)
+        except CatalogRefused:
+            if not self.store.new_input(self._note).exists():
+                raise
+        # Lakekeeper wants an empty directory, and an earlier first copy has not ended.
+        for location, _ in self._own_files():
+            self.store.delete(location)
+        self.store.delete(self._note)
+        del self._owner
+        return self._catalog.create(self._key, properties, staged=True)
+
+    @property
+    def _note(self) -> str:
+        return f"{self.location}/{_OWNER_NOTE}"
+
     @cached_property
     def _owner(self) -> str:
         """Begins the names of this table's files. An earlier table of the same directory may live on under another name."""
-        note = f"{self.location}/{_OWNER_NOTE}"
-        if self.loaded is not None:
-            self.store.delete(note)
+        if self.loaded is not None and self.exists:
+            if self.store.can_delete:
+                self.store.delete(self._note)
             return self.loaded.metadata.properties[_OWNER]
         # All attempts at a first copy share it, so that a sweep finds what they have left.
-        fresh = uuid.uuid4().hex[:12].encode()
-        self.store.put(note, io.BytesIO(fresh), if_absent=True)
-        if not re.fullmatch(rb"[0-9a-f]{12}", owner := self.store.get(note)):
-            self.store.put(note, io.BytesIO(owner := fresh))
+        fresh = _new_owner().encode()
+        self.store.put(self._note, io.BytesIO(fresh), if_absent=True)
+        if not re.fullmatch(rb"[0-9a-f]{12}", owner := self.store.get(self._note)):
+            self.store.put(self._note, io.BytesIO(owner := fresh))
         return owner.decode()
 
     def forget_files(self) -> None:
         """Has the next commit begin without files. For a snapshot whose manifests are lost."""
-        self._manifests = {}
+        self._manifests, self._has_lost_files = {}, True
 
     def files(self) -> dict[str, DataFile]:
         """Returns the data files and delete files of the current snapshot, by location."""
@@ -101,7 +139,17 @@ class IcebergTable:
 
     def new_location(self, directory: str, suffix: str) -> str:
         """Names a file for the next commit. The name has that commit's sequence number, and no other commit may add the file."""
-        return f"{self.location}/{directory}/{self._owner}-{self._next_sequence():010}-{uuid.uuid4().hex}.{suffix}"
+        name = f"{self._owner}-{self._next_sequence():010}-{uuid.uuid4().hex}.{suffix}"
+        self._uncommitted.append(f"{self.location}/{directory}/{name}")
+        return self._uncommitted[-1]
+
+    def operation_to(self, files: Collection[DataFile]) -> Operation:
+        """Names a change of rows that leads to these files. Readers of a stream of changes follow only `append`."""
+        present, wanted = self.files(), {it.file_path for it in files}
+        added = {it.content for it in files if it.file_path not in present}
+        if wanted.issuperset(present) and added <= {DataFileContent.DATA} and not self._has_lost_files:
+            return Operation.APPEND
+        return Operation.OVERWRITE if DataFileContent.DATA in added else Operation.DELETE
 
     def commit(
         self,
@@ -118,15 +166,19 @@ class IcebergTable:
         Raises: CommitFailedException.
         """
         parent, sequence, snapshot_id = self.snapshot, self._next_sequence(), uuid.uuid4().int >> 65
-        parent_id, updates = parent and parent.snapshot_id, self._creation() if self.loaded is None else []
+        parent_id, is_new = parent and parent.snapshot_id, not self.exists
+        updates = self._creation() if is_new else []
         known = self.loaded.metadata.schemas if self.loaded else []
         schema_id = next((it.schema_id for it in known if it == schema), None)
         if schema_id is None:
             schema_id = max((it.schema_id for it in known), default=-1) + 1
             added = update.AddSchemaUpdate(schema=Schema(*schema.fields, schema_id=schema_id))
-            updates[2:2] = [added, update.SetCurrentSchemaUpdate()]
+            # A new table needs a schema before its partitions and its order.
+            place = len(updates) if known else 2
+            updates[place:place] = [added, update.SetCurrentSchemaUpdate()]
         elif self.loaded is not None and schema_id != self.loaded.metadata.current_schema_id:
             updates.append(update.SetCurrentSchemaUpdate.model_validate({"schema-id": schema_id}))
+        schema = Schema(*schema.fields, schema_id=schema_id)
         summary = self._summary(schema, files)
         manifests = self._write_manifests(schema, files, snapshot_id, sequence)
         listing = self.store.new_output(self.new_location("manifests", "avro"))
@@ -150,10 +202,16 @@ class IcebergTable:
             update.SetSnapshotRefUpdate.model_validate(main),
             update.SetPropertiesUpdate(updates={**state, "lakebase.snapshot": str(snapshot_id)}),
         ]
-        self._commit([*updates, *self._expiry()])
-        self._manifests = manifests
-        if parent is None:
-            self.store.delete(f"{self.location}/{_OWNER_NOTE}")
+        try:
+            self._commit([*updates, *self._history().expiry(_now_ms(), self._keep_ms)])
+        except CatalogRefused:
+            # No sweep takes these before a later commit succeeds, and each attempt would add as many.
+            for location in self._uncommitted if self.store.can_delete else ():
+                self.store.delete(location)
+            raise
+        self._manifests, self._has_lost_files, self._uncommitted = manifests, False, []
+        if is_new:
+            self.store.delete(self._note)
 
     @property
     def is_own(self) -> bool:
@@ -164,7 +222,9 @@ class IcebergTable:
     def refresh(self) -> bool:
         """Loads the metadata again, in which somebody may have tagged a snapshot. False if the table has changed, or is gone."""
         newest = self._catalog.load(self._key)
-        if (newest and newest.metadata.current_snapshot_id) != (self.snapshot and self.snapshot.snapshot_id):
+        if newest is None or self.loaded is None or not self.exists:
+            return newest is None and not self.exists
+        if newest.metadata.current_snapshot_id != self.loaded.metadata.current_snapshot_id:
             return False
         self.loaded = newest
         return True
@@ -177,62 +237,51 @@ class IcebergTable:
         """
         if self.loaded is None or self.snapshot is None or self._swept == self.loaded.location:
             return
-        if expiry := self._expiry():
+        if expiry := self._history().expiry(_now_ms(), self._keep_ms):
             self._commit(expiry)
-        metadata, history = self.loaded.metadata, self._history()
-        needed = set(self._locations(self.snapshot))
-        try:
-            for snapshot in (it for it in metadata.snapshots if it not in history[1:] and it != self.snapshot):
-                needed.update(self._locations(snapshot))
-        except FileNotFoundError:
-            _log.warning("%s: an old snapshot has lost a manifest; no file is removed until it expires", self.location)
-            return
-        own = re.compile(rf"/(?:data|manifests)/{self._owner}-(\d+)-[^/]+$")
-        for location in self.store.names(self.location):
-            found = own.search(location)
-            if found and int(found[1]) <= (history[0].sequence_number or 0) and location not in needed:
-                self.store.delete(location)
+        history = self._history()
+        if self.store.can_delete:
+            needed = set(self._locations(self.snapshot.manifest_list))
+            try:
+                for listing in history.protecting - {self.snapshot.manifest_list}:
+                    needed.update(self._locations(listing))
+            except FileNotFoundError:
+                _log.warning("%s: an old snapshot has lost a manifest; no file goes until it expires", self.location)
+                return
+            for location, sequence in self._own_files():
+                if sequence <= history.marks[0].sequence and location not in needed:
+                    self.store.delete(location)
         self._catalog.forget_old_versions(self._key)
-        self._swept = self.loaded.location if len(history) == 1 else ""
+        self._swept = self.loaded.location if len(history.marks) == 1 else ""
 
-    def _history(self) -> list[Snapshot]:
-        """The snapshots that may expire, and the current one, oldest first."""
-        if self.loaded is None:
-            return []
-        metadata = self.loaded.metadata
-        named = {ref.snapshot_id for ref in metadata.refs.values()} - {metadata.current_snapshot_id}
-        return sorted(
-            (it for it in metadata.snapshots if it.snapshot_id not in named), key=lambda it: it.sequence_number or 0
-        )
+    def _own_files(self) -> Iterator[tuple[str, int]]:
+        """Yields the location of each file, and the sequence number that it was written for."""
+        own = re.compile(rf"/(?:data|manifests)/{self._owner}-(\d+)-[^/]+$")
+        return ((it, int(found[1])) for it in self.store.names(self.location) if (found := own.search(it)))
 
-    def _expiry(self) -> list[update.TableUpdate]:
-        history, current = self._history(), self.snapshot
-        gone = (history[place] for place in expired([it.timestamp_ms for it in history], _now_ms(), self._keep_ms))
-        # One for each: older servers refuse a list.
-        return [
-            update.RemoveSnapshotsUpdate.model_validate({"snapshot-ids": [it.snapshot_id]})
-            for it in gone
-            if it != current
-        ]
+    def _history(self) -> History:
+        return History(self.loaded and self.loaded.metadata)
 
     def _commit(self, updates: Sequence[update.TableUpdate]) -> None:
         needed: list[update.TableRequirement] = [update.AssertCreate()]
-        if self.loaded is not None:
+        if self.loaded is not None and self.exists:
             main = {"ref": MAIN_BRANCH, "snapshot-id": self.snapshot and self.snapshot.snapshot_id}
             needed = [update.AssertTableUUID(uuid=self.loaded.metadata.table_uuid)]
             needed.append(update.AssertRefSnapshotId.model_validate(main))
         try:
             self.loaded = self._catalog.commit(self._key, self.loaded, needed, updates)
         except CommitFailedException:
-            if self.loaded is not None and self._catalog.load(self._key) is None:
+            if self.exists and self._catalog.load(self._key) is None:
                 raise StoreFailed(f"{self.location} was removed, and is copied again") from None
             raise
 
     def _creation(self) -> list[update.TableUpdate]:
-        """The updates that make a table. Its schema belongs behind the first two. Each `Set` takes what was added last."""
+        """The updates that make a table, as it was staged if it was. Each `Set` takes what was added last."""
+        staged = self.loaded and self.loaded.metadata
         return [
-            update.AssignUUIDUpdate(uuid=uuid.uuid4()),
+            update.AssignUUIDUpdate(uuid=staged.table_uuid if staged else uuid.uuid4()),
             update.UpgradeFormatVersionUpdate.model_validate({"format-version": 2}),
+            *([update.AddSchemaUpdate(schema=staged.schema()), update.SetCurrentSchemaUpdate()] if staged else []),
             update.AddPartitionSpecUpdate(spec=UNPARTITIONED_PARTITION_SPEC),
             update.SetDefaultSpecUpdate(),
             update.AddSortOrderUpdate.model_validate({"sort-order": UNSORTED_SORT_ORDER}),
@@ -246,16 +295,16 @@ class IcebergTable:
 
     def _current(self) -> dict[ManifestFile, list[ManifestEntry]]:
         if self._manifests is None:
-            self._manifests = self._read(self.snapshot) if self.snapshot else {}
+            self._manifests = self._read(self.snapshot.manifest_list) if self.snapshot else {}
         return self._manifests
 
-    def _read(self, snapshot: Snapshot) -> dict[ManifestFile, list[ManifestEntry]]:
-        manifests = read_manifest_list(self.store.new_input(snapshot.manifest_list))
+    def _read(self, listing: str) -> dict[ManifestFile, list[ManifestEntry]]:
+        manifests = read_manifest_list(self.store.new_input(listing))
         return {manifest: manifest.fetch_manifest_entry(self.store, discard_deleted=False) for manifest in manifests}
 
-    def _locations(self, snapshot: Snapshot) -> Iterator[str]:
-        yield snapshot.manifest_list
-        for manifest, entries in self._read(snapshot).items():
+    def _locations(self, listing: str) -> Iterator[str]:
+        yield listing
+        for manifest, entries in self._read(listing).items():
             yield manifest.manifest_path
             yield from (entry.data_file.file_path for entry in _live(entries))
 
@@ -271,15 +320,16 @@ class IcebergTable:
                 manifests[manifest] = old
                 continue
             for entry in _live(old):
-                stays = entry.data_file.file_path in wanted
-                status = ManifestEntryStatus.EXISTING if stays else ManifestEntryStatus.DELETED
-                by = entry.snapshot_id if stays else snapshot_id
-                entries.append(_entry(status, by, entry.sequence_number, entry.data_file))
+                if entry.data_file.file_path in wanted:
+                    status, by, file = ManifestEntryStatus.EXISTING, entry.snapshot_id, entry.data_file
+                else:
+                    status, by, file = ManifestEntryStatus.DELETED, snapshot_id, _without_values(entry.data_file)
+                entries.append(_entry(status, by, entry.sequence_number, file))
         entries += [
             _entry(ManifestEntryStatus.ADDED, snapshot_id, sequence, it) for it in files if it.file_path not in present
         ]
         entries.sort(key=lambda entry: entry.status == ManifestEntryStatus.DELETED)
-        for is_data, kind in ((True, ManifestWriterV2), (False, _DeleteManifestWriter)):
+        for is_data, kind in ((True, _ManifestWriter), (False, _DeleteManifestWriter)):
             alike = [entry for entry in entries if (entry.data_file.content == DataFileContent.DATA) == is_data]
             for part in (alike[start : start + _MANIFEST_FILES] for start in range(0, len(alike), _MANIFEST_FILES)):
                 output = self.store.new_output(self.new_location("manifests", "avro"))
@@ -319,6 +369,16 @@ def _entry(status: ManifestEntryStatus, snapshot_id: int | None, sequence: int |
     return ManifestEntry.from_args(
         status=status, snapshot_id=snapshot_id, sequence_number=sequence, file_sequence_number=sequence, data_file=file
     )
+
+
+def _without_values(file: DataFile) -> DataFile:
+    """The entry of a removed file stays until the next commit, and its bounds may be those of a column that is now left out."""
+    kept = ("content", "file_path", "file_format", "partition", "record_count", "file_size_in_bytes")
+    return DataFile.from_args(**{name: getattr(file, name) for name in kept})
+
+
+def _new_owner() -> str:
+    return uuid.uuid4().hex[:12]
 
 
 def _now_ms() -> int:

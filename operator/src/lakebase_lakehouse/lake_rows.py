@@ -29,9 +29,9 @@ from lakebase_lakehouse.upkeep import Size, next_data_merge, next_delete_merge, 
 Positions = dict[int, BitMap]
 """Positions of rows, by the number of their data file."""
 
-# Iceberg reserves the IDs from 2147483448 on, and gives those of the schema from 1 on.
+# Iceberg reserves the IDs from 2147483448 on, and uses the upper half. ClickHouse refuses other IDs that the schema lacks.
 _VERSION = pa.schema(
-    arrow_field(OWN_PREFIX + name, pa.int64(), 2147483000 + place, nullable=False)
+    arrow_field(OWN_PREFIX + name, pa.int64(), 2147483450 + place, nullable=False)
     for place, name in enumerate(("heap", "tid", "xmin"))
 )
 _PATH_ID, _POSITION_ID = 2147483546, 2147483545
@@ -167,9 +167,10 @@ class LakeRows(LakeFiles):
         self.finish_file()
         for number in [it for it, file in self._data.items() if len(self._deleted[it]) == file.record_count]:
             self._forget(number)
-        self._write_deletes([self._unwritten])
+        # Readers subtract `total-position-deletes` for a count, so no position may name a file that is gone.
+        stale = [path for path, (file, found) in self._deletes.items() if file.record_count > _count(found)]
+        self._write_deletes([self._unwritten, *(self._deletes.pop(path)[1] for path in stale)])
         self._unwritten = defaultdict(BitMap)
-        self._deletes = {path: it for path, it in self._deletes.items() if it[1]}
         return [*self._data.values(), *(file for file, _ in self._deletes.values())]
 
     def tidy(self, deadline: float) -> bool:
@@ -189,10 +190,7 @@ class LakeRows(LakeFiles):
         return bool(merged)
 
     def _merge_deletes(self) -> bool:
-        sizes = {
-            path: self._size(file, file.record_count - sum(map(len, found.values())))
-            for path, (file, found) in self._deletes.items()
-        }
+        sizes = {path: self._size(it, it.record_count - _count(found)) for path, (it, found) in self._deletes.items()}
         paths = next_delete_merge(sizes)
         self._write_deletes([self._deletes.pop(path)[1] for path in paths])
         self.is_changed |= bool(paths)
@@ -245,3 +243,7 @@ class LakeRows(LakeFiles):
                 writer.add([pa.repeat(path, len(positions)), pa.array(positions)])
         location = self._table.new_location("data", "deletes.parquet")
         self._deletes[location] = writer.finish(self._table.store, location, DataFileContent.POSITION_DELETES), merged
+
+
+def _count(positions: Positions) -> int:
+    return sum(map(len, positions.values()))

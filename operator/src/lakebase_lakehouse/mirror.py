@@ -19,12 +19,13 @@ from pyiceberg.exceptions import CommitFailedException
 
 from lakebase_lakehouse.catalogs import CatalogFailed, Key
 from lakebase_lakehouse.changes import Changes, Cursor, WalGone
-from lakebase_lakehouse.checksums import Checksum
+from lakebase_lakehouse.checked_files import LEFT_OUT, PROGRESS, Progress
+from lakebase_lakehouse.left_out import Remembered
 from lakebase_lakehouse.mirrored_table import Lake, MirroredTable
-from lakebase_lakehouse.postgres_tables import SourceTable, read_tables
-from lakebase_lakehouse.progress_file import Progress, decode_progress, encode_progress
+from lakebase_lakehouse.postgres_tables import Listing, SourceTable, read_tables
 from lakebase_lakehouse.source import ReadFailed, Source, TableProblem, is_lock_timeout, session_of, words_of
 from lakebase_lakehouse.store import StoreFailed
+from lakebase_lakehouse.verification import Checksum, checksum_of_select
 from lakebase_operator.api.lakehouse import INSPECTION_DATABASE, Selection, TableReport, TableState, Verdict, label
 
 _log = logging.getLogger("lakebase.lakehouse")
@@ -35,6 +36,10 @@ _RETRY_SECONDS_MAX = 60.0
 _REFUSED_SECONDS = 600.0
 """A writer that was replaced tries again after this time. By then the operator has removed one of the two."""
 _LOCKED = "a transaction has locked it exclusively"
+_OLDER_TRANSACTION = (
+    "transaction {0} began before the mirror did, and has to end first. It may be in any database: on the primary, "
+    "`SELECT datname, pid FROM pg_stat_activity WHERE backend_xid = '{0}'` finds it, or else pg_prepared_xacts"
+)
 _LOCKED_SECONDS = 10.0
 """The pause after a lock was waited for in vain, which has held up the other tables."""
 _SWEEPS_PER_PERIOD = 4
@@ -63,6 +68,8 @@ class _Table:
     needs_user: bool = False
     """Whether the problem lasts until the user changes something."""
     failures: int = 0
+    stopped_at: int = 0
+    """The replica had all commits up to here when the problem was last met."""
     retry_at: float = 0.0
     sweep_at: float = 0.0
     locations: tuple[str, str] = ("", "")
@@ -105,6 +112,8 @@ class Mirror:
         """All tables that were created before this time are known."""
         self._progress: Progress | None = None
         """By the ID of a table's snapshot: a later cursor at which that snapshot was still current."""
+        self._remembered: Remembered | None = None
+        """The columns that are left out, as the lake has noted them."""
         self._verdicts: dict[Key, Verdict] | None = None
 
     def close(self) -> None:
@@ -117,12 +126,16 @@ class Mirror:
             table.follows = False
 
     def run_round(self) -> bool:
-        """Returns whether work is left that the next round should take up at once. Raises: ReplicaFailed."""
+        """Returns whether work is left that the next round should take up at once. Raises: ReplicaFailed, StoreFailed."""
         try:
             replica = self._replica = self._replica or self._connect()
             has_more = False
             for batch in _batches(self._find_due(replica)):
                 has_more |= self._compare(replica, batch)
+        except StoreFailed:
+            # Replay must not wait for the open transaction.
+            self.close()
+            raise
         except (psycopg.Error, SourceError, LookupError, WalGone) as error:
             self.close()
             raise ReplicaFailed(words_of(error)) from error
@@ -134,6 +147,21 @@ class Mirror:
         """Has the next round try the tables that have stopped, and look whether the others are still in the lake."""
         for table in self._tables.values():
             table.retry_at = table.sweep_at = 0.0
+
+    def reports_at(self, position: int) -> list[TableReport] | None:
+        """Returns the tables if each has all commits up to a position, or has stopped in spite of them.
+
+        One of these commits may repair a table that had stopped before, so the next round tries that again. Other threads may
+        call this.
+        """
+        if self.listed < position:
+            return None
+        untried = [it for it in list(self._tables.values()) if it.problem and it.stopped_at < position]
+        for table in untried:
+            table.retry_at = 0.0
+        tables = self.reports()
+        is_done = all(it.state is TableState.STOPPED or (it.position or 0) >= position for it in tables)
+        return tables if is_done and not untried else None
 
     def verify(self) -> list[Verdict]:
         """Makes a round that also compares all values of both sides. A table that differs is copied again."""
@@ -197,10 +225,31 @@ class Mirror:
                 table.mirrored.mark(blocks)
                 table.mirrored.cursor = replica.changes.cursor
 
+    def _list(self, source: Source) -> Listing:
+        """Reads the tables, and notes in the lake which columns are left out before any row is read."""
+        store = self._lake.store
+        location = f"{store.url}/_lakebase/{self._lake.lakebase}.left-out.json"
+        if self._remembered is None and (self._selection.exclude_columns or self._selection.only_columns):
+            try:
+                self._remembered = LEFT_OUT.decode(store.get(location))
+            except FileNotFoundError:
+                self._remembered = {}
+            except ValueError:
+                raise StoreFailed(
+                    f"{location} is damaged: check that spec.lakehouse has the present names of the columns that are left "
+                    "out, then delete the file"
+                ) from None
+        listing = read_tables(source.ask, self._selection, self._remembered or {}, source.money_digits)
+        if listing.left_out.remembered != (self._remembered or {}):
+            store.put(location, io.BytesIO(LEFT_OUT.encode(listing.left_out.remembered)))
+            self._remembered = listing.left_out.remembered
+        return listing
+
     def _find_due(self, replica: _Replica) -> list[_Table]:
         replica.source.begin()
         self._advance(replica)
-        found, self._missing = read_tables(replica.source.ask, self._selection)
+        listing = self._list(replica.source)
+        found, self._missing = listing.tables, listing.missing
         replica.source.end()
         before, since = dict(self._tables), max(self._listed_at, self._began_at)
         self._tables = {it.key: before.pop(it.key, None) or _Table(it, since) for it in found}
@@ -217,15 +266,16 @@ class Mirror:
             table.wait = ""
             with self._guarded(table):
                 if source.refusal:
-                    raise TableProblem(f"{source.refusal}: name it in spec.lakehouse.exclude")
+                    raise TableProblem(source.refusal)
                 table.mirrored = table.mirrored or self._load(source.key)
+                _check_new_columns(listing, source, table.mirrored)
                 cursor = table.mirrored.cursor
                 if not table.follows and cursor is not None and replica.changes.cursor.position < cursor.position:
                     table.wait = "the replica has not come as far as the lake yet"
                 elif not table.follows and (blocks := cursor and catch_up(cursor)) is not None:
                     table.mirrored.mark(blocks)
                 elif not table.follows and (xid := replica.changes.older_xid) is not None:
-                    table.wait = f"transaction {xid & 0xFFFF_FFFF} began before the mirror did, and has to end first"
+                    table.wait = _OLDER_TRANSACTION.format(xid & 0xFFFF_FFFF)
                 elif not table.follows:
                     table.mirrored.mark_all()
                 if table.wait:
@@ -250,7 +300,8 @@ class Mirror:
         source.begin()
         locked = [table for table in due if source.try_lock(table.source)]
         self._advance(replica)
-        present = {it.key: it for it in read_tables(source.ask, self._selection)[0]}
+        listing = self._list(source)
+        present = {it.key: it for it in listing.tables}
         deadline = time.monotonic() + self._lake.limits.pass_seconds
         done: list[tuple[_Table, MirroredTable, Checksum | None]] = []
         for table in due:
@@ -263,11 +314,12 @@ class Mirror:
             else:
                 table.problem = ""
                 with self._guarded(table), source.apart():
+                    _check_new_columns(listing, now, mirrored)
                     is_done = mirrored.compare(source, now, deadline)
                     is_asked = is_done and self._verdicts is not None and now.key not in self._verdicts
-                    expected = mirrored.checksum_of_source(source, now) if is_asked else None
-                    if not source.has_names(now):
-                        # Rows of another table may have been read.
+                    expected = checksum_of_select(source, now, self._selection.exclude) if is_asked else None
+                    if not source.is_unchanged(now):
+                        # Rows of another table, or of a later refresh, may have been read.
                         _unload(table)
                     elif is_done:
                         done.append((table, mirrored, expected))
@@ -330,7 +382,7 @@ class Mirror:
     def _load(self, key: Key) -> MirroredTable:
         if self._progress is None:
             try:
-                self._progress = decode_progress(self._lake.store.get(self._progress_location))
+                self._progress = PROGRESS.decode(self._lake.store.get(self._progress_location))
             except FileNotFoundError:
                 self._progress = {}
             except ValueError:
@@ -351,7 +403,7 @@ class Mirror:
                 progress[snapshot.snapshot_id] = cursor
         if self._progress is not None and progress != self._progress:
             try:
-                self._lake.store.put(self._progress_location, io.BytesIO(encode_progress(progress)))
+                self._lake.store.put(self._progress_location, io.BytesIO(PROGRESS.encode(progress)))
                 self._progress = progress
             except StoreFailed as error:
                 _log.warning("the progress of the tables is not saved: %s", error)
@@ -385,7 +437,16 @@ class Mirror:
         if not table.failures:
             _log.warning("%s has stopped: %s", label(*table.source.key), problem)
         table.problem, table.needs_user, table.failures = problem, needs_user, min(table.failures + 1, 10)
-        table.retry_at = time.monotonic() + pause_seconds
+        table.retry_at, table.stopped_at, table.wait = time.monotonic() + pause_seconds, self.listed, ""
+
+
+def _check_new_columns(listing: Listing, table: SourceTable, mirrored: MirroredTable) -> None:
+    """An entry that finds nothing has a typing mistake, or an old name. So any new column could be the one that it means."""
+    if listing.left_out.missing and (new := mirrored.new_columns(table)):
+        raise TableProblem(
+            f"column {new[0]} is not mirrored while {listing.left_out.missing[0]} does not exist: correct or remove that "
+            "entry of spec.lakehouse.excludeColumns or onlyColumns"
+        )
 
 
 def _verdict(table: SourceTable, mirrored: MirroredTable, rows: int = 0) -> Verdict:
@@ -409,7 +470,11 @@ def _note_current(table: _Table, replica: _Replica) -> None:
 
 
 def _note_location(table: _Table) -> None:
-    if table.mirrored is not None and (loaded := table.mirrored.iceberg.loaded) is not None:
+    if (
+        table.mirrored is not None
+        and table.mirrored.has_first_copy
+        and (loaded := table.mirrored.iceberg.loaded) is not None
+    ):
         table.locations = loaded.metadata.location, loaded.location
 
 
@@ -423,18 +488,19 @@ def _report(table: _Table) -> TableReport:
     mirrored = table.mirrored
     # `sync` and the sleep wait for the new copy of a damaged table.
     position = 0 if mirrored and mirrored.damage else table.position
-    if table.problem:
-        state = TableState.STOPPED
-    elif table.wait:
+    if table.wait:
         state = TableState.WAITING
+    elif table.problem:
+        state = TableState.STOPPED
     else:
         state = TableState.COPYING if not position or (mirrored and mirrored.is_copying) else TableState.CURRENT
     return TableReport(
         table=label(*table.source.key),
         state=state,
         lag_seconds=round(time.monotonic() - table.current_at, 1),
-        position=None if table.problem and table.needs_user else position,
+        position=None if state is TableState.STOPPED and table.needs_user else position,
         location=table.locations[0],
         metadata=table.locations[1],
-        problem=table.problem or table.wait,
+        problem=table.wait or table.problem,
+        left_out=tuple(table.source.left_out.values()),
     )

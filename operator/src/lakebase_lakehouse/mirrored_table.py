@@ -21,14 +21,14 @@ from pyroaring import BitMap
 
 from lakebase_lakehouse.catalogs import Catalog, Key
 from lakebase_lakehouse.changes import Blocks, Cursor, merge
-from lakebase_lakehouse.checksums import Checksum, checksum
 from lakebase_lakehouse.iceberg_table import IcebergTable
 from lakebase_lakehouse.lake_rows import LakeFiles, LakeRows, Limits
 from lakebase_lakehouse.postgres_tables import Heap, SourceTable
 from lakebase_lakehouse.row_index import IndexFile, chunks
-from lakebase_lakehouse.shape import Shape, State, follow, schemas
+from lakebase_lakehouse.shape import Shape, State, follow, new_columns, schemas
 from lakebase_lakehouse.source import Source, TableProblem
 from lakebase_lakehouse.store import Store
+from lakebase_lakehouse.verification import Checksum, checksum_of_lake
 from lakebase_operator.api.lakehouse import label
 from lakebase_operator.api.quantities import format_lsn
 
@@ -110,6 +110,11 @@ class MirroredTable:
         """Whether `claim` has succeeded."""
         return self._rows is not None
 
+    @property
+    def has_first_copy(self) -> bool:
+        """Whether readers find the table with its columns."""
+        return self._committed is not None and bool(self._committed.shape.fields)
+
     def mark(self, blocks: Blocks) -> None:
         """Notes the changed blocks that are this table's."""
         own = {heap: blocks[heap] for heap in self._shape.heaps if heap in blocks}
@@ -131,6 +136,10 @@ class MirroredTable:
         except FileNotFoundError:
             self.iceberg.forget_files()
 
+    def new_columns(self, table: SourceTable) -> list[str]:
+        """Returns the names of the columns that the lake does not have yet."""
+        return new_columns(self._shape, table)
+
     def is_due(self, table: SourceTable) -> bool:
         """Whether the lake may differ from this table."""
         shape = follow(self._shape, self._origin, table)[0]
@@ -142,10 +151,11 @@ class MirroredTable:
         Then reads the index, which may take long. Raises: CommitFailedException.
         """
         assert self._rows is None, "it is not the writer yet"
-        shape, stays = follow(self._shape, self._origin, table)
+        stays = follow(self._shape, self._origin, table)[1]
         if self.iceberg.loaded is None:
-            # Otherwise each attempt would upload a whole copy, and only a table that exists is swept.
-            self._lake.catalog.check_creation(self._key, schemas(shape, table)[0])
+            self.iceberg.create(_properties(State(self._lake.lakebase, Shape(), Cursor(0, 0, 0))))
+        if self.iceberg.loaded is not None:
+            self._shape = replace(self._shape, last_field_id=self.iceberg.loaded.metadata.last_column_id)
         try:
             if self._committed is not None:
                 self._commit_state(self._committed)
@@ -182,7 +192,7 @@ class MirroredTable:
     def publish(self, cursor: Cursor) -> None:
         """Commits the rows, which have reached the snapshot of this cursor. Raises: CommitFailedException."""
         if self.has_uncommitted:
-            self._commit_rows(Operation.OVERWRITE, State(self._lake.lakebase, self._shape, cursor))
+            self._commit_rows(State(self._lake.lakebase, self._shape, cursor))
             self.has_upkeep, self.damage = True, ""
 
     def tidy(self, deadline: float) -> None:
@@ -195,19 +205,13 @@ class MirroredTable:
             self.copy_again(error)
             return
         if self._rows.is_changed:
-            self._commit_rows(Operation.REPLACE, self._committed)
-
-    def checksum_of_source(self, source: Source, table: SourceTable) -> Checksum:
-        """Reads all rows of the session's snapshot."""
-        size = self._lake.limits.chunk_blocks
-        parts = ((heap, it) for heap in table.heaps for it in chunks(BitMap(range(source.blocks(heap))), size))
-        return checksum(rows.values for heap, blocks in parts for rows in source.rows(heap, table.columns, blocks))
+            self._commit_rows(self._committed, Operation.REPLACE)
 
     def checksum_of_lake(self) -> Checksum:
         """Reads all committed rows, without anything that this object remembers of the files."""
         assert self._schemas is not None, "`compare` comes first"
         table = self._lake.load(self._key)
-        return checksum(batch.columns for batch in LakeFiles(table, table.files().values()).scan(self._schemas[1]))
+        return checksum_of_lake(LakeFiles(table, table.files().values()).scan(self._schemas[1]))
 
     def _read_state(self) -> State | None:
         if self.iceberg.loaded is None:
@@ -224,7 +228,10 @@ class MirroredTable:
         if properties.get(_CHECKSUM_PROPERTY) != str(crc32(text.encode())):
             # With a wrong digit in the cursor, changes would be skipped.
             _log.warning("%s is copied again: its property %s is damaged", label(*self._key), _PROPERTY)
-            return replace(state, shape=Shape())
+            return State(state.lakebase, Shape(), state.cursor)
+        if state.version == 1:
+            _log.info("%s is copied again, since ClickHouse cannot read the files of format 1", label(*self._key))
+            return State(state.lakebase, replace(state.shape, oid=0), state.cursor)
         # Files that another program has written do not name their rows' versions.
         return state if self.iceberg.is_own else replace(state, shape=replace(state.shape, oid=0))
 
@@ -268,15 +275,19 @@ class MirroredTable:
         files = list(self.iceberg.files().values())
         self._commit(Operation.REPLACE, self.iceberg.loaded.metadata.schema(), files, state)
 
-    def _commit_rows(self, operation: Operation, state: State) -> None:
+    def _commit_rows(self, state: State, operation: Operation | None = None) -> None:
         assert self._rows is not None, "only a writer commits"
         assert self._schemas is not None, "`compare` comes first"
-        self._commit(operation, self._schemas[0], self._rows.files(), state)
+        files = self._rows.files()
+        self._commit(operation or self.iceberg.operation_to(files), self._schemas[0], files, state)
         self._rows.is_changed = False
 
     def _commit(self, operation: Operation, schema: Schema, files: list[DataFile], state: State) -> None:
         notes = {"lakebase.lsn": format_lsn(state.cursor.position)}
-        text = _STATE.dump_json(state)
-        properties = {_PROPERTY: text.decode(), _CHECKSUM_PROPERTY: str(crc32(text))}
-        self.iceberg.commit(operation, schema, files, notes, properties)
+        self.iceberg.commit(operation, schema, files, notes, _properties(state))
         self._committed = state
+
+
+def _properties(state: State) -> dict[str, str]:
+    text = _STATE.dump_json(state)
+    return {_PROPERTY: text.decode(), _CHECKSUM_PROPERTY: str(crc32(text))}

@@ -36,6 +36,8 @@ class Shape:
     heaps: Mapping[int, int] = field(default_factory=dict[int, int])
     """`Heap.attachment` by the number of the heap's file."""
     last_field_id: int = 0
+    left_out: tuple[int, ...] = ()
+    """The `attnum` of each column that is kept from the lake."""
 
 
 @dataclass(frozen=True)
@@ -45,7 +47,7 @@ class State:
     lakebase: str
     shape: Shape
     cursor: Cursor
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 2
 
 
 def follow(old: Shape, origin: str, table: SourceTable) -> tuple[Shape, bool]:
@@ -53,9 +55,10 @@ def follow(old: Shape, origin: str, table: SourceTable) -> tuple[Shape, bool]:
     is_same = (old.origin, old.oid) == (origin, table.oid)
     # Another table of the same name keeps the fields that fit, so that readers' views go on working.
     known = {(it.number if is_same else it.name, it.kind): it for it in old.fields}
-    numbers, fresh = {it.number for it in old.fields}, itertools.count(old.last_field_id + 1)
+    numbers, fresh = {*old.left_out, *(it.number for it in old.fields)}, itertools.count(old.last_field_id + 1)
     fields: list[Field] = []
-    stays, last = is_same, old.last_field_id
+    # The values of a column that is left out from now on must not stay in the files.
+    stays, last = is_same and not any(it.number in table.left_out for it in old.fields), old.last_field_id
     for column in table.columns:
         if (before := known.get((column.number if is_same else column.name, column.kind))) is not None:
             field_id = before.field_id
@@ -66,9 +69,16 @@ def follow(old: Shape, origin: str, table: SourceTable) -> tuple[Shape, bool]:
             stays &= column.number not in numbers and not column.fills_old_rows
         fields.append(Field(field_id, column.number, column.name, column.kind, tuple(sorted(column.facts))))
     heaps = {heap.file: heap.attachment for heap in table.heaps}
-    return Shape(origin, table.oid, tuple(fields), heaps, last), stays and (
+    return Shape(origin, table.oid, tuple(fields), heaps, last, tuple(table.left_out)), stays and (
         heaps == old.heaps or bool(heaps.items() & old.heaps.items())
     )
+
+
+def new_columns(old: Shape, table: SourceTable) -> list[str]:
+    """Returns the names of the columns that the lake does not have yet."""
+    numbers = {it.number for it in old.fields} if old.oid == table.oid else set[int]()
+    names = {it.name for it in old.fields} if old.oid != table.oid else set[str]()
+    return [it.name for it in table.columns if it.number not in numbers and it.name not in names]
 
 
 def schemas(shape: Shape, table: SourceTable) -> tuple[Schema, pa.Schema]:

@@ -32,8 +32,15 @@ _SETTINGS = {
     "IntervalStyle": "postgres",
     "extra_float_digits": "1",
     "bytea_output": "hex",
-    "lc_monetary": "C",
     "standard_conforming_strings": "on",
+    "quote_all_identifiers": "off",
+    "transform_null_equals": "off",
+    # A replica refuses each statement that is serializable.
+    "default_transaction_isolation": r"read\ committed",
+    "exit_on_error": "off",
+    "local_preload_libraries": "",
+    # A schema can be renamed under a lock, and a table's name may then lead to a view with its owner's code.
+    "restrict_nonsystem_relation_kind": "view,foreign-table",
     # Planning a query may run a function of the table's owner, which must not hold up the other tables for ever.
     "statement_timeout": "10min",
     # Replay may hold the lock of an index while it waits for the mirror's snapshot, and PostgreSQL sees no deadlock in that.
@@ -49,6 +56,7 @@ _SETTINGS = {
 _VERSION = np.dtype([("block", ">u4"), ("offset", ">u2"), ("xmin", ">u4")])
 _VERSION_SQL = "tidsend(ctid) || xidsend(xmin)"
 _BATCH_BYTES = 8 << 20
+_WHOLE_TABLE_TIME = "12h"
 _LOCK_NOT_AVAILABLE = "55P03"
 _IS_GONE = ("42P01", "3F000")
 
@@ -105,6 +113,9 @@ class Source:
 
     def __init__(self, session: str) -> None:
         self._connection = adbc.connect(session, autocommit=True)
+        self.money_digits: int = self.ask("SELECT scale(1::money::numeric)")[0][0]
+        """The digits behind the point that `money` has for the database's users."""
+        self._run("SET lc_monetary = 'C'")
 
     def close(self) -> None:
         """Closes the connection, also in the middle of a result."""
@@ -124,7 +135,10 @@ class Source:
         self._run("ROLLBACK")
 
     def try_lock(self, table: SourceTable) -> bool:
-        """Locks a table with its partitions, unless a transaction of the primary has it to itself, or it has another name now."""
+        """Locks a table with its children, unless a transaction of the primary has it to itself, or it has another name now."""
+        if table.is_materialized_view:
+            # `LOCK` refuses it, and any other statement would take the snapshot. `is_unchanged` notices a refresh.
+            return True
         names = ", ".join(f"ONLY {name}" for name in table.relations.values())
         self._run("SAVEPOINT locking")
         try:
@@ -154,14 +168,15 @@ class Source:
         """)
         return Snapshot(database, xmin, max(0.0, age))
 
-    def has_names(self, table: SourceTable) -> bool:
-        """Whether the names still lead to this table. A lock does not keep its schema from being renamed."""
-        tests = (f"to_regclass({_literal(name)})::oid = {oid}" for oid, name in table.relations.items())
-        return bool(self.ask(f"SELECT {' AND '.join(tests)}")[0][0])
+    def is_unchanged(self, table: SourceTable) -> bool:
+        """Whether the names still lead to this table and its files. A lock does not keep its schema from being renamed."""
+        names = (f"to_regclass({_literal(name)})::oid = {oid}" for oid, name in table.relations.items())
+        files = (f"pg_relation_filenode({heap.oid}) = {heap.file}" for heap in table.heaps)
+        return bool(self.ask(f"SELECT {' AND '.join((*names, *files))}")[0][0])
 
     def blocks(self, heap: Heap) -> int:
-        """Returns the length of a heap."""
-        return self.ask(f"SELECT pg_relation_size({heap.oid}) / current_setting('block_size')::int")[0][0]
+        """Returns the length of a heap; 0 if it is gone."""
+        return self.ask(f"SELECT coalesce(pg_relation_size({heap.oid}), 0) / current_setting('block_size')::int")[0][0]
 
     def versions(self, heap: Heap, blocks: BitMap) -> tuple[Tids, NDArray[np.int64]]:
         """Returns `ctid` and `xmin` of the visible rows in these blocks."""
@@ -187,6 +202,14 @@ class Source:
                 yield Rows(tids, xmins, [_cast(array, it) for array, it in zip(values, columns, strict=True)])
         except (SourceError, OSError, pa.ArrowException) as error:
             raise self._blame(heap, columns, among, error) from error
+
+    def whole(self, sql: str) -> Iterator[pa.RecordBatch]:
+        """Yields the rows of a query that may read a large table at once. Call it within `apart`. Raises: ReadFailed."""
+        self._run(f"SET LOCAL enable_seqscan = on; SET LOCAL statement_timeout = '{_WHOLE_TABLE_TIME}'")
+        try:
+            yield from self._batches(sql)
+        except (OSError, pa.ArrowException) as error:
+            raise ReadFailed(words_of(error)) from error
 
     def _blame(self, heap: Heap, columns: Sequence[Column], among: BitMap | Tids, error: Exception) -> Exception:
         """Finds the column that cannot be read, such as one with bytes that are no UTF-8. Ends the transaction."""
@@ -248,7 +271,8 @@ def _cast(array: "pa.Array[Any]", column: Column) -> "pa.Array[Any]":
 def _misfit(heap: Heap, column: Column, tid: int) -> str:
     return (
         f"column {column.name} has {column.misfit_words()}, which Iceberg's {column.kind} cannot hold, in the row "
-        f"({tid >> 16},{tid & 0xFFFF}) of {heap.sql_name}: change the value, or name the column in spec.lakehouse.asText"
+        f"({tid >> 16},{tid & 0xFFFF}) of {heap.sql_name}: change the value, give the column an outOfRange in "
+        "spec.lakehouse.columnTypes, or name it in asText, which makes it a string for all readers"
     )
 
 

@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import shutil
 import uuid
 from collections.abc import Generator, Iterator
@@ -18,6 +19,8 @@ from pyiceberg.io import FileIO, InputFile, InputStream, OutputFile, OutputStrea
 _RETRY_SECONDS = 30
 """A request is repeated for so long. Then its table has a problem, and is tried again later."""
 _MESSAGE_CHARACTERS = 400
+_TABLE_BUCKET = re.compile(r"s3://[^/]+--table-s3")
+"""S3 Tables gives each table a bucket with such a name, which no other bucket may have."""
 
 
 class StoreFailed(Exception):
@@ -36,6 +39,15 @@ class Store(FileIO):
                 self._objects = LocalStore(self._directory, mkdir=True)
             else:
                 self._objects = from_url(self.url, retry_config={"retry_timeout": timedelta(seconds=_RETRY_SECONDS)})
+
+    def of_table(self, location: str) -> "Store":
+        """Returns the store of a table's directory: this one, unless S3 Tables has chosen the place."""
+        return Store(bucket[0]) if (bucket := _TABLE_BUCKET.fullmatch(location.rstrip("/"))) else self
+
+    @property
+    def can_delete(self) -> bool:
+        """S3 Tables lets nobody list or delete objects. It removes unused files itself."""
+        return _TABLE_BUCKET.fullmatch(self.url) is None
 
     def get(self, location: str) -> bytes:
         """Returns an object."""

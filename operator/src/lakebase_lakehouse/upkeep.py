@@ -1,6 +1,6 @@
 """Decides which files are merged, and which snapshots expire. Pure."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -42,7 +42,7 @@ def spare_data_merge(files: Mapping[File, Size]) -> list[File]:
 
 def next_delete_merge(files: Mapping[File, Size]) -> list[File]:
     """The same for delete files. A row of theirs is dead once its data file has been replaced."""
-    return _smallest(files) or [name for name, size in files.items() if size.dead * 2 > size.rows][:1]
+    return _smallest(files)
 
 
 def _most_worn(files: Mapping[File, Size], share: float) -> list[File]:
@@ -66,12 +66,20 @@ def _smallest(files: Mapping[File, Size]) -> list[File]:
 
 
 def expired(made_ms: Sequence[int], now_ms: int, keep_ms: int) -> list[int]:
-    """Returns the places of the snapshots that go. made_ms: their times, oldest first.
+    """Returns the places of the snapshots that are forgotten. made_ms: their times, oldest first.
 
-    Files stay while a snapshot is left that is at least as old as their last one. So a few snapshots across `keep_ms` protect
+    Files stay while a snapshot is known that is at least as old as their last one. So a few snapshots across `keep_ms` protect
     all running queries, and the metadata stays small.
     """
     step_ms = max(1, keep_ms // _STEPS_OF_HISTORY)
     oldest = max((place for place, made in enumerate(made_ms) if made <= now_ms - keep_ms), default=0)
     between = range(oldest + 1, len(made_ms) - _NEWEST_SNAPSHOTS)
     return [*range(oldest), *(it for it in between if made_ms[it] // step_ms == made_ms[it - 1] // step_ms)]
+
+
+def first_shown(sequences: Collection[int]) -> int:
+    """Returns the sequence number of the oldest snapshot that readers may see.
+
+    A reader takes the last snapshot before the time that it is asked for. In a gap, that would have another time's rows.
+    """
+    return max(it for it in sequences if it - 1 not in sequences)

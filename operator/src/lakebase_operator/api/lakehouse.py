@@ -1,8 +1,8 @@
 """`spec.lakehouse`, and what the mirror (the package `lakebase_lakehouse`) reports to the operator and to commands."""
 
 import re
-from collections.abc import Iterable
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import lru_cache
 from typing import Annotated
@@ -26,6 +26,8 @@ STARTING = "its first round has not ended yet"
 """`MirrorReport.problem` of a new process."""
 
 _ENTRIES_MAX = 1000
+DECIMAL_DIGITS_MAX = 38
+_DECIMAL = r"decimal\(([1-9]|[12][0-9]|3[0-8]), ?([0-9]{1,2})\)"
 _CATALOG_URL = r"https?://[^@?#\s]+"
 _EVERY = ("write 1s to 1h", 1000, 3_600_000)
 _KEEP = ("write 10s to 30d", 10_000, 30 * 86_400_000)
@@ -54,6 +56,28 @@ _ColumnEntry = Annotated[
     Field(max_length=200, json_schema_extra={"pattern": f"^{_COLUMN}$"}),
     _written_like(_COLUMN, "SCHEMA.TABLE.COLUMN"),
 ]
+_ColumnName = Annotated[
+    str, Field(max_length=200, json_schema_extra={"pattern": f"^{_NAME}$"}), _written_like(_NAME, "a column's name")
+]
+
+
+def decimal_digits(text: str) -> tuple[int, int]:
+    """Returns the precision and the scale of `decimal(P,S)`. Raises: ValueError."""
+    found = re.fullmatch(_DECIMAL, text)
+    if found is None or int(found[2]) > int(found[1]):
+        raise ValueError(f"{text!r}: write decimal(P,S), with P up to {DECIMAL_DIGITS_MAX} and S up to P")
+    return int(found[1]), int(found[2])
+
+
+def _check_type(text: str) -> str:
+    decimal_digits(text)
+    return text
+
+
+def _check_tables(lists: dict[str, tuple[str, ...]]) -> dict[str, tuple[str, ...]]:
+    if wrong := [table for table in lists if re.fullmatch(_TABLE, table) is None]:
+        raise ValueError(f"{wrong[0]!r}: write SCHEMA.TABLE, without double quotes")
+    return lists
 
 
 def _check_catalog_url(url: str) -> str:
@@ -86,6 +110,30 @@ class RestCatalog(Model):
     """A Secret with the key `token`, or with `credential` for OAuth2 (`CLIENT_ID:SECRET`)."""
 
 
+class OutOfRange(StrEnum):
+    """What becomes of a value that the column's type in the lake cannot hold, such as infinity or NaN."""
+
+    STOP = "Stop"
+    SET_NULL = "SetNull"
+    CLAMP = "Clamp"
+
+
+_DecimalType = Annotated[
+    str, Field(max_length=20, json_schema_extra={"pattern": f"^{_DECIMAL}$"}), AfterValidator(_check_type)
+]
+
+
+class ColumnType(Model):
+    """How some columns are mirrored. For each of `type` and `outOfRange`, the first entry that sets it for a column counts."""
+
+    column: _ColumnEntry
+    """`SCHEMA.TABLE.COLUMN`, where `*` stands for any characters."""
+    type: _DecimalType | None = None
+    """`decimal(P,S)`, for columns of `numeric` and `money`. Values are rounded to S digits behind the point."""
+    out_of_range: OutOfRange | None = None
+    """`Stop` stops the table, which is the default. `SetNull` writes NULL. `Clamp` writes a bound, and NULL for NaN."""
+
+
 class Lakehouse(Model):
     """Tables that are mirrored into Iceberg, seconds behind. Branches do not inherit this."""
 
@@ -96,6 +144,14 @@ class Lakehouse(Model):
     """Each is `SCHEMA.TABLE`, where `*` stands for any characters. A partitioned table is mirrored as one table."""
     exclude: tuple[_TableEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX)
     """Tables that are left out, written like `tables`."""
+    exclude_columns: tuple[_ColumnEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX, exclude_if=lambda it: not it)
+    """Columns that never reach the lake, also after a renaming. Each is `SCHEMA.TABLE.COLUMN`, and may have `*`."""
+    only_columns: Annotated[dict[str, tuple[_ColumnName, ...]], AfterValidator(_check_tables)] = Field(
+        default_factory=dict, max_length=_ENTRIES_MAX, exclude_if=lambda it: not it
+    )
+    """By `SCHEMA.TABLE`: the only columns that are mirrored, so that one that is added later stays out. Both may have `*`."""
+    column_types: tuple[ColumnType, ...] = Field(default=(), max_length=_ENTRIES_MAX, exclude_if=lambda it: not it)
+    """Decimals for plain `numeric` and for `money`, and rules for values that Iceberg cannot hold."""
     as_text: tuple[_ColumnEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX)
     """Columns that are mirrored as PostgreSQL prints them, which holds every value. Each is `SCHEMA.TABLE.COLUMN`."""
     every: Annotated[DurationMs, within(*_EVERY)] = Field(default=10_000, json_schema_extra=_duration_rule(*_EVERY))
@@ -119,6 +175,9 @@ class Selection:
     tables: tuple[str, ...]
     exclude: tuple[str, ...] = ()
     as_text: tuple[str, ...] = ()
+    exclude_columns: tuple[str, ...] = ()
+    only_columns: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+    column_types: tuple[ColumnType, ...] = ()
 
 
 def label(*names: str) -> str:
@@ -136,7 +195,7 @@ def matches(entries: Iterable[str], *names: str) -> bool:
     return _expression(tuple(entries)).fullmatch(label(*names)) is not None
 
 
-@lru_cache(maxsize=2 * _ENTRIES_MAX)
+@lru_cache(maxsize=8 * _ENTRIES_MAX)
 def _expression(entries: tuple[str, ...]) -> re.Pattern[str]:
     return re.compile("|".join(".*".join(map(re.escape, entry.split("*"))) for entry in entries), re.DOTALL)
 
@@ -168,6 +227,8 @@ class TableReport:
     metadata: str = ""
     """The table's directory, and its current metadata file. Empty until the first copy is complete."""
     problem: str = ""
+    left_out: tuple[str, ...] = ()
+    """The columns that `excludeColumns` and `onlyColumns` keep from the lake."""
 
 
 @dataclass(frozen=True)

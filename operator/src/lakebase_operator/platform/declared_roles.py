@@ -149,7 +149,7 @@ def drop_pooler(connection: Connection) -> None:
 
 
 def ensure_lakehouse(entry: LakehouseRole, connection: Connection) -> None:
-    """Creates the mirror's role. It is no superuser, since planning a query may run the functions of a table's owner."""
+    """Creates the mirror's role, which may read everything and change nothing."""
     about = "Reads tables for the lakehouse."
     role = DeclaredRole.model_construct(
         name=entry.name, login=True, bypassrls=True, disable_password=True, comment=about

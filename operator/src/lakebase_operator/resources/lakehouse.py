@@ -88,7 +88,7 @@ def mirror(cluster: Declared, declared: Lakehouse, identity: Identity, site: Sit
         "tls": {"ca": place.authority, "certificate": place.certificate, "key": place.key},
         "replica": login | {"port": str(replica.ports[Port.POSTGRES]), "user": naming.LAKEHOUSE_ROLE},
         "database": mirrored_database(cluster.spec, declared),
-        "selection": {"tables": declared.tables, "exclude": declared.exclude, "as_text": declared.as_text},
+        **_selection(declared),
         "url": declared.to.url,
         "variables": address_variables(declared.to.endpoint) | kms_variables(declared.to.kms_key),
         "catalog": catalog and {**catalog.properties, "uri": catalog.url},
@@ -99,3 +99,10 @@ def mirror(cluster: Declared, declared: Lakehouse, identity: Identity, site: Sit
     return Manifest(
         name, Role.LAKEHOUSE, place, identity.cluster, None, {CONFIG_FILE: text}, {}, digest(text), digest(text)
     )
+
+
+def _selection(declared: Lakehouse) -> dict[str, object]:
+    """A mirror ignores unknown keys. One from before the rules for columns must not start, since it would copy all columns."""
+    tables = {"tables": declared.tables, "exclude": declared.exclude, "as_text": declared.as_text}
+    columns = declared.model_dump(mode="json", include={"exclude_columns", "only_columns", "column_types"})
+    return {"selection_with_columns": tables | columns} if columns else {"selection": tables}

@@ -139,6 +139,8 @@ def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json:
     for it in tables:
         lag = "" if it.lag_seconds is None else f"{math.ceil(it.lag_seconds)} s"
         person.tell(_printable(f"{it.table:{width}}  {it.state.value:7}  {lag:>5}  {it.location}").rstrip())
+    for it in (it for it in tables if it.left_out):
+        person.tell(_printable(f"{it.table} is mirrored without {', '.join(it.left_out)}"))
     for it in (it for it in tables if it.problem):
         person.tell(_printable(f"{it.table}: {it.problem}"))
     if (first := next((it for it in tables if it.location and not it.problem), None)) is not None:
