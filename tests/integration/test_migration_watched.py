@@ -2,6 +2,7 @@
 
 import psycopg
 
+from lakebase_operator.platform.migration_poll import is_migrated
 from lakebase_testing.environment import TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.migration import allow_subscriptions, inside, migrate, source
@@ -57,3 +58,10 @@ def test_nothing_that_the_operator_does_breaks_a_migration() -> None:
         lakebase.wait_status("the entry", lambda it: it.holds("RolesApplied") and it.migrations is None)
         with psycopg.connect(lakebase.dsn()) as connection:
             assert value(connection, LIMIT) == 7
+
+        # A table of that name that belongs to an ordinary user is no record.
+        with inside(lakebase, "postgres") as connection:
+            connection.execute("""
+                create schema lakebase_migration authorization app;
+                create table lakebase_migration.migrations as select 'shop' as database, '{}'::jsonb as record""")
+            assert not is_migrated(connection, "shop")

@@ -10,6 +10,7 @@ from control_plane.scenes import look, serving
 from control_plane.world import World
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import RestorePhase
+from lakebase_operator.cli.verbs.migrate.record import Step
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan.branch.migrations import KNOWN_ANSWER_MS_MAX, STALLED_MS_MAX
 from lakebase_operator.plan.model import RequestKind
@@ -135,10 +136,11 @@ def test_a_stalled_stream_is_reported_through_a_sleep_and_ends_with_the_migratio
     assert (metric(world, "age"), world.status.migrations) == (0, None)
 
 
-def test_the_way_back_holds_no_wal_at_the_source() -> None:
+@pytest.mark.parametrize("step", [Step.KEEPING, Step.COMPARED_BACK, Step.MOVED_BACK, Step.OPEN_BACK])
+def test_the_way_back_holds_no_wal_at_the_source(step: Step) -> None:
     """The lakebase has no subscription then."""
     world = serving()
-    world.migrate("keeping the source current", is_streaming=False)
+    world.migrate(step, is_streaming=False)
     world.rounds(2)
     world.now += 15 * STALLED_MS_MAX
 
