@@ -3,9 +3,12 @@
 import shutil
 import uuid
 from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
 from typing import Any, cast
 
 import pytest
+from botocore.exceptions import ClientError
 
 from lakebase_testing import other_s3_servers
 from lakebase_testing.amazon_rules import BUSY
@@ -14,7 +17,7 @@ from lakebase_testing.environment import scratch
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.local import NAME, LocalLakebase, load
 from lakebase_testing.postgres import value
-from lakebase_testing.s3 import s3_url, stored_keys
+from lakebase_testing.s3 import amazons_client, s3_url, stored_keys
 from lakebase_testing.waiting import wait_for
 
 SUM = "select sum(hashtext(note)) from orders"
@@ -96,3 +99,19 @@ def test_production_example_lives_on_the_store_and_leaves_nothing(bucket: str) -
             assert inserters.ids() <= stored_ids(connection)
         second.wait_status("all layers to be copied", lambda it: it.borrowing and it.borrowing.bytes == 0)
     assert stored_keys(other) == []
+
+
+@pytest.mark.soak
+def test_versioned_bucket_of_ceph_is_refused_if_it_overwrites(tmp_path: Path) -> None:
+    """Ceph 16 ignores the condition once a bucket has versioning. Amazon's client finds out what this release does."""
+    with other_s3_servers.ceph(tmp_path) as variables, LocalLakebase(up=False, shards=1, environment=variables) as made:
+        other_s3_servers.keep_versions(variables)
+        client, place = amazons_client(variables), {"Bucket": other_s3_servers.BUCKET, "Key": "twice"}
+        for body in (b"first", b"second"):
+            with suppress(ClientError):
+                client.put_object(**place, Body=body, IfNoneMatch="*")
+        overwrites = client.get_object(**place)["Body"].read() == b"second"
+
+        result = made.up(f"--object-storage=s3://{other_s3_servers.BUCKET}/own", check=False)
+
+    assert (result.returncode, "ignores conditional writes" in result.stderr) == (int(overwrites), overwrites)

@@ -25,7 +25,7 @@ NAMES = ("ceph", "seaweedfs") if _WEED else ("ceph",)
 
 @contextmanager
 def ceph(directory: Path) -> Generator[dict[str, str]]:
-    """Runs a monitor, one disk in memory, and the gateway; yields the environment of its clients."""
+    """Runs a monitor, one disk in memory, and the gateway, without versioning; yields the environment of its clients."""
     port, configuration = free_port(), directory / "ceph.conf"
     monitor, identity = f"v2:127.0.0.1:{free_port()}", uuid.uuid4()
     settings = f"""
@@ -76,7 +76,7 @@ def ceph(directory: Path) -> Generator[dict[str, str]]:
 
 @contextmanager
 def seaweedfs(directory: Path) -> Generator[dict[str, str]]:
-    """Runs all parts of SeaweedFS in one process; yields the environment of its clients."""
+    """Runs all parts of SeaweedFS in one process, with versioning; yields the environment of its clients."""
     user = {"name": "a", "credentials": [{"accessKey": _KEY, "secretKey": _SECRET}], "actions": ["Admin"]}
     (directory / "users.json").write_text(json.dumps({"identities": [user]}))
     ports = {
@@ -87,7 +87,14 @@ def seaweedfs(directory: Path) -> Generator[dict[str, str]]:
     options += [f"-dir={directory}", "-master.volumeSizeLimitMB=256", "-volume.max=32"]
     with ExitStack() as stack:
         _start(stack, directory, _WEED, "server", "-s3", f"-s3.config={directory}/users.json", *options)
-        yield _with_bucket(ports["s3.port"])
+        variables = _with_bucket(ports["s3.port"])
+        keep_versions(variables)
+        yield variables
+
+
+def keep_versions(variables: dict[str, str]) -> None:
+    """Switches the bucket's versioning on."""
+    amazons_client(variables).put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
 
 
 def _start(stack: ExitStack, directory: Path, *line: object) -> None:
@@ -97,7 +104,7 @@ def _start(stack: ExitStack, directory: Path, *line: object) -> None:
 
 
 def _with_bucket(port: int) -> dict[str, str]:
-    """Waits for the server, and creates the bucket as the manual advises: with versioning."""
+    """Waits for the server, and creates the bucket."""
     named = {"ENDPOINT_URL": f"http://127.0.0.1:{port}", "ALLOW_HTTP": "true", "REGION": "us-east-1"}
     named |= {"ACCESS_KEY_ID": _KEY, "SECRET_ACCESS_KEY": _SECRET}
     variables = {f"AWS_{name}": setting for name, setting in named.items()}
@@ -109,5 +116,4 @@ def _with_bucket(port: int) -> dict[str, str]:
         return False
 
     wait_for("the S3 server", is_created, _START_SECONDS)
-    client.put_bucket_versioning(Bucket=BUCKET, VersioningConfiguration={"Status": "Enabled"})
     return variables
