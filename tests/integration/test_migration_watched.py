@@ -53,6 +53,11 @@ def test_nothing_that_the_operator_does_breaks_a_migration() -> None:
         assert [(it.step, it.stalled_ms) for it in lakebase.status().migrations or ()] == [
             ("keeping the source current", None)
         ]
+        # Regression: a copy has the record, too, and refused the entry for ever.
+        copied = lakebase.branch("copy")
+        with psycopg.connect(copied.superuser("postgres")) as of_copy, inside(lakebase, "postgres") as own:
+            assert (is_migrated(of_copy, "shop"), is_migrated(own, "shop")) == (False, True)
+        copied.delete()
 
         migrate(lakebase, "finish", "--yes")
         lakebase.wait_status("the entry", lambda it: it.holds("RolesApplied") and it.migrations is None)

@@ -35,7 +35,13 @@ SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE (nspname, relname, relkind) = ('lakebase_migration', 'migrations', 'r')
   AND (SELECT bool_and(rolsuper) FROM pg_roles WHERE oid IN (relowner, nspowner))
 """
-_IS_MIGRATED = "SELECT FROM lakebase_migration.migrations WHERE database = %s"
+# Once the lakebase takes the writes, only the way back is left to protect. A branch or a restored backup has the record, but not
+# the slot of that stream.
+_IS_MIGRATED = """
+SELECT FROM lakebase_migration.migrations WHERE database = %s AND (
+  record->>'step' NOT IN ('open', 'keeping the source current')
+  OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = (record->>'name') || '_back'))
+"""
 # A worker that fails on a change is started anew every 5 s, and one that waits for a lock reads no messages. An idle source sends
 # a message at least every 30 s. The limits bound the size of the status.
 _RECORDS = """
@@ -61,7 +67,7 @@ def read_migrations(where: str) -> tuple[MigrationReport, ...]:
 
 
 def is_migrated(connection: Connection, database: str) -> bool:
-    """Whether a database has a record. connection: in the database `postgres`. Raises: psycopg.Error."""
+    """Whether a database is being moved. connection: in the database `postgres`. Raises: psycopg.Error."""
     return _has_records(connection) and connection.execute(_IS_MIGRATED, [database]).fetchone() is not None
 
 
