@@ -85,8 +85,7 @@ def test_production_example_lives_on_the_store_and_leaves_nothing(bucket: str) -
             before_mistake = str(value(connection, "select pg_current_wal_insert_lsn()"))
             connection.execute("drop table orders")
         first.restore(before_mistake)
-        # Backups run at the lowest priority, and the first one may not have ended yet.
-        first.command("backup", timeout_seconds=600)
+        first.command("backup")
         assert first.condition("ObjectStorage") == "True/Answers"
     assert stored_keys(own) == []
 

@@ -220,6 +220,9 @@ class LocalLakebase:
         if arguments[0] == "upgrade":
             # It runs pg_upgrade twice, which takes a minute each beside other suites.
             timeout_seconds = max(timeout_seconds, 3 * _COMMAND_SECONDS)
+        if arguments[0] == "backup":
+            # Its job runs at the lowest priority, so other suites can starve it for minutes.
+            timeout_seconds = max(timeout_seconds, 4 * _COMMAND_SECONDS)
         if arguments[0] in {"up", "down"}:
             self._dsns.clear()
         changes_start = any(name.startswith(("LD_", "PYTHON")) for name in self.environment)
