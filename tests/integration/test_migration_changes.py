@@ -65,8 +65,11 @@ def dumps(dsn: str, *, with_passwords: bool) -> list[str]:
     ignored = (
         r"^(--|\\|SET |SELECT pg_c|$|CREATE DATABASE)|CONNECTION LIMIT = 0|_read_only|ROLE (app|postgres)\b|lakebase_"
     )
+    # These are in the order of the roles' OIDs.
+    defaults = [it for it in schema if it.startswith(("ALTER DEFAULT PRIVILEGES", "ALTER ROLE"))]
+    ordered = [*(it for it in schema if it not in defaults), *sorted([*defaults, *roles])]
     # A restore distributes the cast of an array over its elements, and drops parentheses.
-    plain = (re.sub(r"::text(\[\])?|[()]| GRANTED BY \w+", "", it) for it in (*schema, *sorted(roles)))
+    plain = (re.sub(r"::text(\[\])?|[()]| GRANTED BY \w+", "", it) for it in ordered)
     return [it for it in plain if not re.search(ignored, it)]
 
 

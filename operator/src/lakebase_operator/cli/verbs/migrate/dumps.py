@@ -108,6 +108,8 @@ def without_column_versions(script: str) -> str:
 def _entry_name(header: re.Match[str]) -> str:
     kind, name = header["kind"].lower(), header["name"]
     schema = "" if header["schema"] == "-" else header["schema"]
+    if kind == "default acl":
+        return f"{name.lower()}{f' in {schema}' if schema else ''}"
     if kind in ("acl", "comment"):
         words = "rights on" if kind == "acl" else "comment on"
         name = re.sub(r"^[A-Z ]+ ", lambda it: it[0].lower(), name)

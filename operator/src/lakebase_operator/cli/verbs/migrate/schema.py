@@ -91,7 +91,7 @@ def _entries(script: str, *, has_maintain: bool) -> Mapping[str, str]:
         return entries
     # A REVOKE of another right leaves MAINTAIN in the lakebase, and an older source has no such right.
     return {
-        name: text.replace(",MAINTAIN", "") if name.startswith(("rights on", "default acl")) else text
+        name: text.replace(",MAINTAIN", "") if name.startswith(("rights on", "default privileges")) else text
         for name, text in entries.items()
     }
 
