@@ -365,7 +365,12 @@ impl Context {
             attempts.made += 1;
             let key = || key.to_owned();
             let cause = match result {
-                Ok(value) => return Ok(value),
+                Ok(value) => {
+                    if let Some(write) = write {
+                        write.succeeded(Instant::now());
+                    }
+                    return Ok(value);
+                }
                 Err(AttemptError::NotFound) => return Err(StorageError::NotFound { key: key() }),
                 Err(AttemptError::TooShort(bytes)) => return Err(StorageError::TooShort { key: key(), bytes }),
                 Err(AttemptError::Denied(cause)) => return Err(StorageError::Denied { operation, key: key(), cause }),

@@ -14,6 +14,8 @@ struct Write {
     began: Instant,
     /// After this time without an answer, the write counts as failing.
     patience: Duration,
+    /// When it began, or when another write last succeeded: a store that takes some writes is slow, not away.
+    waits_since: Instant,
     last_failure: Option<String>,
 }
 
@@ -27,7 +29,7 @@ impl WritesUnderWay {
     pub(crate) fn begin(&self, now: Instant, patience: Duration) -> UnderWay<'_> {
         let mut writes = self.writes();
         let number = writes.last_key_value().map_or(0, |(last, _)| last + 1);
-        writes.insert(number, Write { began: now, patience, last_failure: None });
+        writes.insert(number, Write { began: now, patience, waits_since: now, last_failure: None });
         UnderWay { all: self, number }
     }
 
@@ -35,7 +37,8 @@ impl WritesUnderWay {
     pub(crate) fn failing(&self, now: Instant) -> Option<(Duration, String)> {
         self.writes().values().find_map(|write| {
             let age = now.saturating_duration_since(write.began);
-            let overdue = || (age > write.patience).then(|| format!("no answer in {} s", age.as_secs()));
+            let is_overdue = now.saturating_duration_since(write.waits_since) > write.patience;
+            let overdue = || is_overdue.then(|| format!("no answer in {} s", age.as_secs()));
             Some((age, write.last_failure.clone().or_else(overdue)?))
         })
     }
@@ -46,6 +49,12 @@ impl WritesUnderWay {
 }
 
 impl UnderWay<'_> {
+    pub(crate) fn succeeded(self, now: Instant) {
+        for write in self.all.writes().values_mut() {
+            write.waits_since = now;
+        }
+    }
+
     pub(crate) fn failed(&self, cause: &str) {
         if let Some(write) = self.all.writes().get_mut(&self.number) {
             write.last_failure = Some(cause.to_owned());
@@ -64,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn write_fails_from_its_first_failure_or_when_overdue_until_it_ends() {
+    fn write_fails_from_its_first_failure_or_while_the_store_is_silent() {
         let (writes, began, seconds) = (WritesUnderWay::default(), Instant::now(), Duration::from_secs);
         let silent = writes.begin(began, seconds(5));
         let refused = writes.begin(began + seconds(1), seconds(5));
@@ -72,7 +81,10 @@ mod tests {
         refused.failed("refused");
         assert_eq!(Some((seconds(1), "refused".to_owned())), writes.failing(began + seconds(2)));
         assert_eq!(Some((seconds(6), "no answer in 6 s".to_owned())), writes.failing(began + seconds(6)));
-        drop((silent, refused));
-        assert_eq!(None, writes.failing(began + seconds(6)));
+        refused.succeeded(began + seconds(6));
+        assert_eq!(None, writes.failing(began + seconds(11)));
+        assert!(writes.failing(began + seconds(12)).is_some());
+        drop(silent);
+        assert_eq!(None, writes.failing(began + seconds(12)));
     }
 }
