@@ -45,6 +45,7 @@ insert into trapped values (1, 'sad', 1, 'infinity', '[2026-01-01 00:00+00,)', '
 create index on trapped ((id + trap()), harmless(id)) where id >= trap();
 create statistics on (id * trap()) from trapped;
 alter table trapped enable row level security, force row level security;
+create materialized view addresses as select email from trapped;
 create policy nothing on trapped using (trap() = 0);
 create table parted (id int) partition by list ((id + trap())); create table part partition of parted default;
 """
@@ -116,7 +117,9 @@ def test_functions_of_a_tables_owner_do_not_get_the_mirrors_rights(tmp_path: Pat
         with lakebase.connect() as connection:
             connection.execute(_TRAPS)
 
-        assert "public.trapped is mirrored without email" in lakebase.command("lakehouse", "sync").stdout
+        shown = lakebase.command("lakehouse", "sync").stdout
+        assert "public.trapped is mirrored without email" in shown
+        assert "public.addresses is a materialized view" in shown
         lakebase.command("lakehouse", "verify")
 
         row = 1, "sad", 1, Decimal("999.99"), '["2026-01-01 00:00:00+00",)'

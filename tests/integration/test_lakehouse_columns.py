@@ -11,9 +11,10 @@ from pyiceberg.avro.file import AvroFile
 from pyiceberg.manifest import ManifestEntry
 
 from lakebase_lakehouse import mirror
+from lakebase_lakehouse.left_out import ColumnName, Remembered, find_left_out
 from lakebase_lakehouse.source import Source
 from lakebase_lakehouse.store import StoreFailed
-from lakebase_operator.api.lakehouse import ColumnType, OutOfRange, TableState
+from lakebase_operator.api.lakehouse import ColumnType, OutOfRange, Selection, TableState
 from lakebase_testing.lake import check_readers, in_lake, in_pyiceberg
 from lakebase_testing.mirror_scene import Scene, Servers, scene, servers
 
@@ -109,6 +110,32 @@ def test_only_listed_columns_are_mirrored(world: Scene) -> None:
     assert (1, "pt") in in_lake(str(world.directory("users")))[1]
 
 
+def test_list_of_columns_follows_a_renamed_table_and_reaches_partitions(world: Scene) -> None:
+    """The pattern no longer matches, and nothing was left out before. A partition has the listed generated column, too."""
+    world.run("""create table members as select 1 as id;
+                 create table p (id int, email text, h text generated always as (md5(email)) stored) partition by list (id);
+                 create table p1 partition of p default""")
+    world.select(only_columns={"*.members": ("id",), "public.p": ("id", "h")})
+    assert _columns(world, "p") == ("id", "h")
+
+    world.run("alter table members rename to people; alter table people add phone text")
+    world.run("alter table p detach partition p1; alter table p1 add phone text")
+    world.restart()
+
+    assert (_columns(world, "people"), _columns(world, "p1")) == (("id",), ("id", "h"))
+
+
+def test_renamed_column_stays_out_when_a_restore_brings_its_table_back() -> None:
+    """The snapshot between has no such table."""
+    selection = Selection(("*.*",), exclude_columns=("*.*.email",))
+    remembered: Remembered = {}
+    for names in (["email"], ["contact"], [], ["contact"]):
+        found = find_left_out(selection, [ColumnName(7, 1, "public.users", it, ()) for it in names], {}, remembered)
+        remembered = found.remembered
+
+        assert found.names.get(7, set[str]()) == set(names)
+
+
 def test_column_that_is_left_out_later_leaves_all_files(world: Scene) -> None:
     """That takes `keepFor`, and no further change. Manifests have the least and the greatest value of each file."""
     world.settle()
@@ -132,7 +159,8 @@ def test_values_do_not_arrive_by_way_of_other_columns_or_tables(world: Scene) ->
         create table q (id int, note text); create table q1 () inherits (q); insert into q1 values (1, '{_SECRET}');
         create view between_them as select id, users::text as whole from users;
         create materialized view report as table between_them""")
-    world.select(exclude_columns=("public.users.email", "public.p.email", "public.q1.note"))
+    entries = "public.users.email", "public.p.email", "public.q1.note"
+    world.select(tables=("public.*", "public.report"), exclude_columns=entries)
     world.settle()
     world.run("alter table p detach partition p1; alter table users alter search drop expression")
 

@@ -165,7 +165,7 @@ def test_tables_that_cannot_be_mirrored_say_why(world: Scene) -> None:
     world.run("create view named as table t; create view unnamed as table t")
     world.run("create materialized view empty as table t with no data")
     world.run("create table parent (id int); create unlogged table ignored_not () inherits (parent)")
-    world.selection = Selection(("public.*", "public.Typo", "public.named"), exclude=("*.ign*d",))
+    world.selection = Selection(("public.*", "public.Typo", "public.named", "public.empty"), exclude=("*.ign*d",))
     world.restart()
     world.check("t")
 
@@ -360,6 +360,9 @@ def test_verify_does_not_share_the_mirrors_mistakes(
 def test_materialized_view_follows_each_refresh(world: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """It cannot be locked before the snapshot, so one refresh comes just behind that."""
     world.run("create materialized view few as select * from t where id < 9; create unique index on few (id)")
+    world.settle()
+    assert (world.lake("few"), world.mirror.unnamed_views) == (None, ("public.few",)), "it may have what is excluded"
+    world.select(tables=("public.*", "public.few"))
     world.check("few")
     world.run("update t set n = 1 where id = 1; refresh materialized view concurrently few")
     world.check("few")

@@ -1204,7 +1204,7 @@ spec:
                     type: string
                   tables:
                     description: Each is `SCHEMA.TABLE`, where `*` stands for any characters. A partitioned table is mirrored as one
-                      table.
+                      table. A materialized view is mirrored only if it is named without `*`.
                     items:
                       maxLength: 200
                       pattern: ^[^"]+\.[^"]+$

@@ -32,6 +32,8 @@ from lakebase_operator.door.member_ports import follow_certificates, is_from, re
 
 _log = logging.getLogger("lakebase.lakehouse")
 
+_VIEWS_MAX = 20
+"""The report names no more, since the operator asks for it several times a second."""
 _RETRY_SECONDS = 1.0
 _HURRIED_SECONDS = 0.2
 """The pause between rounds while a command waits for them."""
@@ -98,6 +100,7 @@ class Agent(Collector):
             lag_seconds=max((it.lag_seconds or 0 for it in moving), default=unknown_seconds),
             position=min([listed, *(it.position or 0 for it in moving)]),
             is_verifying=is_verifying,
+            unnamed_views=self._mirror.unnamed_views[:_VIEWS_MAX] if self._mirror else (),
         )
 
     def collect(self) -> Iterator[Metric]:

@@ -13,7 +13,11 @@ from lakebase_operator.api.lakehouse import Selection, is_pattern, label, matche
 Reason = tuple[str, str]
 """The names of a table and of a column that the manifest leaves out."""
 Remembered = Mapping[int, Mapping[int, Reason]]
-"""By the OID of a table, and `attnum`."""
+"""By the OID of a table, and `attnum`. Under 0 is the name for which `onlyColumns` applies to the table."""
+
+_TABLE = 0
+_ABSENT_TABLES_MAX = 10_000
+"""A restore may bring back a dropped table or column. Beyond this number, the oldest such tables are forgotten."""
 
 
 @dataclass(frozen=True)
@@ -54,23 +58,50 @@ def find_left_out(
             for child in filter(None, (by_name.get((oid, column.name)) for oid in children.get(column.oid, ()))):
                 leave_out(child, reason)
 
+    def limit(oid: int, table: str) -> None:
+        if _TABLE not in reasons[oid]:
+            reasons[oid][_TABLE] = table, ""
+            for child in children.get(oid, ()):
+                limit(child, table)
+
+    def table_names(column: ColumnName) -> tuple[str, ...]:
+        return column.table, *reasons.get(column.oid, {}).get(_TABLE, ())[:1]
+
+    tables = {it.oid: it.table for it in columns}
+    earlier_names = [(oid, it[_TABLE][0]) for oid, it in remembered.items() if _TABLE in it and oid in tables]
+    for oid, table in (*earlier_names, *tables.items()):
+        if matches(selection.only_columns, table):
+            limit(oid, table)
     # `onlyColumns` may let in a generated column, such as a hash, of one that is left out.
-    wanted = {it for it in columns if it.inputs and _is_listed(selection, it.table, it.name)}
+    wanted = {
+        it for it in columns if it.inputs and any(_is_listed(selection, name, it.name) for name in table_names(it))
+    }
     for column in columns:
         earlier = None if column in wanted else remembered.get(column.oid, {}).get(column.number)
-        for reason in filter(None, (earlier, (column.table, column.name))):
+        for reason in filter(None, (earlier, *((name, column.name) for name in table_names(column)))):
             if _is_left_out(selection, *reason):
                 leave_out(column, reason)
     for column in (it for it in columns if it.inputs and it not in wanted):
         for reason in filter(None, map(reasons.get(column.oid, {}).get, column.inputs)):
             leave_out(column, reason)
-    found = {label(*reason) for table in reasons.values() for reason in table.values()}
+    found = {label(*filter(None, reason)) for table in reasons.values() for reason in table.values()}
     found |= {name for it in columns for name in (it.table, label(it.table, it.name))}
     names: dict[int, set[str]] = defaultdict(set)
     for column in (it for it in columns if it.number in reasons.get(it.oid, {})):
         names[column.oid].add(column.name)
     entries = (*selection.exclude_columns, *selection.only_columns)
-    return LeftOut(dict(names), dict(reasons), [it for it in entries if not is_pattern(it) and it not in found])
+    missing = [it for it in entries if not is_pattern(it) and it not in found]
+    return LeftOut(dict(names), _with_absent(reasons, remembered, columns), missing)
+
+
+def _with_absent(present: Remembered, remembered: Remembered, columns: Sequence[ColumnName]) -> Remembered:
+    existing = {(it.oid, number) for it in columns for number in (it.number, _TABLE)}
+    absent = {
+        oid: gone
+        for oid, table in remembered.items()
+        if (gone := {number: reason for number, reason in table.items() if (oid, number) not in existing})
+    }
+    return {**present, **{oid: {**absent[oid], **present.get(oid, {})} for oid in sorted(absent)[-_ABSENT_TABLES_MAX:]}}
 
 
 def _is_left_out(selection: Selection, table: str, column: str) -> bool:

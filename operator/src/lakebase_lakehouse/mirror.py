@@ -108,6 +108,7 @@ class Mirror:
         self._replica: _Replica | None = None
         self._tables: dict[Key, _Table] = {}
         self._missing: list[str] = []
+        self.unnamed_views: tuple[str, ...] = ()
         self._began_at, self._listed_at = time.monotonic(), -math.inf
         """All tables that were created before this time are known."""
         self._progress: Progress | None = None
@@ -249,7 +250,7 @@ class Mirror:
         replica.source.begin()
         self._advance(replica)
         listing = self._list(replica.source)
-        found, self._missing = listing.tables, listing.missing
+        found, self._missing, self.unnamed_views = listing.tables, listing.missing, listing.unnamed_views
         replica.source.end()
         before, since = dict(self._tables), max(self._listed_at, self._began_at)
         self._tables = {it.key: before.pop(it.key, None) or _Table(it, since) for it in found}

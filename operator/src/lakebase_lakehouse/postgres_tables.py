@@ -103,6 +103,8 @@ class Listing:
     missing: list[str]
     """The entries without `*` that find nothing."""
     left_out: LeftOut
+    unnamed_views: tuple[str, ...]
+    """The materialized views that only a pattern of `tables` matches."""
 
 
 @dataclass(frozen=True)
@@ -143,10 +145,10 @@ def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_di
                 yield from family(replace(child, attached_by=child.attached_by + relation.attached_by), seen)
 
     def topmost(among: Iterable[_Relation]) -> Iterator[_Relation]:
-        """A partition is mirrored on its own only if its parent is not. No pattern stands for a view."""
+        """A partition is mirrored on its own only if its parent is not. No pattern stands for a view, which may show anything."""
         for relation in (it for it in among if not matches(selection.exclude, it.label)):
             if relation.label in selection.tables or (
-                relation.kind != "v" and matches(selection.tables, relation.label)
+                relation.kind not in "mv" and matches(selection.tables, relation.label)
             ):
                 yield relation
             elif relation.kind == "p":
@@ -198,7 +200,7 @@ def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_di
         if root.oid in revealed:
             refusal = (
                 f"it is computed from {revealed[root.oid]}, of which columns are left out: list its own in "
-                "spec.lakehouse.onlyColumns, or name it in exclude"
+                "spec.lakehouse.onlyColumns, or remove it from tables"
             )
         return SourceTable(
             root.oid,
@@ -214,7 +216,11 @@ def read_tables(ask: Ask, selection: Selection, remembered: Remembered, money_di
     found = {it.label for it in listed} | {label(it.label, row[1]) for it in families for row in attributes[it.oid]}
     named = {*selection.tables, *selection.as_text, *(it.column for it in selection.column_types)}
     missing = sorted({it for it in named - found if not is_pattern(it)}.union(left_out.missing))
-    return Listing([table(root, members) for root, members in families.items()], missing, left_out)
+    unnamed = (it.label for it in listed if it.kind == "m" and it.label not in selection.tables)
+    matching = tuple(
+        sorted(it for it in unnamed if matches(selection.tables, it) and not matches(selection.exclude, it))
+    )
+    return Listing([table(root, members) for root, members in families.items()], missing, left_out, matching)
 
 
 def _read_column_names(ask: Ask, relations: Mapping[int, _Relation]) -> list[ColumnName]:
@@ -250,7 +256,7 @@ def _obstacle(members: Sequence[_Relation], columns: Sequence[Column]) -> str:
             "it is a view, which has no rows of its own: name a table or a materialized view in spec.lakehouse.tables"
         )
     if not members[0].is_populated:
-        return "it is a materialized view without data: refresh it, or name it in spec.lakehouse.exclude"
+        return "it is a materialized view without data: refresh it, or remove it from spec.lakehouse.tables"
     advice = "name it in spec.lakehouse.exclude"
     for member in members:
         name = "it" if member is members[0] else f"its {'partition' if member.is_partition else 'child'} {member.label}"

@@ -435,11 +435,14 @@ def play_orphans(scene: Scene) -> None:
 
 
 def play_mirror(scene: Scene) -> None:
-    """Has the mirror know one table, in one reply with the fields for all calls."""
+    """Has the mirror know one table, in one reply with the fields for all calls but that for the status."""
     play_orphans(scene)
     reply = json.dumps([{"table": "public.t\x1b", "state": "current", "location": "s3://lake/it's", "rows": 1000}])
-    scene.program("kubectl", f"""case "$*" in *flush_lsn*) echo 7;; *) printf %s {shlex.quote(reply)};; esac""")
-    scene.program("python", f"printf %s {shlex.quote(reply)}")
+    script = (
+        f"""case "$*" in *flush_lsn*) echo 7;; */v1/status*) echo {{}};; *) printf %s {shlex.quote(reply)};; esac"""
+    )
+    for program in ("kubectl", "python"):
+        scene.program(program, script)
     scene.monkeypatch.setattr(sys, "executable", str(scene.directory.root / "python"))
 
     def ask(_where: str, _database: str, _statements: str) -> str:

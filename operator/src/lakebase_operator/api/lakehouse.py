@@ -141,7 +141,9 @@ class Lakehouse(Model):
     database: str = Field(default="", max_length=63, pattern=r"^[^\x00]*$")
     """Empty: that of `bootstrap`, or else `postgres`."""
     tables: tuple[_TableEntry, ...] = Field(default=("public.*",), max_length=_ENTRIES_MAX)
-    """Each is `SCHEMA.TABLE`, where `*` stands for any characters. A partitioned table is mirrored as one table."""
+    """Each is `SCHEMA.TABLE`, where `*` stands for any characters. A partitioned table is mirrored as one table.
+    A materialized view is mirrored only if it is named without `*`.
+    """
     exclude: tuple[_TableEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX)
     """Tables that are left out, written like `tables`."""
     exclude_columns: tuple[_ColumnEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX, exclude_if=lambda it: not it)
@@ -257,3 +259,5 @@ class MirrorReport:
     position: int = 0
     """The lake has all commits up to here, but for the tables that wait for the user."""
     is_verifying: bool = False
+    unnamed_views: tuple[str, ...] = ()
+    """The first materialized views that are not mirrored, because only a pattern of `tables` matches them."""

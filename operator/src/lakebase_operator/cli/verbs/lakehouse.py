@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from pydantic import TypeAdapter
 
-from lakebase_operator.api.lakehouse import TableReport, TableState, Verdict
+from lakebase_operator.api.lakehouse import MirrorReport, TableReport, TableState, Verdict
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.platform.user_messages import CommandFailed
@@ -14,6 +14,7 @@ Answer = TypeVar("Answer")
 
 _TABLES, _VERDICTS = TypeAdapter(list[TableReport]), TypeAdapter(list[Verdict])
 _SYNCED = TypeAdapter[list[TableReport] | None](list[TableReport] | None)
+_REPORT = TypeAdapter(MirrorReport)
 _ANSWER_SECONDS = 60.0
 _START_SECONDS = 120.0
 """After a change of the manifest or a wake, the mirror's pod may have to wait for its image."""
@@ -130,6 +131,8 @@ def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json:
     if as_json:
         person.tell_json(tables)
         return
+    for view in _ask(target, person, "GET /v1/status", _REPORT, person.seconds() + _START_SECONDS).unnamed_views:
+        person.tell(f"{_printable(view)} is a materialized view: to mirror it, name it in spec.lakehouse.tables")
     if not tables or declared is None:
         person.tell("no table matches spec.lakehouse.tables yet")
         return
