@@ -166,6 +166,14 @@ def test_a_table_with_the_same_ddl_on_both_sides_gets_the_same_rows(lakebase: Lo
     """
     adding = "alter table acknowledged add {} uuid default gen_random_uuid()"
     with source(TESTED_MAJOR, _LARGE) as old:
+
+        def is_mended_before_the_pause(*line: str) -> bool:
+            """On a busy machine an attempt may rightly leave the table to the pause."""
+            interrupt(lakebase, "ALLOW_CONNECTIONS false", "SIGKILL", *line).communicate()
+            first = "select md5(string_agg(t::text, '' order by id)) from acknowledged t where id between -4500 and -1"
+            with old.server.connect("shop") as there, inside(lakebase) as here:
+                return value(there, first) == value(here, first)
+
         allow_subscriptions(old, TESTED_MAJOR)
         migrate(lakebase, "start", "--from", old.url)
         run_inside(lakebase, adding.format("token"))
@@ -173,7 +181,8 @@ def test_a_table_with_the_same_ddl_on_both_sides_gets_the_same_rows(lakebase: Lo
             f"{adding.format('token')}; insert into acknowledged select i + 1e15, '' from generate_series(1, 1000) i"
         )
         with Inserters(Application(old.url)) as inserters:
-            moved = migrate(lakebase, *FINISH, "--keep-source-current")
+            wait_for("equal rows before the pause", lambda: is_mended_before_the_pause(*FINISH), 300)
+            migrate(lakebase, *FINISH, "--keep-source-current")
 
         with inside(lakebase) as connection:
             assert inserters.ids()
@@ -186,11 +195,10 @@ def test_a_table_with_the_same_ddl_on_both_sides_gets_the_same_rows(lakebase: Lo
         assert not old.is_open()
         old.run(adding.format("second"))
 
-        returned = migrate(lakebase, "back", "--yes")
+        wait_for("equal rows before the pause", lambda: is_mended_before_the_pause("back", "--yes"), 300)
+        migrate(lakebase, "back", "--yes")
 
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))
-    for said in (moved, returned):
-        assert "the rows of public.acknowledged differed, so they were copied again" in said
 
 
 @pytest.mark.parametrize("major", [TESTED_MAJOR, *_OLDER])
@@ -223,7 +231,19 @@ def test_each_kind_of_change_is_named_until_it_is_made_in_the_lakebase(lakebase:
             assert "late" not in said
 
         run_inside(lakebase, ";".join(named))
-        old.run("alter role clerk password 'third'; delete from ant where id = 1")
+        # The lakebase's major may dump these otherwise than the source's.
+        routine = """
+            create table days (day int not null) partition by list (day); create table day partition of days default;
+            alter table ant rename id to number; grant all on bee to clerk;
+            alter default privileges for role shop grant all on tables to clerk;
+            create role brief login"""
+        old.run(f"{routine}; drop role late, brief")
+        run_inside(lakebase, routine)
+        # The refused command has copied `late`.
+        said = migrate(lakebase, *FINISH, check=False)
+        assert ": the roles or rights of the source have changed (role brief, role late)" in said, said
+        run_inside(lakebase, "drop role late, brief")
+        old.run("alter role clerk password 'third'; delete from ant where number = 1")
         migrate(lakebase, *FINISH)
 
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))

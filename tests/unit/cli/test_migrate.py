@@ -9,6 +9,7 @@ from lakebase_operator.cli.verbs.migrate.dumps import split_entries, split_state
 from lakebase_operator.cli.verbs.migrate.obstacles import version_obstacle
 from lakebase_operator.cli.verbs.migrate.psql import shown
 from lakebase_operator.cli.verbs.migrate.roles import Setting, setting_values
+from lakebase_operator.cli.verbs.migrate.schema import comparable
 from lakebase_operator.platform.user_messages import CommandFailed
 
 
@@ -129,3 +130,26 @@ def test_an_access_method_belongs_to_the_tables_after_it() -> None:
 
     assert [name for name in plain if plain[name] != mixed[name]] == ["table s.b", "table s.c"]
     assert entries("columnar", "a", "b", "c")["table s.a"] != plain["table s.a"]
+
+
+_SEVEN = "SELECT,INSERT,REFERENCES,DELETE,TRIGGER,TRUNCATE,UPDATE"
+
+
+@pytest.mark.parametrize(
+    ("name", "major", "at_source", "in_lakebase"),
+    [
+        ("table s.t", 17, "id integer NOT NULL", 'id integer CONSTRAINT "p id_not_null" NOT NULL'),
+        ("table s.t", 17, "NOT NULL id", "CONSTRAINT p_id_not_null NOT NULL id"),
+        ("rights on table t", 16, f"GRANT {_SEVEN} ON TABLE t TO a;", "GRANT ALL ON TABLE t TO a;"),
+        ("rights on table t", 16, "GRANT UPDATE ON TABLE t TO a;", "GRANT MAINTAIN,UPDATE ON TABLE t TO a;"),
+        ("rights on table t", 16, "", f"GRANT {_SEVEN} ON TABLE t TO o;\nREVOKE ALL ON TABLE t FROM o;"),
+    ],
+)
+def test_what_an_older_source_cannot_have_is_no_difference(
+    name: str, major: int, at_source: str, in_lakebase: str
+) -> None:
+    """Regression: the same GRANT ALL or new partition on both sides was refused for ever. From the next major on it counts."""
+    theirs, ours = {name: at_source} if at_source else {}, {name: in_lakebase}
+
+    assert comparable(theirs, major) == comparable(ours, major)
+    assert comparable(theirs, major + 1) != comparable(ours, major + 1)

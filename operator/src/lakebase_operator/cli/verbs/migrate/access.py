@@ -8,7 +8,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from lakebase_operator.cli.verbs.migrate import dumps, roles
+from lakebase_operator.cli.verbs.migrate import dumps, record, roles
 from lakebase_operator.cli.verbs.migrate.psql import Session, identifier, literal, shown
 from lakebase_operator.cli.verbs.migrate.record import SCHEMA, AccessBaseline, digest
 from lakebase_operator.cli.verbs.migrate.sides import Sides
@@ -122,8 +122,11 @@ def differences(sides: Sides, access: Access, *, is_back: bool, before_additions
     stored = sides.migration.baseline_back if is_back else sides.migration.baseline
     baseline = stored.access or _late_baseline(sides, access, is_back=is_back)
     origin, destination = (access.lakebase, access.source) if is_back else (access.source, access.lakebase)
-    moving = {"", *baseline.roles, *(it.role for it in origin)}
     declared = set[str]() if is_back else {it.name for it in sides.target.declared_spec().roles}
+    # Any other role that only the destination has may be one that the origin has dropped, and must not keep its access.
+    others = [it.baseline.access for it in record.read_all(sides.control) if it.name != sides.migration.name]
+    explained = {*baseline.own_roles, *declared, *(name for it in others if it for name in it.roles)}
+    unrelated = explained - {"", *baseline.roles, *(it.role for it in origin)}
     found: list[str] = []
     for it in access.differing():
         exists = Subject(it.role, _EXISTS)
@@ -132,7 +135,9 @@ def differences(sides: Sides, access: Access, *, is_back: bool, before_additions
         is_implied = bool(it.role) and it != exists and (exists in origin) != (exists in destination)
         # The manifest decides about a declared role, unless the source has changed that fact since.
         is_accepted = access.difference(it) in baseline.accepted or (it.role in declared and is_unchanged)
-        if it.role in moving and not (is_accepted or is_implied or (before_additions and is_added and _is_global(it))):
+        if it.role not in unrelated and not (
+            is_accepted or is_implied or (before_additions and is_added and _is_global(it))
+        ):
             found.append(str(it))
     return found
 
@@ -170,6 +175,9 @@ def _baseline(
         accepted={access.difference(it) for it in accepted},
         origin={str(it): digest(value) for it, value in origin.items()},
         roles={it.role for it in origin},
+        own_roles={
+            it.role for it in (access.lakebase if origin is access.source else access.source) if it.topic == _EXISTS
+        },
         passwords=seen,
     )
 

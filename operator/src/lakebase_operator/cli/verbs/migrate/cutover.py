@@ -241,8 +241,10 @@ def _agree(way: Way, person: Person, options: Options) -> Agreement:
     sides, origin, destination = way.sides, way.origin, way.destination
     baseline = way.baseline.model_copy(deep=True)
     seen = access.passwords(origin, baseline.access.passwords if baseline.access else {})
-    if baseline.access is not None and baseline.access.passwords != seen:
+    if baseline.access is not None:
+        # Before anything is copied, so that a later command knows what came from the origin.
         baseline.access.passwords = seen
+        baseline.access.roles |= {it.name for it in roles.read_roles(origin)}
         way.store(baseline)
     if not way.is_back:
         sides.control.run(f"BEGIN; {roles.role_statements(origin, sides.control)} COMMIT")

@@ -38,7 +38,9 @@ class AccessBaseline(BaseModel):
     """The differences between the two sides that may stay."""
     origin: dict[str, str]
     roles: set[str]
-    """Of the origin."""
+    """Those that the origin was seen to have."""
+    own_roles: set[str] = set()
+    """Those that the destination had at the beginning."""
     passwords: dict[str, set[str]]
     """Those that each role was seen to have at the origin."""
 

@@ -13,6 +13,9 @@ from lakebase_operator.cli.verbs.migrate.record import digest
 from lakebase_operator.cli.verbs.migrate.sides import Sides
 
 _MAINTAIN_MAJOR = 17
+_TABLE_RIGHTS = "SELECT,INSERT,REFERENCES,DELETE,TRIGGER,TRUNCATE,UPDATE"
+_NOT_NULL_NAMES_MAJOR = 18
+_NOT_NULL_NAME = re.compile(r'CONSTRAINT (?:\w+|(?:"[^"]*")+) (?=NOT NULL)')
 _TRIAL_LOCK = "hashtext('lakebase migrate trial')"
 # Roles and databases have no readable version of their rows. The pause itself changes the rest of the database's row.
 _SHARED_STATE = """
@@ -59,8 +62,8 @@ def differences(sides: Sides, *, trusts_verdicts: bool) -> list[str]:
     """
     migration = sides.migration
     scripts = sides.dump_source(), dumps.dump_schema(sides.shell, sides.postgres.named(migration.database))
-    has_maintain = sides.there.major >= _MAINTAIN_MAJOR
-    theirs, ours = (_entries(it, has_maintain=has_maintain) for it in scripts)
+    major = sides.there.major
+    theirs, ours = (comparable(dumps.split_entries(it), major) for it in scripts)
     keys = {
         name: digest(name, theirs.get(name), ours.get(name))
         for name in sorted({*theirs, *ours})
@@ -73,7 +76,7 @@ def differences(sides: Sides, *, trusts_verdicts: bool) -> list[str]:
         if all(a & b for a, b in forms.values()):
             break
         again, failed = _restored(sides, script)
-        entries = _entries(again, has_maintain=has_maintain)
+        entries = comparable(dumps.split_entries(again), major)
         for name in forms.keys() - failed:
             forms[name][side].add(entries.get(name))
     verdicts = {
@@ -85,15 +88,30 @@ def differences(sides: Sides, *, trusts_verdicts: bool) -> list[str]:
     return [shown(name) for name, key in keys.items() if not verdicts[key]]
 
 
-def _entries(script: str, *, has_maintain: bool) -> Mapping[str, str]:
-    entries = dumps.split_entries(script)
-    if has_maintain:
-        return entries
-    # A REVOKE of another right leaves MAINTAIN in the lakebase, and an older source has no such right.
-    return {
-        name: text.replace(",MAINTAIN", "") if name.startswith(("rights on", "default privileges")) else text
-        for name, text in entries.items()
-    }
+def comparable(entries: Mapping[str, str], source_major: int) -> dict[str, str]:
+    """Removes from a dump's entries what the same DDL gives only in the lakebase, since the source's major lacks it."""
+    found: dict[str, str] = {}
+    for name, text in entries.items():
+        if source_major < _MAINTAIN_MAJOR and name.startswith(("rights on", "default privileges")):
+            if rights := _without_maintain(text):
+                found[name] = rights
+        elif source_major < _NOT_NULL_NAMES_MAJOR and name.startswith(("table ", "foreign table ", "domain ")):
+            found[name] = _NOT_NULL_NAME.sub("", text)
+        else:
+            found[name] = text
+    return found
+
+
+def _without_maintain(rights: str) -> str:
+    """The other seven rights on a table are then all. An owner who has lost and regained all has what it had by default."""
+    text = re.sub(r",MAINTAIN\b|\bMAINTAIN,", "", rights).replace(_TABLE_RIGHTS, "ALL")
+    lines = [it for it in text.splitlines() if it and not re.search(r"(GRANT|REVOKE) MAINTAIN ON ", it)]
+    undone: set[str] = set()
+    for line in lines:
+        grant = re.sub(r"REVOKE ALL (.*) FROM ", r"GRANT ALL \1 TO ", line)
+        if grant != line and grant in lines:
+            undone |= {line, grant}
+    return "\n".join(sorted(it for it in lines if it not in undone))
 
 
 def _is_expected(name: str, theirs: str | None, ours: str | None, earlier_contents: str) -> bool:
