@@ -413,23 +413,32 @@ def test_a_branch_is_the_rehearsal(lakebase: LocalLakebase) -> None:
 
 @pytest.mark.soak
 def test_a_restore_ends_the_migration(lakebase: LocalLakebase) -> None:
-    """A restore to a moment during an earlier migration brings its record back, without the changes since."""
+    """A restore to a moment during an earlier migration brings its record back, without the changes since.
+
+    Regression: the commands sent the person to each other, and advised a new start, which would lose the writes since the move.
+    """
     with source(TESTED_MAJOR, SMALL) as old:
         migrate(lakebase, "start", "--from", old.url)
         with inside(lakebase, "postgres") as connection:
             connection.execute("select pg_create_restore_point('following')")
         old.run("insert into acknowledged (note) values ('later')")
-        migrate(lakebase, "abort")
+        migrate(lakebase, "finish", "--yes")
         lakebase.restore("following")
         lakebase.wait_status("the condition", lambda it: it.reason("MigrationInterrupted"))
         with inside(lakebase) as connection:
             name = value(connection, "select subname from pg_subscription")
-            connection.execute("set default_transaction_read_only = off")
-            connection.execute(f"alter subscription {name} enable".encode())
+        run_inside(lakebase, f"alter subscription {name} enable")
 
-        assert "interrupted by a restore" in migrate(lakebase, "finish", "--yes", "--compare=none", check=False)
-        migrate(lakebase, "abort")
-        assert (old.traces(), old.is_open()) == ([], True)
+        status = migrate(lakebase, "status")
+        finish = migrate(lakebase, "finish", "--yes", "--compare=none", check=False)
+        abort = migrate(lakebase, "abort", check=False)
+
+        assert "interrupted by a restore" in finish
+        assert "next:" not in status
+        assert all("restore --undo" in it for it in (status, finish, abort))
+        lakebase.command("restore", "--undo", "--yes")
+        with inside(lakebase) as connection:
+            assert len(stored_ids(connection)) == 2
 
 
 @pytest.mark.soak

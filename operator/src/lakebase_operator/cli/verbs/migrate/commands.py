@@ -11,7 +11,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs.migrate import access, cutover, first_copy, leftovers, postponed, record, roles, stream
 from lakebase_operator.cli.verbs.migrate.cutover import Options, Way
-from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health
+from lakebase_operator.cli.verbs.migrate.health import Health, check_stream, read_copy, read_health, undo_advice
 from lakebase_operator.cli.verbs.migrate.obstacles import Findings, examine
 from lakebase_operator.cli.verbs.migrate.psql import Database, identifier, shown
 from lakebase_operator.cli.verbs.migrate.record import Baseline, Step
@@ -175,8 +175,9 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
                 cutover.settle(sides)
                 is_retired = sides.source_holder.is_retired()
             if is_retired and sides.migration.step in _BEFORE_THE_MOVE:
+                undo = f" {undo_advice(sides)}." if sides.is_restored else ""
                 raise CommandFailed(
-                    "the source admits no users, as after a move: --source-is-gone drops this copy anyway"
+                    f"the source admits no users, as after a move.{undo} --source-is-gone drops this copy anyway"
                 )
         if sides.migration.step not in _BEFORE_THE_MOVE:
             raise CommandFailed(f"{sides.migration.database} has moved, or may have: see `migrate status`")

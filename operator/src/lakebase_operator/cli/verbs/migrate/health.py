@@ -70,6 +70,8 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
         _note_slot(health, slot, "the lakebase", "`migrate finish` ends the way back")
         if slot is not None and not slot.is_lost and not slot.is_read:
             health.problems.append("the source does not read the changes at present: see its log")
+    elif sides.is_restored:
+        check_stream(sides, health, read_copy(sides, health, now_seconds))
     else:
         subscription = read_copy(sides, health, now_seconds)
         is_copying = health.copied_tables < health.tables
@@ -107,16 +109,23 @@ def read_copy(sides: Sides, health: Health, now_seconds: float) -> stream.Subscr
 
 def check_stream(sides: Sides, health: Health, subscription: stream.Subscription | None) -> stream.Slot | None:
     """Notes the lag, and the problems that do not pass by themselves."""
-    identity = sides.target.read_status().identity
     # After a restore the slot is ahead of the lakebase: enabling the subscription would skip changes.
-    is_restored = identity is None or identity.branch != sides.migration.branch
-    if subscription is None or not subscription.is_enabled or is_restored:
-        health.problems.append(f"the stream was interrupted by a restore, an upgrade or ALTER SUBSCRIPTION: {_AGAIN}")
+    if sides.is_restored:
+        health.problems.append(f"the stream was interrupted by a restore. {undo_advice(sides)}. Otherwise {_AGAIN}")
+        return None
+    if subscription is None or not subscription.is_enabled:
+        health.problems.append(f"the stream was interrupted by ALTER SUBSCRIPTION: {_AGAIN}")
     if subscription is not None and subscription.lacks_worker:
         health.problems.append("the lakebase has no worker free for the copy: raise max_logical_replication_workers")
     slot = stream.read_slot(sides.beside_source, sides.migration.name)
     _note_slot(health, slot, "the source", _AGAIN)
     return slot
+
+
+def undo_advice(sides: Sides) -> str:
+    """The sentence for a restore to a moment during a migration, which may have ended since."""
+    undo = sides.target.command("restore --undo")
+    return f"If the database had moved by then, `{undo}` brings back the writes since, which a new start would lose"
 
 
 def schema_problem(changed: list[str], origin: str, destination: str) -> str:

@@ -67,6 +67,12 @@ class Sides:
         is_branch = self.target.name != self.target.host_name
         return is_branch or identity is None or identity.cluster != self.migration.lakebase
 
+    @property
+    def is_restored(self) -> bool:
+        """Whether a restore or an upgrade has replaced the state in which the migration began."""
+        identity = self.target.read_status().identity
+        return identity is None or identity.branch != self.migration.branch
+
     @cached_property
     def here(self) -> Session:
         """In the lakebase's database."""
