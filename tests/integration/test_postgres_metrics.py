@@ -267,7 +267,8 @@ def test_scrapes_fetch_no_table_and_let_the_lakebase_sleep(lakebase: LocalLakeba
         assert by_label(found, "pg_database_size_bytes", "datname")["app"] > TABLE_BLOCKS * 8192
         # Counts PostgreSQL's reads of files, fetched or not. The fills would also count the last primary's hot blocks.
         assert 0 < after - before < TABLE_BLOCKS / 2
-        lakebase.change_compute(sleepAfter="5s")
+        # Long enough for two scrapes, each of which takes up to 5 s on busy cores.
+        lakebase.change_compute(sleepAfter="15s")
         lakebase.up()
     answers: list[str] = []
 
