@@ -37,7 +37,7 @@ class Request:
 
 @dataclass(frozen=True)
 class Answer:
-    """An answer, without the headers that say how it is transferred."""
+    """An answer, whose body is never in chunks."""
 
     status: int
     body: bytes = b""
@@ -63,8 +63,8 @@ def upstream(address: str) -> Service:
                 sys.stderr.write(f"{request.method} {request.path}: the server did not read the whole body\n")
             answer = server.getresponse()
             headers = {name.lower(): text for name, text in answer.getheaders()}
-            for name in ("transfer-encoding", "connection"):
-                headers.pop(name, None)
+            # `Connection: close` stays, so that clients have to connect again as often as without a proxy.
+            headers.pop("transfer-encoding", None)
             return Answer(answer.status, answer.read(), headers)
 
     return forward
