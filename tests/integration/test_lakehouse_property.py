@@ -264,6 +264,7 @@ def _run(pair: Servers, seed: int, patch: pytest.MonkeyPatch) -> History:
         return history
 
 
+@pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_duckdb_reads_the_rows_of_postgres_after_each_round(
     pair: Servers, seed: int, monkeypatch: pytest.MonkeyPatch

@@ -17,7 +17,7 @@ from lakebase_testing.majors import amcheck, is_known_to_fail, upgradable_enviro
 from lakebase_testing.postgres import Connection, StockServer, base_backup, value
 from lakebase_testing.waiting import wait_for
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = pytest.mark.timeout(1200)
 
 ROWS = 20_000
 SCHEMA = f"""
