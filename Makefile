@@ -71,7 +71,7 @@ lint: setup build ## Check formatting, clippy, types and import layers, and comp
 quick: ## The inner loop, within a minute once built: the pure crates' tests that need no server, and the planner's rules
 	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
 	@scripts/quick
-	@$(VENV)/pytest -c operator/pyproject.toml --rootdir operator -q tests/unit/plan \
+	@$(VENV)/pytest -q tests/unit/plan \
 	  --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
 
 check: export LAKEBASE_SETUP_SUITES := lint browser documents
@@ -106,12 +106,12 @@ release: ## Build the artifacts of a release: images, and build/release/ with ch
 	@scripts/release
 
 rehearsal: ## Install the files of `make release` on an empty cluster of kind, which KUBECONFIG names
-	@$(WITH_ENV) pytest -c operator/pyproject.toml --rootdir operator -v -s tests/release
+	@$(WITH_ENV) pytest -v -s tests/release
 
 api-server: build ## The operator on a real API server, whose nodes are simulated (root; LAKEBASE_KUBERNETES_BIN's programs, or official releases)
 	@# Download the programs here rather than in a test, which has a timeout.
 	@scripts/kubernetes >/dev/null
-	@$(WITH_ENV) pytest -c operator/pyproject.toml --rootdir operator -v tests/api_server
+	@$(WITH_ENV) pytest -v tests/api_server
 
 e2e: build ## All scenarios on a real Kubernetes cluster: KUBECONFIG's, LAKEBASE_E2E_CLUSTER_UP's, or kind's
 	@scripts/e2e
@@ -145,7 +145,7 @@ soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and 
 	@scripts/test --soak $(ONLY)
 
 soak-failover: build ## Freeze a primary for a minute, then run COUNT=n failovers in a row under load (100), each of a random kind (SEED=x repeats their order); prints the distribution of times
-	@$(WITH_ENV) LAKEBASE_SOAK=1 LAKEBASE_FROZEN_SECONDS=60 pytest -c operator/pyproject.toml --rootdir operator tests/integration/test_failover_faults.py -k frozen_primary
+	@$(WITH_ENV) LAKEBASE_SOAK=1 LAKEBASE_FROZEN_SECONDS=60 pytest tests/integration/test_failover_faults.py -k frozen_primary
 	@$(WITH_ENV) PYTHONPATH=tests python -m failovers --count $(or $(COUNT),100) $(if $(SEED),--seed $(SEED))
 
 clean: ## Remove what was built; set-up and downloads stay (rm -rf build removes those, too)

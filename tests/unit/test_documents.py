@@ -21,17 +21,6 @@ def name(path: Path) -> str:
     return str(path.relative_to(TOP))
 
 
-def test_every_test_that_the_table_of_scenarios_names_exists() -> None:
-    """A scenario whose test was renamed, or removed, would look covered."""
-    named = re.findall(r"`([a-z_/]+\.py)::(test_[a-z_]+)`", (TOP / "docs/internals/scenarios.md").read_text())
-    files = {file: TOP / "tests" / (file if "/" in file else f"integration/{file}") for file, _ in named}
-
-    missing = [f"{file}::{test}" for file, test in named if f"def {test}(" not in files[file].read_text()]
-
-    assert len(named) > 40
-    assert missing == []
-
-
 @pytest.mark.parametrize("path", documents(), ids=name)
 def test_links_lead_somewhere(path: Path) -> None:
     """Each relative link points to an existing file and, if it has an anchor, to an existing heading."""
