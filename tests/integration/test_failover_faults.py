@@ -29,7 +29,7 @@ FROZEN_SECONDS = float(os.environ.get("LAKEBASE_FROZEN_SECONDS", "5"))
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalLakebase]:
     """One lakebase with two replicas for all tests of this file."""
-    with LocalLakebase(replicas=2) as lakebase:
+    with LocalLakebase(replicas=2, shards=2, detection="1500ms") as lakebase:
         with lakebase.connect() as connection:
             create_table(connection)
         yield lakebase

@@ -25,7 +25,10 @@ def shared() -> Iterator[tuple[Networks, LocalLakebase]]:
     reason = Networks.unavailable()
     if reason is not None:
         pytest.skip(reason)
-    with Networks(MEMBERS) as networks, LocalLakebase(replicas=2, places=networks.places()) as lakebase:
+    with (
+        Networks(MEMBERS) as networks,
+        LocalLakebase(replicas=2, shards=2, detection="1500ms", places=networks.places()) as lakebase,
+    ):
         with lakebase.connect() as connection:
             create_table(connection)
         yield networks, lakebase

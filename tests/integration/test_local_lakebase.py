@@ -46,7 +46,7 @@ from lakebase_testing.waiting import hold, wait_for
 def shared() -> Iterator[LocalLakebase]:
     """One lakebase for tests that leave it unchanged."""
     # pytest may run in a terminal that cannot redraw.
-    with LocalLakebase(environment={"TERM": "xterm"}) as lakebase:
+    with LocalLakebase(shards=2, environment={"TERM": "xterm"}) as lakebase:
         with lakebase.connect() as connection:
             create_table(connection)
         yield lakebase

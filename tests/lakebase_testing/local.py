@@ -29,11 +29,13 @@ from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, FailoverRecord
 from lakebase_operator.naming import page_server
 from lakebase_operator.platform.local import procfs
+from lakebase_operator.platform.local.branches import read_branch
 from lakebase_operator.platform.local.certificates import OPERATOR
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.interrupts import held
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.running import left_behind
+from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port
 from lakebase_testing.admin import AdminClient
@@ -49,9 +51,14 @@ from lakebase_testing.environment import (
 )
 from lakebase_testing.forked_command import run_forked
 from lakebase_testing.postgres import Connection, parse_lsn, run_as_postgres
+from lakebase_testing.settled import unsettled
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 NAME = "demo"
+LONG_DETECTION = "10s"
+"""Overloaded cores can stall a healthy member for seconds. The end of a process is noticed at once all the same."""
+SHORT_DETECTION = "1500ms"
+"""The product's default, for tests about time, and about members that are frozen or cut off."""
 _LOG_LINES = 40
 # PostgreSQL gets a minute for its checkpoint, every other process 20 s.
 _DOWN_SECONDS = 200
@@ -68,9 +75,9 @@ class LocalLakebase:
         self,
         *,
         replicas: int = 0,
-        shards: int = 2,
+        shards: int = 1,
         safekeepers: int = 3,
-        detection: str = "1500ms",
+        detection: str = LONG_DETECTION,
         parameters: Mapping[str, str] | None = None,
         environment: Mapping[str, str] | None = None,
         places: Mapping[str, object] | None = None,
@@ -369,6 +376,10 @@ class LocalLakebase:
 
         return wait_for(what, look, timeout_seconds)
 
+    def settled(self, timeout_seconds: float = PATIENCE_SECONDS) -> ClusterStatus:
+        """Waits until the status has caught up with the manifest and with what clients see (`settled.py`); returns it."""
+        return _wait_settled(self, self.status, read_manifest(self.directory).metadata.generation, timeout_seconds)
+
     def wait_ready(self, timeout_seconds: float = PATIENCE_SECONDS) -> ClusterStatus:
         """Waits until the phase is Ready."""
         return self.wait_status("the phase Ready", lambda status: status.phase == "Ready", timeout_seconds)
@@ -516,9 +527,44 @@ class LocalBranch:
         """The branch's own stored status."""
         return ClusterStatus.model_validate(self.directory.status.read().status)
 
+    def settled(self, timeout_seconds: float = PATIENCE_SECONDS) -> ClusterStatus:
+        """Waits until the branch's status has caught up with its manifest and with what clients see; returns it."""
+        generation = read_branch(self.directory).manifest.metadata.generation
+        return _wait_settled(self._lakebase, self.status, generation, timeout_seconds)
+
     def delete(self) -> None:
         """Deletes the branch; returns when its processes are gone. The lakebase removes its log and objects afterwards."""
         self._lakebase.command("branch", "--name", self.name, "--delete")
+
+
+def _wait_settled(
+    lakebase: LocalLakebase, read: Callable[[], ClusterStatus], generation: int, timeout_seconds: float
+) -> ClusterStatus:
+    reasons: list[str] = []
+
+    def look() -> ClusterStatus | None:
+        status = read()
+        reasons[:] = unsettled(status, generation)
+        # Right after a kill, the status is still the settled one from before.
+        if not reasons and not status.is_fenced and not _is_primary(lakebase, status):
+            reasons.append(f"{status.primary} is not the primary of term {status.term} any more")
+        return None if reasons else status
+
+    try:
+        return wait_for("a settled status", look, timeout_seconds)
+    except AssertionError as error:
+        error.add_note("; ".join(reasons))
+        raise
+
+
+def _is_primary(lakebase: LocalLakebase, status: ClusterStatus) -> bool:
+    """Whether the agent of the status's primary says that it writes in the status's term."""
+    try:
+        reply = lakebase.admin(status.primary).call("GET", "/v1/status")
+    except (KeyError, OSError):
+        return False  # The compute has been removed with its ports, or has ended.
+    wanted = {"role": "primary", "state": "running", "term": status.term}
+    return reply.status == 200 and all(reply.body[key] == value for key, value in wanted.items())
 
 
 def superuser_dsn(directory: Directory, compute: str, database: str = "app") -> str:

@@ -23,12 +23,14 @@ def wait_for(
     condition: Callable[[], T | None],
     timeout_seconds: float = PATIENCE_SECONDS,
     *,
+    interval_seconds_min: float = _INTERVAL_SECONDS,
     interval_seconds_max: float = _INTERVAL_SECONDS_MAX,
 ) -> T:
     """Returns the first true value of `condition`.
 
     0, "" and empty collections mean "not yet". If one of them is a valid result, compare with it, or return it in a tuple.
 
+    interval_seconds_min: a longer interval for checks that are expensive, such as starting a program.
     interval_seconds_max: a shorter interval for states that last only some hundredths of a second.
 
     Raises: AssertionError with `what` after `timeout_seconds`.
@@ -41,7 +43,7 @@ def wait_for(
         waited = time.monotonic() - begin
         if waited > timeout_seconds:
             raise AssertionError(f"waited {timeout_seconds:g} s for {what}; the last value was {value!r}")
-        time.sleep(min(max(_INTERVAL_SECONDS, waited * _INTERVAL_SHARE), interval_seconds_max))
+        time.sleep(min(max(interval_seconds_min, waited * _INTERVAL_SHARE), interval_seconds_max))
 
 
 def hold(seconds: float) -> None:
