@@ -11,6 +11,7 @@ import pytest
 
 from lakebase_testing import procfs
 from lakebase_testing.clients import Acknowledgement, longest_gap
+from lakebase_testing.cluster import LocalCluster
 from lakebase_testing.environment import scratch
 from lakebase_testing.faults import FailingDisk, SmallDisk, failing_call, without_io_uring
 from lakebase_testing.postgres import StockServer, base_backup, format_lsn, parse_lsn, segment_name
@@ -129,14 +130,26 @@ def test_a_frozen_process_stands_still(tmp_path: Path) -> None:
     assert process.kill() == -signal.SIGKILL
 
 
-def test_suspicious_lines_are_found_unless_announced(tmp_path: Path) -> None:
-    """The harness checks the log of each process at the end of each test."""
-    process = Process(
-        "talker", ["printf", "INFO fine\\n\\033[33mWARN\\033[0m odd\\nthread panicked at x\\n"], tmp_path / "log"
-    )
-    process.start()
-    process.wait_end()
-    assert process.suspicious_lines([]) == ["WARN odd", "thread panicked at x"]
+def test_suspicious_lines_are_found_unless_announced() -> None:
+    """The harness checks the log of each process at the end of each test, also where tests share a cluster."""
+    cluster = LocalCluster(members=1, tls=False)
+    said = "INFO fine\\n\\033[33mWARN\\033[0m odd\\nthread panicked at x\\n"
+    talker = cluster.add_process(Process("talker", ["printf", said], cluster.directory / "log"))
+
+    def talk_and_check() -> None:
+        talker.start()
+        talker.wait_end()
+        cluster.check_logs()
+
+    with pytest.raises(AssertionError, match=r"lines:\ntalker: WARN odd\ntalker: thread panicked at x$"):
+        talk_and_check()
+    cluster.expect_log("odd", always=True)
+    cluster.expect_log("panicked")
+    for _ in ("the test that has announced the line", "the next test"):
+        talk_and_check()
+    with pytest.raises(AssertionError, match=r"lines:\ntalker: thread panicked at x$"):
+        talk_and_check()
+    cluster.remove()
 
 
 def test_gaps_count_from_the_start_to_the_end() -> None:

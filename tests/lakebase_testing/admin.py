@@ -4,6 +4,8 @@ import http.client
 import json
 import re
 import urllib.request
+import weakref
+from contextlib import closing
 from dataclasses import dataclass
 from typing import cast
 
@@ -46,6 +48,9 @@ class AdminClient:
         self._host = host
         self._credentials = credentials
         self._timeout_seconds = timeout_seconds
+        # Connections that `get` has used. A handshake costs both sides ten times as much as the call, and tests poll.
+        self._idle: list[http.client.HTTPConnection] = []
+        weakref.finalize(self, _close_all, self._idle)
 
     @property
     def url(self) -> str:
@@ -57,28 +62,15 @@ class AdminClient:
 
         Raises: OSError when the port is closed or the handshake fails.
         """
-        if self._credentials is None:
-            connection = http.client.HTTPConnection(self._host, self.port, timeout=self._timeout_seconds)
-        else:
-            connection = http.client.HTTPSConnection(
-                self._host, self.port, timeout=self._timeout_seconds, context=self._credentials.client_context()
-            )
-        try:
-            text = body if isinstance(body, str) or body is None else json.dumps(body)
-            connection.request(method, path, text, {"content-type": "application/json"} if text is not None else {})
-            response = connection.getresponse()
-            return Reply(response.status, response.read().decode())
-        except http.client.HTTPException as error:
-            raise ConnectionError(f"{method} {path}: {error!r}") from error
-        finally:
-            connection.close()
+        with closing(self._connect()) as connection:
+            return _exchange(connection, method, path, body)
 
     def get(self, path: str) -> Json:
-        """Returns the JSON of a successful GET.
+        """Returns the JSON of a successful GET, which uses the connection of an earlier one while the server keeps that open.
 
         Raises: AssertionError with the text of an error answer.
         """
-        reply = self.call("GET", path)
+        reply = self._get(path)
         assert reply.status == 200, f"GET {path}: {reply.status} {reply.text}"
         return reply.body
 
@@ -88,6 +80,44 @@ class AdminClient:
             return self.get(path)
         except OSError:
             return None
+
+    def _get(self, path: str) -> Reply:
+        try:
+            connection, is_new = self._idle.pop(), False
+        except IndexError:
+            connection, is_new = self._connect(), True
+        try:
+            reply = _exchange(connection, "GET", path, None)
+        except OSError as error:
+            connection.close()
+            if is_new or isinstance(error, TimeoutError):
+                raise
+            # The server has closed the idle connection, or has ended since.
+            return self._get(path)
+        self._idle.append(connection)
+        return reply
+
+    def _connect(self) -> http.client.HTTPConnection:
+        if self._credentials is None:
+            return http.client.HTTPConnection(self._host, self.port, timeout=self._timeout_seconds)
+        return http.client.HTTPSConnection(
+            self._host, self.port, timeout=self._timeout_seconds, context=self._credentials.client_context()
+        )
+
+
+def _exchange(connection: http.client.HTTPConnection, method: str, path: str, body: Json | str | None) -> Reply:
+    text = body if isinstance(body, str) or body is None else json.dumps(body)
+    try:
+        connection.request(method, path, text, {"content-type": "application/json"} if text is not None else {})
+        response = connection.getresponse()
+        return Reply(response.status, response.read().decode())
+    except http.client.HTTPException as error:
+        raise ConnectionError(f"{method} {path}: {error!r}") from error
+
+
+def _close_all(connections: list[http.client.HTTPConnection]) -> None:
+    for connection in connections:
+        connection.close()
 
 
 def figure(metrics_port: int, name: str) -> float:

@@ -26,7 +26,7 @@ import psycopg
 
 from lakebase_operator import naming
 from lakebase_operator.platform.local.interrupts import held
-from lakebase_testing import procfs
+from lakebase_testing import imports, procfs
 from lakebase_testing.admin import AdminClient, Json, figure, wait_answering
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.environment import environment, give_to_postgres, is_root, postgres_owner, scratch
@@ -40,7 +40,7 @@ from lakebase_testing.page_service import (
 )
 from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import Connection, base_backup
-from lakebase_testing.process import Process
+from lakebase_testing.process import Process, is_suspicious
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 NAME = "demo"
@@ -342,8 +342,13 @@ class LocalCluster:
         forbidden to all of them.
         """
         self.directory = scratch("cluster")
-        self.id = str(uuid.uuid4())
-        self.branch = str(uuid.uuid4())
+        self.base_backup = backup or base_backup(segment_mib)
+        # A subclass may get its first layers in another way, for which it needs new ids.
+        self._import = None
+        if type(self) is LocalCluster and backup is None and page_service and page_service.object_storage == "file":
+            self._import = imports.take(self.base_backup, page_service.shards, page_service.stripe_blocks)
+        self.id = self._import.cluster if self._import else str(uuid.uuid4())
+        self.branch = self._import.branch if self._import else str(uuid.uuid4())
         self.user = user
         forbid = os.environ.get("LAKEBASE_FORBID_IO_URING") == "1" and not wrapper
         self.wrapper = without_io_uring() if forbid else list(wrapper)
@@ -351,15 +356,18 @@ class LocalCluster:
         self.lease_wait_timeout = lease_wait_timeout
         self.in_place_tablespaces = in_place_tablespaces
         self.segment_bytes = segment_mib << 20
-        self.base_backup = backup or base_backup(segment_mib)
         self.term = 0
         self.writers: list[Writer] = []
         self.processes: list[Process] = []
         self.expected: list[re.Pattern[str]] = []
+        self._expected_always: list[re.Pattern[str]] = []
+        self._expected_before: list[re.Pattern[str]] = []
+        # The number of lines of each log that `check_logs` has seen.
+        self._checked: dict[Path, int] = {}
         if forbid:
-            self.expect_log("io_uring is forbidden or absent here")
+            self.expect_log("io_uring is forbidden or absent here", always=True)
         if in_place_tablespaces:
-            self.expect_log("tablespaces are let through, for a test")
+            self.expect_log("tablespaces are let through, for a test", always=True)
         self._tls = tls
         self.authority = Authority(self.directory / "certificates", self.id) if tls else None
         self.operator = self.authority.issue("operator", "operator") if self.authority else None
@@ -409,7 +417,26 @@ class LocalCluster:
             print(self.report())
             return
         assert not left, f"processes outlived their parent: {left}"
-        trouble = [f"{p.name}: {line}" for p in self._all_processes() for line in p.suspicious_lines(self.expected)]
+        self.check_logs()
+        self.remove()
+
+    def check_logs(self) -> None:
+        """Fails if a log has got a warning or an error since the last call that `expect_log` has not announced.
+
+        Tests that share a cluster call it at their end. What a test has announced is still accepted in the next one, since a
+        member may report a fault after it was healed, and is then forgotten.
+        """
+        expected = [*self._expected_always, *self._expected_before, *self.expected]
+        self._expected_before, self.expected = self.expected, []
+
+        def unannounced(log: Path, text: str) -> list[str]:
+            lines, seen = text.splitlines(), self._checked.get(log, 0)
+            self._checked[log] = len(lines)
+            # A log that has become shorter was begun anew.
+            new = lines[seen:] if seen <= len(lines) else lines
+            return [line for line in new if is_suspicious(line) and not any(each.search(line) for each in expected)]
+
+        trouble = [f"{p.name}: {line}" for p in self._all_processes() for line in unannounced(p.log, p.log_text())]
         slow = [line for line in trouble if _SAID_OF_A_SLOW_MACHINE.search(line)]
         if _moments(slow) <= _SLOW_MOMENTS_MAX:
             trouble = [line for line in trouble if line not in slow]
@@ -417,11 +444,20 @@ class LocalCluster:
             f"{writer.name} PostgreSQL: {line}"
             for writer in self.writers
             if writer.postgres_log.exists()
-            for line in writer.postgres_log.read_text(errors="replace").splitlines()
-            if "PANIC" in line and not any(pattern.search(line) for pattern in self.expected)
+            for line in unannounced(writer.postgres_log, writer.postgres_log.read_text(errors="replace"))
+            if "PANIC" in line
         ]
         assert not trouble, "unexpected log lines:\n" + "\n".join(trouble[:40])
-        self.remove()
+
+    def heal(self) -> None:
+        """Continues and starts again every safekeeper and page server that a test has left frozen, starved or ended."""
+        for member in (*self.safekeepers, *self.page_servers):
+            if member.process.is_running:
+                member.process.feed()
+                member.process.thaw()
+            else:
+                member.start()
+                member.wait_ready()
 
     def _give_up(self) -> None:
         """Ends all processes and removes the files, since no person looks at an interrupted test."""
@@ -432,6 +468,9 @@ class LocalCluster:
     def remove(self) -> None:
         """Removes the files of a stopped cluster."""
         shutil.rmtree(self.directory)
+        if self._import is not None:
+            imports.give_back(self._import)
+            self._import = None
 
     def _all_processes(self) -> list[Process]:
         return [
@@ -472,9 +511,9 @@ class LocalCluster:
                 parts.extend(writer.postgres_log.read_text(errors="replace").splitlines()[-lines:])
         return "\n".join(parts)
 
-    def expect_log(self, *patterns: str) -> None:
-        """Announces log lines that this test provokes: matching lines are no failure."""
-        self.expected.extend(re.compile(pattern) for pattern in patterns)
+    def expect_log(self, *patterns: str, always: bool = False) -> None:
+        """Announces log lines that this test provokes, or with `always` every test of the cluster: they are no failure."""
+        (self._expected_always if always else self.expected).extend(re.compile(pattern) for pattern in patterns)
 
     def adopt(self, directory: Path) -> None:
         """Gives a member's directory to the user of its process."""
@@ -525,11 +564,18 @@ class LocalCluster:
 
     def import_backup(self, settings: PageServiceSettings) -> None:
         """Makes the first layers of the cluster from the base backup."""
-        self.command(
-            "import", "--from-pgdata", str(self.base_backup), "--object-storage", self.object_storage,
-            *self.log_arguments(), "--shards", str(settings.shards), "--stripe-blocks", str(settings.stripe_blocks),
-            tls=False, timeout_seconds=600,
-        )  # fmt: skip
+
+        def import_to(url: str) -> None:
+            self.command(
+                "import", "--from-pgdata", str(self.base_backup), "--object-storage", url, *self.log_arguments(),
+                "--shards", str(settings.shards), "--stripe-blocks", str(settings.stripe_blocks),
+                tls=False, timeout_seconds=600,
+            )  # fmt: skip
+
+        if self._import is None:
+            import_to(self.object_storage)
+        else:
+            self._import.copy_to(object_directory("file", self.directory), import_to)
         if self.user is not None and is_root() and settings.object_storage == "file":
             subprocess.run(["chown", "-R", f"{self.user}:", str(self.directory / "objects")], check=True)
 

@@ -64,7 +64,7 @@ def base_backup(segment_mib: int = 16, name: str = "base") -> Path:
         return directory
     run_as_postgres(
         "initdb", "--pgdata", str(directory), "--username=postgres", "--auth=trust", "--data-checksums",
-        "--encoding=UTF8", "--locale=C", "--no-instructions", f"--wal-segsize={segment_mib}",
+        "--encoding=UTF8", "--locale=C", "--no-instructions", "--no-sync", f"--wal-segsize={segment_mib}",
     )  # fmt: skip
     return directory
 

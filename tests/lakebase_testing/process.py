@@ -115,13 +115,10 @@ class Process:
         """Returns the log without colours."""
         return _ANSI.sub("", self.log.read_text(errors="replace")) if self.log.exists() else ""
 
-    def suspicious_lines(self, expected: Sequence[re.Pattern[str]]) -> list[str]:
-        """Returns the log lines with warnings and errors that match no pattern in `expected`."""
-        return [
-            line
-            for line in self.log_text().splitlines()
-            if _SUSPICIOUS.search(line) and not any(pattern.search(line) for pattern in expected)
-        ]
+
+def is_suspicious(line: str) -> bool:
+    """Whether a log line is a warning or an error."""
+    return _SUSPICIOUS.search(line) is not None
 
 
 def freeze_all(tree: Callable[[], list[int]]) -> list[int]:

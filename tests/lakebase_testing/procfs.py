@@ -6,17 +6,22 @@ from collections.abc import Collection
 from pathlib import Path
 
 
+def _all() -> list[int]:
+    """Returns the ids of all processes. Scans of them avoid `Path`, which would take most of their time."""
+    return [int(name) for name in os.listdir("/proc") if name.isdigit()]  # noqa: PTH208  # See above.
+
+
 def _parents() -> dict[int, int]:
     """Returns the parent of each process."""
     parents: dict[int, int] = {}
-    for entry in Path("/proc").iterdir():
-        if entry.name.isdigit():
-            try:
-                stat = (entry / "stat").read_text()
-            except (FileNotFoundError, ProcessLookupError):
-                continue
-            # The name in parentheses may contain spaces and parentheses; the state and the parent come after the last one.
-            parents[int(entry.name)] = int(stat.rpartition(")")[2].split()[1])
+    for pid in _all():
+        try:
+            with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:  # noqa: PTH123  # See `_all`.
+                stat = file.read(512)
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+        # The name in parentheses may contain spaces and parentheses; the state and the parent come after the last one.
+        parents[pid] = int(stat.rpartition(b")")[2].split()[1])
     return parents
 
 
@@ -56,7 +61,7 @@ def command_line(pid: int) -> str:
 def program(pid: int) -> str:
     """Returns the file name of a process's program; empty when the process has ended, or belongs to another user."""
     try:
-        return Path(f"/proc/{pid}/exe").readlink().name
+        return os.readlink(f"/proc/{pid}/exe").rpartition("/")[2]  # noqa: PTH115  # See `_all`.
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return ""
 
@@ -65,15 +70,15 @@ def users_of(directory: Path, programs: Collection[str]) -> list[int]:
     """Returns the processes of these programs whose working directory is below `directory`, or whose command line names it."""
     needle = str(directory)
     found: list[int] = []
-    for entry in Path("/proc").iterdir():
-        if not entry.name.isdigit() or program(int(entry.name)) not in programs:
+    for pid in _all():
+        if program(pid) not in programs:
             continue
         try:
-            where = str((entry / "cwd").readlink())
+            where = os.readlink(f"/proc/{pid}/cwd")  # noqa: PTH115  # See `_all`.
         except (FileNotFoundError, ProcessLookupError, PermissionError):
             where = ""
-        if where == needle or where.startswith(needle + "/") or needle in command_line(int(entry.name)):
-            found.append(int(entry.name))
+        if where == needle or where.startswith(needle + "/") or needle in command_line(pid):
+            found.append(pid)
     return found
 
 
