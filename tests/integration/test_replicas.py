@@ -5,14 +5,13 @@ the replay, or torn.
 import os
 import signal
 import subprocess
-from collections.abc import Generator
-from contextlib import contextmanager
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
 from functools import partial
 
 import psycopg
 import pytest
 
-from lakebase_testing import procfs
 from lakebase_testing.admin import Json, figure
 from lakebase_testing.clients import Inserters, create_table
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
@@ -20,10 +19,20 @@ from lakebase_testing.environment import IS_SOAK, environment
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, amcheck, number, run_as_postgres, value
 from lakebase_testing.process import thaw_all
-from lakebase_testing.replicas import followed
-from lakebase_testing.waiting import hold, wait_for
+from lakebase_testing.replicas import followed, write_segments
+from lakebase_testing.shared_cluster import SharedCluster
+from lakebase_testing.waiting import wait_for
 
 _MIB = 1 << 20
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """Only the tests make checkpoints."""
+    with closing(
+        SharedCluster(PageServiceSettings(shards=2), {"checkpoint_timeout": "1h", "max_wal_size": "8GB"})
+    ) as cluster:
+        yield cluster
 
 
 @contextmanager
@@ -76,22 +85,22 @@ def balances_under_load(replica: Writer) -> tuple[int, int, int, int]:
     return found[0]
 
 
-@pytest.mark.soak
-def test_a_replica_serves_what_the_primary_has_written() -> None:
+@pytest.mark.promise("A replica starts without a copy, has all committed rows, and takes no writes")
+def test_a_replica_serves_what_the_primary_has_written(shared: SharedCluster) -> None:
     """The replica starts on an empty disk, without a copy: it has the earlier rows and gets the later ones."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        primary = cluster.start_writer()
+    with shared.turn():
+        primary = shared.primary()
         with primary.connect() as connection:
-            connection.execute("create table t as select i, repeat('x', 100) note from generate_series(1, 20000) i")
+            connection.execute("create table t as select i, repeat('x', 100) note from generate_series(1, 2000) i")
             connection.execute("create index on t (i)")
 
-        replica = cluster.start_replica()
+        replica = shared.start_replica()
         followed(primary, replica)
 
         with replica.connect() as reader, primary.connect() as connection:
             assert value(reader, "select pg_is_in_recovery()") is True
-            assert value(reader, "select count(*) from t") == 20000
-            connection.execute("insert into t select i, 'later' from generate_series(20001, 20100) i")
+            assert value(reader, "select count(*) from t") == 2000
+            connection.execute("insert into t select i, 'later' from generate_series(2001, 2100) i")
             followed(primary, replica)
             assert value(reader, "select count(*) from t where note = 'later'") == 100
             with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
@@ -101,19 +110,7 @@ def test_a_replica_serves_what_the_primary_has_written() -> None:
         assert primary.status()["role"] == "primary"
 
 
-def test_a_replica_waits_for_the_first_checkpoint_of_a_fresh_lakebase() -> None:
-    """A lakebase has no checkpoint until its first writer starts, so the replica has no position to start from."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        replica = cluster.new_writer(standby=True)
-        replica.start()
-        wait_for("the replica to wait", lambda: replica.state() == "waiting_for_checkpoint")
-
-        primary = cluster.start_writer()
-
-        replica.wait_role("replica")
-        followed(primary, replica)
-
-
+@pytest.mark.promise("Replicas follow DDL, VACUUM and new databases under load, and never show a torn state")
 @pytest.mark.parametrize("evict", ["always", pytest.param("as_needed", marks=pytest.mark.soak)])
 def test_replicas_follow_whatever_the_primary_does(evict: str) -> None:
     """VACUUM with truncation, DROP, TRUNCATE, rewrites, index builds, and new databases with either strategy, under load.
@@ -122,7 +119,7 @@ def test_replicas_follow_whatever_the_primary_does(evict: str) -> None:
     pages are ahead of its replay, or behind it, amcheck fails or the sums differ.
     """
     settings = PageServiceSettings(shards=2, stripe_blocks=64, evict="always" if evict == "always" else "as_needed")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         primary = cluster.start_writer({"autovacuum_naptime": "1s"})
         initialise_pgbench(primary, 1)
         with primary.connect() as connection:
@@ -131,14 +128,14 @@ def test_replicas_follow_whatever_the_primary_does(evict: str) -> None:
         with pgbench(primary):
             first = cluster.start_replica()
             with primary.connect() as connection:
-                for turn in range(3):
+                for turn in range(3 if IS_SOAK else 2):
                     churn(connection, turn)
-                    with primary.connect("postgres") as other:
-                        other.execute(f"create database wal_{turn} strategy wal_log".encode())
-                        other.execute(f"create database copy_{turn} strategy file_copy".encode())
-                    with primary.connect(f"copy_{turn}") as other:
-                        other.execute("create table t as select generate_series(1, 1000) i")
-                    if turn == 1:
+                    if turn != 1:
+                        connection.execute(f"create database wal_{turn} strategy wal_log".encode())
+                        connection.execute(f"create database copy_{turn} strategy file_copy".encode())
+                        with primary.connect(f"copy_{turn}") as other:
+                            other.execute("create table t as select generate_series(1, 1000) i")
+                    else:
                         connection.execute("checkpoint")
                         connection.execute("drop database wal_0")
             second = cluster.start_replica()
@@ -153,20 +150,21 @@ def test_replicas_follow_whatever_the_primary_does(evict: str) -> None:
                 assert balances(reader) == expected
                 assert value(reader, "select md5(string_agg(c::text, ',' order by i)) from churned c") == digest
                 assert value(reader, "select count(*) from pg_database where datname = 'wal_0'") == 0
-            with replica.connect("copy_2") as reader:
+            with replica.connect("copy_0") as reader:
                 assert value(reader, "select sum(i) from t") == 500500
             amcheck(replica.port, ["postgres"])
 
 
 def churn(connection: Connection, turn: int) -> None:
     """Runs statements whose WAL changes more than one page, or files."""
+    rows = 20_000 if IS_SOAK else 2000
     for statement in (
         f"create table if not exists churned (i int, note text, turn int default {turn})",
-        f"insert into churned select i, repeat(i::text, 20) from generate_series({turn * 20000}, {turn * 20000 + 19999}) i",
+        f"insert into churned select i, repeat(i::text, 20) from generate_series({turn * rows}, {(turn + 1) * rows - 1}) i",
         f"create index churned_{turn} on churned (note, i)",
         "create table dropped as select * from churned",
         "drop table dropped",
-        f"delete from churned where i > {turn * 20000 + 2000}",
+        f"delete from churned where i > {turn * rows + rows // 10}",
         "vacuum (freeze, truncate) churned",
         f"create table truncated_{turn} as select * from churned",
         f"truncate truncated_{turn}",
@@ -182,20 +180,21 @@ def churn(connection: Connection, turn: int) -> None:
         connection.execute(statement.encode())
 
 
-def test_a_replica_starts_anew_on_an_empty_disk() -> None:
+@pytest.mark.promise("A killed replica starts again on an empty disk, and catches up")
+def test_a_replica_starts_anew_on_an_empty_disk(shared: SharedCluster) -> None:
     """The agent is killed under load: its replica needs nothing from the old disk, and the second replica is not affected."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        primary = cluster.start_writer()
+    with shared.turn():
+        primary = shared.primary()
         with primary.connect() as connection:
             create_table(connection)
-        first, second = cluster.start_replica(), cluster.start_replica()
+        first, second = shared.start_replica(), shared.start_replica()
         with Inserters(primary.dsn) as load:
-            wait_for("commits", lambda: load.count() > 100)
+            wait_for("commits", lambda: load.count() > 20)
             first.process.kill()
             with primary.connect() as connection:
                 connection.execute("checkpoint")
             behind = load.count()
-            wait_for("more commits", lambda: load.count() > behind + 100)
+            wait_for("more commits", lambda: load.count() > behind + 20)
             first.start()
             first.wait_role("replica")
             load.end()
@@ -206,17 +205,18 @@ def test_a_replica_starts_anew_on_an_empty_disk() -> None:
             assert load.ids() <= found
 
 
-def test_a_replica_that_starts_again_shows_nothing_older() -> None:
+@pytest.mark.promise("A replica that starts again never shows older rows than it has shown")
+def test_a_replica_that_starts_again_shows_nothing_older(shared: SharedCluster) -> None:
     """The replica restarts at the last checkpoint, minutes before the rows that its clients have seen: clients wait until it has
     caught up.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("made anew")
-        primary = cluster.start_writer({"checkpoint_timeout": "1h", "max_wal_size": "8GB"})
+        primary = shared.primary()
         with primary.connect() as connection:
             connection.execute("checkpoint")
-            replica = cluster.start_replica()
-            connection.execute("create table many as select i, repeat('x', 100) from generate_series(1, 300000) i")
+            replica = shared.start_replica()
+            connection.execute("create table many as select i, repeat('x', 100) from generate_series(1, 150000) i")
             connection.execute("create table newest (i int)")
         followed(primary, replica)
         with replica.connect() as reader:
@@ -246,10 +246,14 @@ def test_the_status_has_the_lag_of_a_replica_and_the_silence_of_the_writer() -> 
     """The operator decides by these figures: positions and lag of the replica, silence of the writer, remaining time of the
     lease.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         assert cluster.safekeepers[0].log_status()["writer_silent_ms"] is None
+        replica = cluster.new_writer(standby=True)
+        replica.start()
+        # A lakebase has no checkpoint until its first writer starts, so the replica has no position to start from.
+        wait_for("the replica to wait", lambda: replica.state() == "waiting_for_checkpoint")
         primary = cluster.start_writer()
-        replica = cluster.start_replica()
+        replica.wait_role("replica")
         followed(primary, replica)
         status = replica.status()
         assert lsn_of(status["replay_lsn"]) <= lsn_of(status["received_lsn"])
@@ -295,12 +299,6 @@ def test_the_status_has_the_lag_of_a_replica_and_the_silence_of_the_writer() -> 
         assert cluster.safekeepers[0].log_status()["writer_silent_ms"] is None
 
 
-def write_wal(connection: Connection, mib: int) -> None:
-    """Writes about `mib` MiB of WAL."""
-    connection.execute("create table if not exists filler (note text)")
-    connection.execute(f"insert into filler select repeat('x', 1000) from generate_series(1, {mib * 980})".encode())
-
-
 def wait_removed(cluster: LocalCluster, lsn: int) -> None:
     """Moves pages to object storage until the safekeepers have removed the WAL before `lsn`."""
 
@@ -317,43 +315,43 @@ def redo_of(connection: Connection) -> int:
     return lsn_of(value(connection, "select redo_lsn::text from pg_control_checkpoint()"))
 
 
-def test_wal_from_the_last_checkpoint_on_is_kept_for_replicas_that_start() -> None:
+def test_wal_from_the_last_checkpoint_on_is_kept_for_replicas_that_start(shared: SharedCluster) -> None:
     """Page servers no longer need this WAL, but a future replica does."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        primary = cluster.start_writer()
+    with shared.turn() as cluster:
+        primary = shared.primary()
         with primary.connect() as connection:
-            write_wal(connection, 40)
+            write_segments(connection, 2)
             before = lsn_of(value(connection, "select pg_current_wal_insert_lsn()::text")) - 16 * _MIB
             connection.execute("checkpoint")
-            write_wal(connection, 60)
+            write_segments(connection, 3)
             redo = redo_of(connection)
         wait_removed(cluster, before - 16 * _MIB)
         assert max(cluster.positions("oldest_lsn")) <= redo
 
-        replica = cluster.start_replica()
+        replica = shared.start_replica()
 
         followed(primary, replica)
-        with replica.connect() as reader, primary.connect() as connection:
-            count = "select count(*) from filler"
-            assert value(reader, count) == value(connection, count)
+        with replica.connect() as reader:
+            assert value(reader, "select count(*) from segments") == 5
 
 
-def test_a_replica_whose_wal_is_gone_begins_anew() -> None:
+@pytest.mark.promise("A replica that is too far behind for the safekeepers' WAL begins anew by itself")
+def test_a_replica_whose_wal_is_gone_begins_anew(shared: SharedCluster) -> None:
     """The replica was frozen for too long: PostgreSQL would ask for its next segment for ever, so the agent starts it again at
     the last checkpoint.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer()
-        replica = cluster.start_replica()
+        primary = shared.primary()
+        replica = shared.start_replica()
         followed(primary, replica)
         stopped_at = lsn_of(replica.status()["received_lsn"])
         frozen = replica.process.freeze_tree()
         with primary.connect() as connection:
             for _ in range(2):
-                write_wal(connection, 40)
+                write_segments(connection, 2)
                 connection.execute("checkpoint")
-            write_wal(connection, 1)
+            connection.execute("insert into segments values (0)")
         wait_removed(cluster, stopped_at + 16 * _MIB)
 
         thaw_all(frozen)
@@ -365,50 +363,4 @@ def test_a_replica_whose_wal_is_gone_begins_anew() -> None:
         replica.wait_role("replica")
         followed(primary, replica)
         with replica.connect() as reader:
-            assert value(reader, "select count(*) from filler") == 81 * 980
-
-
-@pytest.mark.soak
-def test_an_idle_replica_does_not_fetch_wal_again() -> None:
-    """Regression: its question for new WAL made every safekeeper read and send megabytes, every two seconds."""
-    with LocalCluster(page_service=PageServiceSettings()) as cluster:
-        cluster.expect_log("WARN")
-        primary = cluster.start_writer()
-        replica = cluster.start_replica()
-        with primary.connect() as connection:
-            connection.execute("select pg_switch_wal()")
-            write_wal(connection, 4)
-        followed(primary, replica)
-        # After a restart it has no WAL in memory, so all that it sends comes from its disk.
-        asked = next(one for one in cluster.safekeepers if f'follower="{replica.name}"' not in one.process.log_text())
-        asked.kill()
-        asked.start()
-
-        def read_bytes() -> int:
-            return int(procfs.read(asked.process.pid, "io").split("read_bytes: ")[1].split()[0])
-
-        def is_quiet() -> bool:
-            before = read_bytes()
-            hold(4)
-            return read_bytes() - before < _MIB
-
-        wait_for("four seconds without much reading", is_quiet, 20)
-
-
-@pytest.mark.soak
-def test_a_replica_goes_on_when_its_safekeeper_freezes() -> None:
-    """The kernel of a frozen safekeeper still accepts connections. After 3 s of silence, the replica connects to another one."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        cluster.expect_log("WARN")
-        primary = cluster.start_writer()
-        replica = cluster.start_replica()
-        followed(primary, replica)
-        streaming = f'follower="{replica.name}"'
-        source = next(one for one in cluster.safekeepers if streaming in one.process.log_text())
-        source.process.freeze()
-        with primary.connect() as connection:
-            connection.execute("create table t as select 1 i")
-        followed(primary, replica)
-        with replica.connect() as reader:
-            assert value(reader, "select i from t") == 1
-        source.process.thaw()
+            assert value(reader, "select count(*) from segments") == 5

@@ -1,18 +1,29 @@
 """Replicas that cannot continue: their status, the reaction of their agents, and a prompt end on request."""
 
 import time
+from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
+from lakebase_testing import procfs
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, value
-from lakebase_testing.replicas import followed
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.postgres import value
+from lakebase_testing.replicas import followed, write_segments
+from lakebase_testing.shared_cluster import SharedCluster
+from lakebase_testing.waiting import hold, wait_for
 
 # After SIGTERM, an agent ends the sessions for 2 s and then kills PostgreSQL; the rest is for a slow and busy machine. Without
 # the kill, the stop took more than a minute.
 _STOP_SECONDS = 45
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """Three safekeepers, so that a minority can be left."""
+    with closing(SharedCluster(PageServiceSettings(shards=1), {"autovacuum": "off"}, members=3)) as cluster:
+        yield cluster
 
 
 def _stop_seconds(compute: Writer) -> float:
@@ -22,17 +33,17 @@ def _stop_seconds(compute: Writer) -> float:
     return time.monotonic() - began
 
 
-def test_a_replica_ends_soon_although_its_replay_waits_for_a_page() -> None:
+def test_a_replica_ends_soon_although_its_replay_waits_for_a_page(shared: SharedCluster) -> None:
     """PostgreSQL's startup process waits for a page without limit, and a fast shutdown waits for it: that once took 65 s."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer({"autovacuum": "off"})
+        primary = shared.primary()
         with primary.connect() as connection:
             connection.execute("create table t as select generate_series(1, 1000) i")
             # Now the replica has the catalog pages for the statement on its disk, but not the last page of the table.
             connection.execute("delete from t where i = 1")
             connection.execute("checkpoint")
-            replica = cluster.start_replica()
+            replica = shared.start_replica()
             followed(primary, replica)
             cluster.page_servers[0].process.freeze()
             connection.execute("delete from t where i = 1000")
@@ -47,23 +58,26 @@ def test_a_replica_ends_soon_although_its_replay_waits_for_a_page() -> None:
             cluster.page_servers[0].process.thaw()
 
 
-def test_a_writer_without_a_majority_ends_soon() -> None:
+def test_a_writer_without_a_majority_ends_soon(shared: SharedCluster) -> None:
     """Without a majority, PostgreSQL's shutdown checkpoint would never be committed."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer()
+        primary = shared.primary()
         for safekeeper in cluster.safekeepers[1:]:
             safekeeper.kill()
         wait_for("no majority", lambda: primary.status()["quorum"] is False)
         assert _stop_seconds(primary) < _STOP_SECONDS
+        for safekeeper in cluster.safekeepers[1:]:
+            safekeeper.start()
 
 
-def test_a_replica_that_hears_from_a_minority_only_says_so() -> None:
+@pytest.mark.promise("A replica that hears from a minority of the safekeepers says so in its status")
+def test_a_replica_that_hears_from_a_minority_only_says_so(shared: SharedCluster) -> None:
     """The replica cannot know the latest commits then, so its readers may see old rows."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer()
-        replica = cluster.start_replica()
+        primary = shared.primary()
+        replica = shared.start_replica()
         followed(primary, replica)
         assert replica.status()["replica_trouble"] is None
         for safekeeper in cluster.safekeepers[1:]:
@@ -75,14 +89,17 @@ def test_a_replica_that_hears_from_a_minority_only_says_so() -> None:
         wait_for("no trouble", lambda: replica.status()["replica_trouble"] is None)
 
 
-def test_a_replica_that_still_replays_before_a_failover_does_not_miss_what_came_behind_it() -> None:
+@pytest.mark.promise("A replica that still replays the WAL before a failover gets the rest by itself")
+def test_a_replica_that_still_replays_before_a_failover_does_not_miss_what_came_behind_it(
+    shared: SharedCluster,
+) -> None:
     """PostgreSQL asks for the next timeline only after it has replayed the last one. Until then the agent once ended each WAL
     receiver, and reported that safekeepers do not answer.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        first = cluster.start_writer({"autovacuum": "off"})
-        replica, second = cluster.start_replica(), cluster.start_replica()
+        first = shared.primary()
+        replica, second = shared.start_replica(), shared.start_replica()
         followed(first, replica, second)
         with replica.connect() as reader, first.connect() as connection:
             reader.execute("select pg_wal_replay_pause()")
@@ -102,11 +119,57 @@ def test_a_replica_that_still_replays_before_a_failover_does_not_miss_what_came_
         assert "WAL does not arrive" not in replica.process.log_text()
 
 
+def test_an_idle_replica_does_not_fetch_wal_again(shared: SharedCluster) -> None:
+    """Regression: its question for new WAL made every safekeeper read and send megabytes, every two seconds."""
+    with shared.turn() as cluster:
+        cluster.expect_log("WARN")
+        primary = shared.primary()
+        replica = shared.start_replica()
+        with primary.connect() as connection:
+            connection.execute("select pg_switch_wal()")
+            connection.execute("select pg_logical_emit_message(true, 'test', repeat('x', 4000000))")
+        followed(primary, replica)
+        # After a restart it has no WAL in memory, so all that it sends comes from its disk.
+        asked = next(one for one in cluster.safekeepers if f'follower="{replica.name}"' not in one.process.log_text())
+        asked.kill()
+        asked.start()
+
+        def read_bytes() -> int:
+            return int(procfs.read(asked.process.pid, "io").split("read_bytes: ")[1].split()[0])
+
+        def is_quiet() -> bool:
+            before = read_bytes()
+            hold(4)
+            return read_bytes() - before < 1 << 20
+
+        wait_for("four seconds without much reading", is_quiet, 20)
+
+
+@pytest.mark.promise("A replica goes on with another safekeeper when its own one freezes")
+def test_a_replica_goes_on_when_its_safekeeper_freezes(shared: SharedCluster) -> None:
+    """The kernel of a frozen safekeeper still accepts connections. After 3 s of silence, the replica connects to another one."""
+    with shared.turn() as cluster:
+        cluster.expect_log("WARN")
+        primary = shared.primary()
+        replica = shared.start_replica()
+        followed(primary, replica)
+        streaming = f'follower="{replica.name}"'
+        source = next(one for one in cluster.safekeepers if streaming in one.process.log_text())
+        source.process.freeze()
+        with primary.connect() as connection:
+            connection.execute("create table t as select 1 i")
+        followed(primary, replica)
+        with replica.connect() as reader:
+            assert value(reader, "select i from t") == 1
+        source.process.thaw()
+
+
+@pytest.mark.promise("A replica raises its limits to those of the primary by itself")
 def test_a_replica_raises_its_limits_to_those_of_the_writer() -> None:
     """PostgreSQL refuses to replay with a lower `max_connections` than that of the primary, and pauses when the primary raises
     it.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("WARN")
         first = cluster.start_writer({"max_connections": "150", "max_prepared_transactions": "5"})
         replica = cluster.start_replica({"max_connections": "20"})
@@ -129,12 +192,12 @@ def test_a_replica_raises_its_limits_to_those_of_the_writer() -> None:
             assert value(reader, "show max_connections") == "300"
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A lowered limit is in force on all computes after the next promotion")
 def test_a_lowered_setting_is_in_force_with_the_next_writer() -> None:
     """A replica starts with the limits that the WAL requires. It once kept them as the new writer, so that every later replica
     needed them, too: the old value stayed on all servers for ever.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("WARN")
         first = cluster.start_writer({"max_connections": "150"})
         heir, other = (cluster.start_replica({"max_connections": "50"}) for _ in range(2))
@@ -157,7 +220,7 @@ def test_a_lowered_setting_is_in_force_with_the_next_writer() -> None:
 
 def test_a_writer_has_room_for_all_prepared_transactions() -> None:
     """With a lower limit than the number of prepared transactions, PostgreSQL does not start, and no client could finish them."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("WARN")
         first = cluster.start_writer({"max_prepared_transactions": "5"})
         with first.connect() as connection:
@@ -176,62 +239,31 @@ def test_a_writer_has_room_for_all_prepared_transactions() -> None:
             assert value(connection, "select count(*) from t1") == 0
 
 
-def _write_segments(connection: Connection, count: int) -> None:
-    """Extends the log by whole segments of 16 MiB. Most of each stays empty, which is much faster than to fill it."""
-    for number in range(count):
-        connection.execute("insert into t values (%s)", (number,))
-        connection.execute("select pg_switch_wal()")
-
-
-@pytest.mark.soak
-def test_a_replica_that_has_much_to_replay_becomes_the_writer_by_a_cold_start() -> None:
-    """Page servers have the pages at the end of the log, so the promotion need not wait for the replay."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
-        cluster.expect_log("WARN")
-        primary = cluster.start_writer()
-        with primary.connect() as connection:
-            connection.execute("create table t (i int)")
-            replica = cluster.start_replica()
-            followed(primary, replica)
-            with replica.connect() as reader:
-                reader.execute("select pg_wal_replay_pause()")
-            _write_segments(connection, 4)
-        primary.process.kill()
-
-        cluster.promote(replica)
-        replica.wait_role("primary")
-
-        assert "are not replayed yet, and a cold start is quicker" in replica.process.log_text()
-        assert replica.status()["recovery"] == "cold_start"
-        with replica.connect() as connection:
-            assert value(connection, "select count(*) from t") == 4
-
-
+@pytest.mark.promise("A replica with much to replay becomes the primary by a cold start")
 def test_a_promotion_ends_the_pause_of_ingest() -> None:
     """Regression: during a bulk load a failover took 8 s. The replica was far behind, and a cold start had to wait for page
     servers that paused for compaction.
     """
     # Only the test freezes layers: a further one after the promotion would pause ingest for good.
     settings = PageServiceSettings(shards=1, stall_compaction=True, freeze_interval="3600s", freeze_bytes="1GiB")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("WARN")
         (page_server,) = cluster.page_servers
         primary = cluster.start_writer({"autovacuum": "off"})
         with primary.connect() as connection:
-            connection.execute("create table t (i int)")
-            _write_segments(connection, 1)
+            write_segments(connection, 1)
             replica = cluster.start_replica()
             followed(primary, replica)
             with replica.connect() as reader:
                 reader.execute("select pg_wal_replay_pause()")
 
             def is_paused_after_a_layer() -> bool:
-                connection.execute("insert into t values (null)")
+                connection.execute("insert into segments values (null)")
                 page_server.flush_layers()
                 return page_server.figure("compaction_waits_total") > 0
 
             wait_for("ingest to pause", is_paused_after_a_layer)
-            _write_segments(connection, 3)
+            write_segments(connection, 3)
         primary.process.kill()
 
         cluster.promote(replica)
@@ -239,5 +271,6 @@ def test_a_promotion_ends_the_pause_of_ingest() -> None:
 
         # The replica is also given up when its replay has stood still for 5 s, but then for another reason.
         assert "are not replayed yet, and a cold start is quicker" in replica.process.log_text()
+        assert replica.status()["recovery"] == "cold_start"
         with replica.connect() as connection:
-            assert value(connection, "select count(i) from t") == 4
+            assert value(connection, "select count(i) from segments") == 4

@@ -1,5 +1,6 @@
 """Hot standby feedback: VACUUM on the primary keeps the rows that queries on replicas need, as long as these queries run."""
 
+from collections.abc import Iterator
 from contextlib import closing
 from typing import cast
 
@@ -11,6 +12,7 @@ from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, number, value
 from lakebase_testing.replicas import followed
+from lakebase_testing.shared_cluster import SharedCluster
 from lakebase_testing.waiting import wait_for
 
 _ROWS = 1000
@@ -18,12 +20,19 @@ _ROWS = 1000
 _IMPATIENT = {"max_standby_streaming_delay": "100ms"}
 
 
-def _start(cluster: LocalCluster, feedback: str) -> tuple[Writer, Writer]:
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """Only the tests run VACUUM."""
+    with closing(SharedCluster(PageServiceSettings(shards=1), {"autovacuum": "off"}, members=3)) as cluster:
+        yield cluster
+
+
+def _start(shared: SharedCluster, feedback: str) -> tuple[Writer, Writer]:
     """Starts a primary with a table, and a replica that has replayed it."""
-    primary = cluster.start_writer({"autovacuum": "off"})
+    primary = shared.primary()
     with primary.connect() as connection:
         connection.execute(f"create table t as select generate_series(1, {_ROWS}) i".encode())
-    replica = cluster.start_replica({"hot_standby_feedback": feedback, **_IMPATIENT})
+    replica = shared.start_replica({"hot_standby_feedback": feedback, **_IMPATIENT})
     followed(primary, replica)
     return primary, replica
 
@@ -69,10 +78,11 @@ def _bytes_after_vacuum(connection: Connection) -> int:
     return number(connection, "select pg_relation_size('t')")
 
 
-def test_vacuum_keeps_rows_for_a_query_on_a_replica_until_the_replica_is_gone() -> None:
+@pytest.mark.promise("With hot_standby_feedback, VACUUM keeps the rows that a query on a replica needs")
+def test_vacuum_keeps_rows_for_a_query_on_a_replica_until_the_replica_is_gone(shared: SharedCluster) -> None:
     """The feedback goes from the replica to a safekeeper, and from there to the writer's agent."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        primary, replica = _start(cluster, "on")
+    with shared.turn() as cluster:
+        primary, replica = _start(shared, "on")
         # Not a `with` block, which would end the transaction: the server is gone by then.
         with closing(replica.connect()) as reader, primary.connect() as connection:
             oldest = _begin_long_query(reader)
@@ -91,10 +101,10 @@ def test_vacuum_keeps_rows_for_a_query_on_a_replica_until_the_replica_is_gone() 
             assert value(connection, "select count(*) from pg_replication_slots") == 0
 
 
-def test_without_feedback_a_query_on_a_replica_is_cancelled() -> None:
+def test_without_feedback_a_query_on_a_replica_is_cancelled(shared: SharedCluster) -> None:
     """As with a stock standby without feedback, the primary does not know of the query."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        primary, replica = _start(cluster, "off")
+    with shared.turn():
+        primary, replica = _start(shared, "off")
         with replica.connect() as reader, primary.connect() as connection:
             _begin_long_query(reader)
             _remove_rows(connection)

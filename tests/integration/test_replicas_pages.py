@@ -2,6 +2,8 @@
 
 from dataclasses import replace
 
+import pytest
+
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, number, value
@@ -51,6 +53,7 @@ def _store(cluster: LocalCluster, lsn: int) -> None:
         page_server.flush_layers()
 
 
+@pytest.mark.promise("Page servers keep the pages that a replica whose replay stands still may ask for")
 def test_page_servers_keep_what_a_replica_may_still_ask_for() -> None:
     """The replay is paused while the primary writes many times the history that page servers keep without a lease.
 
@@ -65,7 +68,7 @@ def test_page_servers_keep_what_a_replica_may_still_ask_for() -> None:
         history_bytes="1MiB",
         lease_period=f"{_LEASE_SECONDS}s",
     )
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         primary = cluster.start_writer(_QUIET)
         with primary.connect() as connection:
             connection.execute(_TABLE.encode())
@@ -103,6 +106,7 @@ def test_page_servers_keep_what_a_replica_may_still_ask_for() -> None:
                 assert number(reader, "select count(*) from t where turn = 6 and note = repeat('6', 700)") == _PAGES
 
 
+@pytest.mark.promise("Replicas do not lag when page servers do")
 def test_replay_is_fast_although_page_servers_lag_and_pages_are_not_local() -> None:
     """The replay needs 2,000 pages that are not local. Page servers have their old versions, and get the WAL of the later changes
     much later.
@@ -111,7 +115,7 @@ def test_replay_is_fast_although_page_servers_lag_and_pages_are_not_local() -> N
     asked for pages exactly as of its replay position, no client could even connect.
     """
     settings = PageServiceSettings(shards=2, stripe_blocks=64)
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("WARN")
         primary = cluster.start_writer(_QUIET)
         with primary.connect() as connection:

@@ -5,19 +5,21 @@ import shutil
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Generator, Iterator
+from contextlib import closing, contextmanager
 
 import psycopg
 import pytest
 
 from lakebase_testing import procfs
 from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
-from lakebase_testing.environment import scratch
+from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
+from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import amcheck, number, promoted_backup, value
+from lakebase_testing.postgres import number, promoted_backup, value
 from lakebase_testing.process import thaw_all
-from lakebase_testing.replicas import followed
+from lakebase_testing.replicas import followed, write_segments
+from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 from lakebase_testing.waiting import hold, wait_for
 
 # The limit for a promotion on a slow and busy machine; the goal for a whole failover is 3 s. The delays that these tests look for
@@ -26,13 +28,38 @@ PROMOTION_SECONDS = 45
 # The timeline in which a primary writes. Its control file still has that of its last checkpoint.
 TIMELINE = "select ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int"
 
+# PostgreSQL lets a query hold up the replay for five minutes.
+_PARAMETERS = {
+    "max_standby_streaming_delay": "300s",
+    "max_standby_archive_delay": "300s",
+    "max_prepared_transactions": "10",
+}
+# Commits under load before and after each change of the primary.
+_COMMITS = 200 if IS_SOAK else 20
 
-def started(cluster: LocalCluster, replicas: int = 1) -> tuple[Writer, list[Writer]]:
-    """Starts a primary with the table of acknowledged ids, and replicas. The primary becomes a replica when it is fenced."""
-    primary = cluster.start_writer(standby=True)
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """The replica that a test promotes is the primary of the next test."""
+    with closing(SharedCluster(PageServiceSettings(shards=2), _PARAMETERS, members=3, standby=True)) as cluster:
+        yield cluster
+
+
+def started(cluster: LocalCluster | SharedCluster) -> tuple[Writer, Writer]:
+    """Returns a primary with the table of acknowledged ids, and a replica. The primary becomes a replica when it is fenced."""
+    primary = cluster.primary() if isinstance(cluster, SharedCluster) else cluster.start_writer(standby=True)
     with primary.connect() as connection:
         create_table(connection)
-    return primary, [cluster.start_replica() for _ in range(replicas)]
+    return primary, cluster.start_replica()
+
+
+@contextmanager
+def left_out(cluster: LocalCluster, safekeeper: Safekeeper) -> Generator[None]:
+    """During the block, fences do not wait for a safekeeper that is away."""
+    members = cluster.safekeepers
+    cluster.safekeepers = [one for one in members if one is not safekeeper]
+    yield
+    cluster.safekeepers = members
 
 
 class Cluster:
@@ -70,21 +97,24 @@ def nothing(_: Writer) -> Callable[[], None]:
     return lambda: None
 
 
+@pytest.mark.promise("A promoted replica has every acknowledged commit, whatever became of the old primary")
 @pytest.mark.parametrize(
     "fault",
     [pytest.param(kill, marks=pytest.mark.soak), freeze, pytest.param(nothing, marks=pytest.mark.soak)],
     ids=["killed", "frozen", "running"],
 )
-def test_a_promoted_replica_has_every_acknowledged_commit(fault: Callable[[Writer], Callable[[], None]]) -> None:
+def test_a_promoted_replica_has_every_acknowledged_commit(
+    shared: SharedCluster, fault: Callable[[Writer], Callable[[], None]]
+) -> None:
     """The test runs under load. The old primary becomes a replica of the new one by itself, on an empty disk."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
         now = Cluster(old)
         with old.connect() as connection:
             timeline = number(connection, TIMELINE)
         with Inserters(now.dsn) as load:
-            commits(load, 200)
+            commits(load, _COMMITS)
             restore = fault(old)
             began = time.monotonic()
             now.primary = None
@@ -93,10 +123,10 @@ def test_a_promoted_replica_has_every_acknowledged_commit(fault: Callable[[Write
             print(f"promoted after {time.monotonic() - began:.2f} s")
             now.primary = replica
             load.drop_connections()
-            commits(load, 200)
+            commits(load, _COMMITS)
             restore()
             old.wait_role("replica")
-            commits(load, 100)
+            commits(load, _COMMITS)
             load.end()
         with replica.connect() as connection:
             assert load.ids() <= stored_ids(connection)
@@ -106,19 +136,20 @@ def test_a_promoted_replica_has_every_acknowledged_commit(fault: Callable[[Write
             replayed = f"select pg_last_wal_replay_lsn() >= '{lsn}'::pg_lsn"
             wait_for("the old primary to follow", lambda: value(reader, replayed) is True)
             assert load.ids() <= stored_ids(reader)
-        amcheck(replica.port, ["postgres"])
+        amcheck_public(replica)
 
 
-def test_a_demotion_ends_the_primary_and_its_lease_at_once() -> None:
+@pytest.mark.promise("A switchover loses no commit, and the old primary refuses its old term")
+def test_a_demotion_ends_the_primary_and_its_lease_at_once(shared: SharedCluster) -> None:
     """The planned switchover: the old primary has provably ended, so the new one acknowledges commits without waiting for the old
     lease.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
         now = Cluster(old)
         with Inserters(now.dsn) as load:
-            commits(load, 200)
+            commits(load, _COMMITS)
             began = time.monotonic()
             now.primary = None
             answer = cluster.demote(old)
@@ -142,22 +173,22 @@ def test_a_demotion_ends_the_primary_and_its_lease_at_once() -> None:
         assert replica.status()["role"] == "primary"
 
 
+@pytest.mark.promise("A long query on a replica does not hold up its promotion")
 @pytest.mark.parametrize("in_the_way", [pytest.param("snapshot", marks=pytest.mark.soak), "lock", "pause"])
-def test_a_query_on_the_replica_does_not_hold_up_its_promotion(in_the_way: str) -> None:
+def test_a_query_on_the_replica_does_not_hold_up_its_promotion(shared: SharedCluster, in_the_way: str) -> None:
     """The query conflicts with a record that is already being replayed, and PostgreSQL is configured to wait 5 minutes for it. Or
     a session has paused the replay, which only a promotion ends.
     """
-    parameters = {"max_standby_streaming_delay": "300s"}
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer(standby=True)
+        primary = shared.primary()
         with primary.connect() as connection:
-            connection.execute("create table t as select i from generate_series(1, 100000) i")
-        replica = cluster.start_replica(parameters)
+            connection.execute("create table t as select i from generate_series(1, 1000) i")
+        replica = shared.start_replica()
         with replica.connect() as reader, primary.connect() as connection:
             wait_for("the table", lambda: value(reader, "select to_regclass('t') is not null") is True)
             reader.execute("begin isolation level repeatable read")
-            assert value(reader, "select count(*) from t") == 100000
+            assert value(reader, "select count(*) from t") == 1000
             if in_the_way == "snapshot":
                 connection.execute("delete from t where i > 10")
                 connection.execute("vacuum t")
@@ -184,19 +215,18 @@ def test_a_query_on_the_replica_does_not_hold_up_its_promotion(in_the_way: str) 
             assert value(connection, "show max_standby_streaming_delay") == "5min"
 
 
-@pytest.mark.soak
-def test_a_promotion_does_not_wait_for_max_standby_archive_delay() -> None:
+@pytest.mark.promise("A long query on a replica does not hold up its promotion")
+def test_a_promotion_does_not_wait_for_max_standby_archive_delay(shared: SharedCluster) -> None:
     """PostgreSQL uses this limit instead of `max_standby_streaming_delay` once the WAL receiver has ended. The replay waited for
     so long that the agent gave up the promotion, and made a cold start instead.
     """
-    parameters = {"max_standby_streaming_delay": "300s", "max_standby_archive_delay": "300s"}
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer(standby=True)
+        primary = shared.primary()
         with primary.connect() as connection:
             connection.execute("create table t ()")
             connection.execute("create table u ()")
-        replica = cluster.start_replica(parameters)
+        replica = shared.start_replica()
         followed(primary, replica)
         with replica.connect() as first, replica.connect() as second, primary.connect() as connection:
             first.execute("begin")
@@ -222,13 +252,13 @@ def test_a_promotion_does_not_wait_for_max_standby_archive_delay() -> None:
                     reader.execute("select")
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A query that waits for a lost page server does not hold up a promotion")
 def test_a_query_that_waits_for_a_page_does_not_hold_up_a_promotion() -> None:
     """PostgreSQL cancels queries that conflict with the replay. A query that waited for a page did not react before the page
     came, and its page server was lost with the primary. The agent then gave up the promotion and made a cold start, which needs
     all page servers.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("WARN", "ERROR.*reads of PostgreSQL fail")
         primary = cluster.start_writer({"autovacuum": "off"}, standby=True)
         with primary.connect() as connection:
@@ -282,14 +312,14 @@ def _replay_waits_for_a_lock(replica: Writer) -> bool:
         return value(connection, waits) is True
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A database that was imported on a later timeline can have replicas")
 def test_a_database_that_was_promoted_before_it_was_imported_has_replicas() -> None:
     """The log begins on timeline 2, and every replica asks for the history file of that timeline."""
     directory = scratch("promoted")
     try:
         backup = promoted_backup(directory, 1)
-        with LocalCluster(page_service=PageServiceSettings(shards=2), backup=backup) as cluster:
-            primary, (replica,) = started(cluster)
+        with LocalCluster(members=1, page_service=PageServiceSettings(shards=1), backup=backup) as cluster:
+            primary, replica = started(cluster)
             with primary.connect() as connection:
                 connection.execute("create table t as select 1 i")
             with replica.connect() as reader:
@@ -298,28 +328,31 @@ def test_a_database_that_was_promoted_before_it_was_imported_has_replicas() -> N
         shutil.rmtree(directory)
 
 
-def test_two_failovers_in_a_row_and_a_replica_from_before_the_switch() -> None:
+@pytest.mark.promise("A promoted replica has every acknowledged commit, whatever became of the old primary")
+def test_two_failovers_in_a_row_and_a_replica_from_before_the_switch(shared: SharedCluster) -> None:
     """The second failover goes back to the first primary. A replica that starts between them begins at a checkpoint of an older
     timeline.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
-        first, (second,) = started(cluster)
+        first, second = started(shared)
         now = Cluster(first)
+        with first.connect() as connection:
+            timeline = number(connection, TIMELINE)
         with Inserters(now.dsn) as load:
-            commits(load, 100)
+            commits(load, _COMMITS)
             for old, new in ((first, second), (second, first)):
                 now.primary = None
                 old.process.kill()
                 cluster.promote(new)
                 new.wait_role("primary", PROMOTION_SECONDS)
                 now.primary = new
-                commits(load, 100)
+                commits(load, _COMMITS)
                 # PostgreSQL makes a checkpoint after its promotion; this replica may start before it.
-                late = cluster.start_replica()
+                late = shared.start_replica()
                 old.start()
                 old.wait_role("replica")
-                commits(load, 100)
+                commits(load, _COMMITS)
                 late.process.kill()
             load.end()
         for server in (first, second):
@@ -328,18 +361,18 @@ def test_two_failovers_in_a_row_and_a_replica_from_before_the_switch() -> None:
         with first.connect() as connection:
             # New replicas start at the checkpoint that PostgreSQL makes after its promotion.
             of_control = "select timeline_id from pg_control_checkpoint()"
-            wait_for("the checkpoint of the new timeline", lambda: number(connection, of_control) == 3)
+            wait_for("the checkpoint of the new timeline", lambda: number(connection, of_control) == timeline + 2)
 
 
-def test_a_promotion_keeps_prepared_transactions_sequences_and_sessions() -> None:
+@pytest.mark.promise("A promotion keeps prepared transactions, sequences and the sessions of the replica")
+def test_a_promotion_keeps_prepared_transactions_sequences_and_sessions(shared: SharedCluster) -> None:
     """Prepared transactions can be completed, sequences never go back, unlogged tables are empty, and sessions of the replica
     stay open.
     """
-    parameters = {"max_prepared_transactions": "10"}
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer(parameters, standby=True)
-        replica = cluster.start_replica(parameters)
+        primary = shared.primary()
+        replica = shared.start_replica()
         with primary.connect() as connection:
             connection.execute("create table t (i int primary key)")
             connection.execute("create sequence s")
@@ -363,11 +396,12 @@ def test_a_promotion_keeps_prepared_transactions_sequences_and_sessions() -> Non
             session.execute("insert into u values (2)")
 
 
-def test_a_fenced_primary_gives_no_acknowledgement_and_no_row() -> None:
+@pytest.mark.promise("A replaced primary that thaws gives its clients an error, never an outdated answer")
+def test_a_fenced_primary_gives_no_acknowledgement_and_no_row(shared: SharedCluster) -> None:
     """The old primary is frozen during the failover. After its thaw, clients get an error, never an outdated answer."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
         with old.connect() as connection:
             connection.execute("insert into acknowledged values (1, 'before')")
             frozen = old.process.freeze_tree()
@@ -393,14 +427,14 @@ def test_a_fenced_primary_gives_no_acknowledgement_and_no_row() -> None:
         old.wait_role("replica")
 
 
-@pytest.mark.soak
-def test_a_target_that_dies_in_the_middle_of_its_promotion_starts_as_the_writer() -> None:
+@pytest.mark.promise("A compute that dies in the middle of its promotion still becomes the primary")
+def test_a_target_that_dies_in_the_middle_of_its_promotion_starts_as_the_writer(shared: SharedCluster) -> None:
     """The target's PostgreSQL is killed, but its agent still has the grant: it starts a new one from the page service, like any
     writer.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
         with old.connect() as connection:
             connection.execute("insert into acknowledged values (1, 'before')")
         old.process.kill()
@@ -414,11 +448,12 @@ def test_a_target_that_dies_in_the_middle_of_its_promotion_starts_as_the_writer(
             connection.execute("insert into acknowledged values (2, 'after')")
 
 
-def test_an_agent_that_dies_in_the_middle_of_a_promotion_goes_on_when_it_is_back() -> None:
+@pytest.mark.promise("A compute that dies in the middle of its promotion still becomes the primary")
+def test_an_agent_that_dies_in_the_middle_of_a_promotion_goes_on_when_it_is_back(shared: SharedCluster) -> None:
     """The agent remembers its grant, and uses nothing else from its disk."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
         with old.connect() as connection:
             connection.execute("insert into acknowledged values (1, 'before')")
         old.process.kill()
@@ -430,39 +465,43 @@ def test_an_agent_that_dies_in_the_middle_of_a_promotion_goes_on_when_it_is_back
             assert stored_ids(connection) == {1}
 
 
+@pytest.mark.promise("A promotion loses nothing when a safekeeper is lost with the primary")
 @pytest.mark.parametrize("is_source", [True, pytest.param(False, marks=pytest.mark.soak)])
-@pytest.mark.soak
-def test_a_safekeeper_that_died_with_the_primary_does_not_matter(is_source: bool) -> None:
+def test_a_safekeeper_that_died_with_the_primary_does_not_matter(shared: SharedCluster, is_source: bool) -> None:
     """This also holds for the safekeeper that the replica streams from."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
         now = Cluster(old)
         with Inserters(now.dsn) as load:
-            commits(load, 200)
+            commits(load, _COMMITS)
+            followed(old, replica)
             streaming = f'follower="{replica.name}"'
-            victim = [streaming in one.process.log_text() for one in cluster.safekeepers].index(is_source)
-            cluster.safekeepers[victim].kill()
+            victim = next(one for one in cluster.safekeepers if (streaming in one.process.log_text()) == is_source)
+            victim.kill()
             old.process.kill()
             began = time.monotonic()
             now.primary = None
-            cluster.safekeepers.pop(victim)
-            cluster.promote(replica)
+            with left_out(cluster, victim):
+                cluster.promote(replica)
             replica.wait_role("primary", PROMOTION_SECONDS)
             print(f"promoted after {time.monotonic() - began:.2f} s")
             now.primary = replica
-            commits(load, 100)
+            commits(load, _COMMITS)
             load.end()
         with replica.connect() as connection:
             assert load.ids() <= stored_ids(connection)
+        victim.start()
+        cluster.wait_caught_up()
 
 
-@pytest.mark.soak
-def test_a_safekeeper_that_freezes_with_the_primary_does_not_hold_up_the_promotion() -> None:
+@pytest.mark.promise("A promotion loses nothing when a safekeeper is lost with the primary")
+def test_a_safekeeper_that_freezes_with_the_primary_does_not_hold_up_the_promotion(shared: SharedCluster) -> None:
     """The replica streams from this safekeeper: its WAL receiver waits for a server that is connected, but silent."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
-        old, (replica,) = started(cluster)
+        old, replica = started(shared)
+        followed(old, replica)
         streaming = f'follower="{replica.name}"'
         source = next(one for one in cluster.safekeepers if streaming in one.process.log_text())
         source.process.freeze()
@@ -470,21 +509,23 @@ def test_a_safekeeper_that_freezes_with_the_primary_does_not_hold_up_the_promoti
             # This commit does not reach the replica through its frozen safekeeper.
             connection.execute("insert into acknowledged values (1, 'before')")
         old.process.kill()
-        cluster.safekeepers.remove(source)
         began = time.monotonic()
-        cluster.promote(replica)
+        with left_out(cluster, source):
+            cluster.promote(replica)
         replica.wait_role("primary", PROMOTION_SECONDS)
         print(f"promoted after {time.monotonic() - began:.2f} s")
         with replica.connect() as connection:
             assert stored_ids(connection) == {1}
         source.process.thaw()
+        cluster.wait_caught_up()
 
 
-def test_a_replica_that_somebody_promotes_by_hand_acknowledges_nothing() -> None:
+@pytest.mark.promise("A replica that is promoted by hand acknowledges nothing, and follows the primary again")
+def test_a_replica_that_somebody_promotes_by_hand_acknowledges_nothing(shared: SharedCluster) -> None:
     """`pg_promote` does not ask the safekeepers: commits would be on the replica's own disk only."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN", "ERROR")
-        primary, (replica,) = started(cluster)
+        primary, replica = started(shared)
         with replica.connect() as connection:
             table = "select to_regclass('acknowledged') is not null"
             wait_for("the table", lambda: value(connection, table) is True)
@@ -503,7 +544,7 @@ def test_a_replica_that_somebody_promotes_by_hand_acknowledges_nothing() -> None
         wait_for("the replica to follow again", follows)
 
 
-@pytest.mark.soak
+@pytest.mark.promise("Running computes go on when the safekeepers that they began with are replaced")
 def test_computes_outlive_the_safekeepers_that_they_began_with() -> None:
     """The safekeepers are replaced one by one while a compute runs; its configuration file still names the first ones."""
     with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
@@ -541,15 +582,15 @@ def test_computes_outlive_the_safekeepers_that_they_began_with() -> None:
             assert stored_ids(connection) == {1}
 
 
-@pytest.mark.soak
-def test_a_replica_that_was_away_until_its_wal_was_removed_becomes_the_primary() -> None:
+@pytest.mark.promise("A replica can be promoted although the safekeepers have removed the WAL that it lacks")
+def test_a_replica_that_was_away_until_its_wal_was_removed_becomes_the_primary(shared: SharedCluster) -> None:
     """The replica gets the grant right after its thaw. The rest of the log never arrives, but the page service has all pages."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary, (replica,) = started(cluster)
+        primary, replica = started(shared)
         frozen = replica.process.freeze_tree()
         with primary.connect() as connection:
-            connection.execute("create table filler as select repeat('x', 1000) from generate_series(1, 50000)")
+            write_segments(connection, 2)
             connection.execute("checkpoint")
             connection.execute("select pg_switch_wal()")
             connection.execute("insert into acknowledged values (1, 'before')")
@@ -564,6 +605,7 @@ def test_a_replica_that_was_away_until_its_wal_was_removed_becomes_the_primary()
         wait_for("its WAL to be removed", removed, 120)
         primary.process.kill()
         cluster.term += 1
+        replica.term = cluster.term
         cluster.fence(cluster.term, replica.id)
         # Otherwise the agent would learn of the removed WAL before it gets the grant.
         cluster.safekeepers[0].process.freeze()
@@ -578,13 +620,14 @@ def test_a_replica_that_was_away_until_its_wal_was_removed_becomes_the_primary()
         cluster.safekeepers[0].process.thaw()
 
 
+@pytest.mark.promise("A promoted replica serves its first session although all page servers are away")
 def test_a_promoted_replica_serves_its_first_session_although_all_page_servers_are_away() -> None:
     """A page server may be lost with the primary's machine, and its successor has to load its layers first: without this, no
     client could log in meanwhile.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=2)) as cluster:
         cluster.expect_log("WARN", "ERROR.*reads of PostgreSQL fail")
-        primary, (replica,) = started(cluster)
+        primary, replica = started(cluster)
         with primary.connect() as connection:
             connection.execute("checkpoint")
             connection.execute("insert into acknowledged values (-1, '')")

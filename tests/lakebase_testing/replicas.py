@@ -1,7 +1,7 @@
-"""Waits for replicas."""
+"""Waits for replicas, and writes WAL for them to lag behind."""
 
 from lakebase_testing.cluster import Writer, lsn_of
-from lakebase_testing.postgres import value
+from lakebase_testing.postgres import Connection, value
 from lakebase_testing.waiting import wait_for
 
 
@@ -17,3 +17,13 @@ def followed(primary: Writer, *replicas: Writer) -> None:
             return lsn_of(replica.status()["replay_lsn"] or "0/0") >= end
 
         wait_for(f"{replica.name} to replay {end:#x}", replayed, 90)
+
+
+def write_segments(connection: Connection, count: int) -> None:
+    """Extends the log by whole segments, with one row of the table `segments` each. Most of a segment stays empty, which is much
+    faster than to fill it.
+    """
+    connection.execute("create table if not exists segments (i int)")
+    for number in range(count):
+        connection.execute("insert into segments values (%s)", (number,))
+        connection.execute("select pg_switch_wal()")
