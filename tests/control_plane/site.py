@@ -1,6 +1,7 @@
 """A site for tests that build the manifests of members without a platform."""
 
 from collections.abc import Mapping
+from functools import cache
 from types import MappingProxyType
 
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
@@ -34,4 +35,9 @@ class SimulatedSite:
     def place(self, name: str, role: Role) -> Place:
         """The place of a member. Every member is a host of its own, so all of them have the same ports."""
         del role
-        return Place(name, "0.0.0.0", PORTS, "/data", "/tls/own.pem", "/tls/own.key", "/tls/ca.pem")
+        return _place(name)
+
+
+@cache
+def _place(name: str) -> Place:
+    return Place(name, "0.0.0.0", PORTS, "/data", "/tls/own.pem", "/tls/own.key", "/tls/ca.pem")

@@ -5,6 +5,7 @@ metrics all use these names, so that one grep follows a member through the whole
 """
 
 import re
+from functools import lru_cache
 
 API_GROUP = "lakebase.dev"
 API_VERSION = "v1alpha1"
@@ -196,6 +197,7 @@ def removal(cluster: str, identity: str) -> str:
     return f"{check_cluster_name(cluster)}-remove-{identity[:8]}"
 
 
+@lru_cache(maxsize=4096)  # Each plan asks for the same names dozens of times.
 def _member(cluster: str, kind: str, ordinal: int) -> str:
     if ordinal < 0:
         raise ValueError(f"ordinal {ordinal}: counted from 0")

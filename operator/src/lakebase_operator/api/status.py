@@ -7,6 +7,7 @@ status's version (`plan/model.py`, WriteStatus).
 
 from collections.abc import Iterable
 from enum import StrEnum
+from functools import lru_cache
 from typing import Self
 
 from pydantic import Field
@@ -332,6 +333,7 @@ class Condition(OperatorModel):
     message: str = ""
 
     @staticmethod
+    @lru_cache(maxsize=1024)  # Each plan makes the same ones, and two statuses compare faster if they share them.
     def of(kind: str, is_true: bool, reason: str, message: str = "") -> "Condition":
         """Returns the condition of this type."""
         return Condition(type=kind, status=str(is_true), reason=reason, message=message)

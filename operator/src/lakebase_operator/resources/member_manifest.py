@@ -4,6 +4,7 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from hashlib import sha256
 
 from lakebase_operator.api.members import Compute, PageServerShard, Safekeeper
@@ -79,7 +80,7 @@ def digest(*texts: str) -> str:
 def table(entries: Mapping[str, Value], header: str = "") -> str:
     """Returns one table of a TOML file. `header` is like `[listen]` or `[[safekeepers]]`; empty for the top level."""
     lines = [header] if header else []
-    lines += [f"{_key(key)} = {_value(value)}" for key, value in entries.items()]
+    lines += [_line(key, value) for key, value in entries.items()]
     return "\n".join(lines) + "\n"
 
 
@@ -98,6 +99,11 @@ def tls(place: Place) -> str:
     return table(
         {"mode": "required", "ca": place.authority, "certificate": place.certificate, "key": place.key}, "[tls]"
     )
+
+
+@lru_cache(maxsize=4096, typed=True)  # Every plan renders all files.
+def _line(key: str, value: Value) -> str:
+    return f"{_key(key)} = {_value(value)}"
 
 
 def _key(key: str) -> str:

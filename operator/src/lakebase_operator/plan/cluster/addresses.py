@@ -54,10 +54,11 @@ def _with_real_addresses(draft: Draft, configuration: Configuration) -> Configur
         name = names.get((member.member, member.disk))
         if name is None:
             return member
-        return member.but(address=draft.site.place(name, Role.SAFEKEEPER).address(Port.APPEND))
+        address = draft.site.place(name, Role.SAFEKEEPER).address(Port.APPEND)
+        return member if member.address == address else member.but(address=address)
 
-    new = configuration.new_members
-    return configuration.but(
-        members=tuple(place(member) for member in configuration.members),
-        new_members=None if new is None else tuple(place(member) for member in new),
-    )
+    members, new = tuple(map(place, configuration.members)), configuration.new_members
+    new_members = None if new is None else tuple(map(place, new))
+    if (members, new_members) == (configuration.members, new):
+        return configuration
+    return configuration.but(members=members, new_members=new_members)

@@ -143,8 +143,9 @@ def all_members(configuration: Configuration | None) -> tuple[ConfigurationMembe
     """The members of the old and the new set, each once."""
     if configuration is None:
         return ()
+    if not (joining := configuration.new_members):
+        return configuration.members
     present = {(member.member, member.disk) for member in configuration.members}
-    joining = configuration.new_members or ()
     return configuration.members + tuple(member for member in joining if (member.member, member.disk) not in present)
 
 
