@@ -88,6 +88,13 @@ def test_a_primary_that_is_not_well_is_looked_at_as_often_as_ever(well: Observed
     assert seconds(silent(well, "demo-0", 400), still=10) == USUAL
 
 
+def test_a_long_wait_that_holds_up_no_writes_has_fewer_rounds(well: Observed) -> None:
+    """A job may take minutes, and rounds at the usual pace would take a tenth of a processor from it."""
+    waiting = replace(plan(cluster(), well), waiting=("a job runs",))
+
+    assert [seconds(well, still=still, decided=waiting) for still in (1, 3, 60)] == [USUAL, 0.4, 0.4]
+
+
 def test_who_waits_in_vain_for_long_leaves_the_operator_to_others(well: Observed) -> None:
     """A hundred lakebases with a failing import or a lost node would otherwise take all of the operator's time."""
     stuck = with_compute(well, "demo-0", quorum=False)

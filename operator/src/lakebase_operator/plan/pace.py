@@ -43,6 +43,9 @@ GLANCE_SECONDS_MAX = 1.0
 """The longest pause between glances, and so the most that many lakebases can delay noticing the loss of a primary."""
 PATIENCE_SECONDS = 300.0
 """A lakebase that has made no progress for this long gets fewer rounds: what it waits for is not coming soon."""
+LONG_WAIT_SECONDS = 3.0
+LONG_WAIT_PAUSE_SECONDS_MAX = 0.4
+"""A wait this long that holds up no writes, as for a job, gets a third of the usual rounds, with pauses up to this limit."""
 _RAMP = 8
 """A state that has lasted for a time is checked again after an eighth of that time, so timeouts fire an eighth late at most."""
 
@@ -80,7 +83,9 @@ def round_seconds(
     if is_urgent and not plan.steps and still_seconds < CHANGE_PATIENCE_SECONDS:
         return min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND))
     if _is_changing(observed, plan) and still_seconds < PATIENCE_SECONDS:
-        return usual_seconds
+        if still_seconds < LONG_WAIT_SECONDS or _holds_up_writes(observed, plan):
+            return usual_seconds
+        return max(usual_seconds, min(3 * usual_seconds, LONG_WAIT_PAUSE_SECONDS_MAX))
     report = observed.computes.get(plan.status.primary, LastReport[ComputeReport]()).now
     if plan.status.primary and report is None and plan.status.holds("WriteQuorum"):
         # The primary does not answer the operator, but may be writing. A glance could not tell that from its death.
@@ -102,12 +107,21 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
     status = plan.status
     if any(it.is_busy(status) for it in REPORTERS):
         return True
-    report = observed.computes.get(status.primary, LastReport[ComputeReport]()).now
-    is_served = (
-        report is not None and is_primary(report, status.term) and report.quorum and report.lease_remaining_ms > 0
-    )
-    is_as_wanted = is_served or status.is_fenced or status.phase in ("Expired", "Refused")
+    is_as_wanted = _is_served(observed, plan) or status.is_fenced or status.phase in ("Expired", "Refused")
     return bool(plan.steps or plan.waiting) or status.holds("Progressing") or not is_as_wanted
+
+
+def _holds_up_writes(observed: Observed, plan: Plan) -> bool:
+    """Whether clients may be waiting to write. Before the first term, a lakebase has no clients."""
+    status = plan.status
+    is_without_writer = status.term > 0 and not _is_served(observed, plan)
+    return is_without_writer or status.failover is not None or status.pause is not None
+
+
+def _is_served(observed: Observed, plan: Plan) -> bool:
+    status = plan.status
+    report = observed.computes.get(status.primary, LastReport[ComputeReport]()).now
+    return report is not None and is_primary(report, status.term) and report.quorum and report.lease_remaining_ms > 0
 
 
 def _silences(observed: Observed) -> list[float]:
