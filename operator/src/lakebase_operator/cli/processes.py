@@ -1,10 +1,11 @@
 """Starts the processes of the control plane. Each imports only what it needs, which saves its start-up time and memory."""
 
-import asyncio
+import gc
 import logging
 import os
 from pathlib import Path
 
+from lakebase_operator.cli.local.aiohttp_import import import_aiohttp_for_members
 from lakebase_operator.platform.local.engine import NotReady
 
 
@@ -20,14 +21,20 @@ def run_background(verb: str, root: Path, *, ui: bool = False) -> None:
         from lakebase_operator.platform.local.supervisor import Supervisor
 
         Supervisor(existing(root).supervisor).run()
-    elif verb == "forward":
+        return
+    import asyncio
+
+    if verb == "forward":
         from lakebase_operator.platform.local.endpoints import forward
 
         asyncio.run(forward(existing(root)))
     else:
+        import_aiohttp_for_members()
         from lakebase_operator.plan.planner import plan
         from lakebase_operator.platform.local.loop import Operator
 
+        # The loaded modules stay for good, so the collector need not walk them again.
+        gc.freeze()
         asyncio.run(Operator(existing(root), plan, has_ui=ui).run())
 
 

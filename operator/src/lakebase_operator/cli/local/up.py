@@ -21,10 +21,9 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
 from lakebase_operator.cli.views.progress import Progress
-from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX
+from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX, IMPORT_JOB
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
-from lakebase_operator.platform.local.apply import IN_PYTHON
 from lakebase_operator.platform.local.background import own_command, spawn_supervisor
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branches import allow_branches
@@ -47,7 +46,7 @@ from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.engine import Engine, NotReady, find_engine
 from lakebase_operator.platform.local.files import clear, last_line, write_durably
 from lakebase_operator.platform.local.interrupts import held, unwrapped
-from lakebase_operator.platform.local.jobs import Jobs
+from lakebase_operator.platform.local.job import Job
 from lakebase_operator.platform.local.lakehouse import check_copied_lakehouse, check_lakehouse
 from lakebase_operator.platform.local.manifests import Wish, read_wish
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
@@ -55,6 +54,7 @@ from lakebase_operator.platform.local.operator_version import check_operator_ver
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pgbouncer_for, pooler_port
 from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
+from lakebase_operator.platform.local.python_members import IN_PYTHON
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
 from lakebase_operator.platform.local.state_files import present_status, read_manifest, read_status
@@ -275,7 +275,7 @@ def declare(directory: Directory, declared: LakebaseCluster) -> int:
         problems = check_change(known.spec, declared.spec)
         if known.spec.bootstrap != declared.spec.bootstrap:
             state = _bootstrap(directory)
-            is_made = state.log_created or Jobs(directory, directory.settings()).failure() is None
+            is_made = state.log_created or Job(directory, IMPORT_JOB).failure() is None
             problems = check_change(known.spec, declared.spec, is_made=is_made, is_declared=state.declared)
         if problems:
             raise NotReady("\n  ".join(["the manifest makes a change that is not allowed:", *problems]))
@@ -496,7 +496,7 @@ class _ImportFailed(NotReady):
 def _check_import(directory: Directory, status: ClusterStatus) -> None:
     if status.bootstrap.log_created or status.bootstrap.import_attempts < IMPORT_ATTEMPTS_MAX:
         return
-    failure = Jobs(directory, directory.settings()).failure()
+    failure = Job(directory, IMPORT_JOB).failure()
     if failure is not None and failure[0].endswith(f"-{IMPORT_ATTEMPTS_MAX}"):
         raise _ImportFailed(f"no lakebase was made: {failure[1]}")
 

@@ -41,9 +41,8 @@ from lakebase_operator.platform.local.directory import READ_WRITE, MemberNote
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import make_way, write_durably
 from lakebase_operator.platform.local.jobs import Jobs
-from lakebase_operator.platform.local.lakehouse import as_mirror
 from lakebase_operator.platform.local.members import MemberState, Phase, WantedMember
-from lakebase_operator.platform.local.pooler import as_pooler
+from lakebase_operator.platform.local.python_members import IN_PYTHON
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import write_status
 from lakebase_operator.platform.local.status_file import StoreDamaged
@@ -61,8 +60,6 @@ _STOP_ORDER = {
     Role.PAGE_SERVER: 20,
     Role.SAFEKEEPER: 30,
 }
-IN_PYTHON = {Role.POOLER: as_pooler, Role.LAKEHOUSE: as_mirror}
-"""Gives the members that do not run the engine their commands."""
 
 
 class Applier:

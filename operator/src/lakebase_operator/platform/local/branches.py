@@ -14,6 +14,7 @@ import time
 import uuid
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 
 from lakebase_operator.api.allowed_changes import check_branch_change
 from lakebase_operator.api.branch import BRANCHES_MAX, Branch
@@ -33,7 +34,7 @@ from lakebase_operator.platform.local.files import (
     FileDamaged,
     locked,
     make_way,
-    read_json,
+    read_parsed,
     sync_directory,
     write_durably,
 )
@@ -44,6 +45,7 @@ from lakebase_operator.platform.local.wake import wake
 MANIFEST = "branch.json"
 # Only one command at a time prepares a branch here, so what an interrupted command left is removed by the next one.
 _PREPARED = ".new"
+_ADVICE = "put the file back, or delete the branch"
 _TAKEN = "exists already: choose another name, or delete that branch first"
 
 
@@ -81,20 +83,23 @@ def read_branch(directory: Directory) -> StoredBranch:
     Raises: FileDamaged, also if the file is missing; OSError.
     """
     file = directory.home / MANIFEST
-    advice = "put the file back, or delete the branch"
     try:
-        content = read_json(file)
+        stored = read_parsed(file, _parse_branch)
     except ValueError as error:
-        raise FileDamaged(f"{error}; {advice}") from error
-    if content is None:
-        raise FileDamaged(f"{file} is missing: {advice}")
+        raise FileDamaged(f"{error}; {_ADVICE}") from error
+    if stored is None:
+        raise FileDamaged(f"{file} is missing: {_ADVICE}")
+    return stored
+
+
+def _parse_branch(file: Path, content: dict[str, object]) -> StoredBranch:
     try:
         manifest = parse_branch(content.get("manifest"), is_accepted=True)
     except ManifestError as error:
-        raise FileDamaged(f"{file}: {error.problems[0]}; {advice}") from error
-    created_ms = content.get("createdMs")
-    if not isinstance(created_ms, int) or manifest.metadata.name != directory.branch or not manifest.metadata.uid:
-        raise FileDamaged(f"{file} is not that of the branch {directory.branch}: {advice}")
+        raise FileDamaged(f"{file}: {error.problems[0]}") from error
+    created_ms, name = content.get("createdMs"), file.parent.name
+    if not isinstance(created_ms, int) or manifest.metadata.name != name or not manifest.metadata.uid:
+        raise FileDamaged(f"{file} is not that of the branch {name}")
     return StoredBranch(manifest, created_ms)
 
 

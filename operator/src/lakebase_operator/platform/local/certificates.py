@@ -8,7 +8,7 @@ from pathlib import Path
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
-from lakebase_operator.platform.local.files import write_durably
+from lakebase_operator.platform.local.files import read_bytes, write_durably
 from lakebase_operator.platform.programs import ProgramFailed, run
 
 OPERATOR = "operator"
@@ -27,12 +27,13 @@ class Authority:
 
     def seen(self, members: Iterable[str]) -> Certificates:
         """Returns the renewal times of these members' certificates. The authority is valid for ten years, and is not rotated."""
-        files = {name: self._files(name)[0] for name in members}
-        return Certificates({name: 1000 * _validity(file)[1] for name, file in files.items() if file.exists()})
+        found = {name: _validity(self._files(name)[0]) for name in members}
+        return Certificates({name: 1000 * validity[1] for name, validity in found.items() if validity is not None})
 
-    def is_due(self, name: str) -> bool:
-        """Whether `ensure` has something to make for a member: its certificate, or the operator's, is missing or old."""
-        return not ((self._directory / "ca.pem").exists() and self._is_current(OPERATOR) and self._is_current(name))
+    def due(self, members: Iterable[str]) -> set[str]:
+        """Returns the members for which `ensure` has work: their certificate, or the operator's, is missing or old."""
+        can_ask = (self._directory / "ca.pem").exists() and self._is_current(OPERATOR)
+        return {name for name in members if not (can_ask and self._is_current(name))}
 
     def forget(self) -> None:
         """Removes the authority and all certificates, but keeps the lakebase's UUID for the next authority."""
@@ -65,10 +66,8 @@ class Authority:
     def _is_current(self, name: str) -> bool:
         certificate, key = self._files(name)
         # The two files are not written atomically: if either is missing, the pair is issued again.
-        if not (certificate.exists() and key.exists()):
-            return False
-        begins, due = _validity(certificate)
-        return begins <= time.time() < due
+        validity = _validity(certificate)
+        return validity is not None and key.exists() and validity[0] <= time.time() < validity[1]
 
     async def _issue(self, role: str, name: str, branch: str = "") -> None:
         if self._is_current(name):
@@ -92,13 +91,15 @@ class Authority:
         await run([self._lakebase, "ca", verb, str(self._directory), *arguments])
 
 
-def _validity(certificate: Path) -> tuple[int, int]:
+def _validity(certificate: Path) -> tuple[int, int] | None:
     """Returns when a certificate becomes valid and when it is due for renewal (half-way to expiry), in Unix seconds.
 
-    An unreadable certificate is always due. Members reload a renewed certificate within a second.
+    None without the file; a damaged certificate is always due. Members reload a renewed certificate within a second.
     """
     try:
-        begins, ends = lifetime(certificate.read_text())
+        begins, ends = lifetime(read_bytes(certificate).decode())
+    except FileNotFoundError:
+        return None
     except ValueError:
         return 0, 0
     return begins, (begins + ends) // 2

@@ -24,12 +24,12 @@ import re
 import socket
 import weakref
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
 from shlex import quote
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from lakebase_operator.listening import bound_socket
 from lakebase_operator.naming import MEMBER_ENDS, compute
@@ -237,7 +237,7 @@ class Directory:
         Raises: NotReady where no lakebase is here, or the file is damaged.
         """
         try:
-            found = _read_settings(self.settings_file)
+            found = read_as(self.settings_file, Settings)
             if found is not None and not found.root:
                 found = replace(found, root=self._root_before(found))
         except ValueError as error:
@@ -293,18 +293,8 @@ class Directory:
         return self.member(name) / "log"
 
 
-def _read_settings(file: Path) -> Settings | None:
-    """Needs pydantic, which is slow to load, only for a file that differs from what this release writes. Raises: FileDamaged."""
-    content: dict[str, Any] = dict(read_json(file) or {})
-    with suppress(KeyError, TypeError):
-        engine = Engine(**content.pop("engine"))
-        if all(isinstance(text, str) for text in (*content.values(), *vars(engine).values())):
-            return Settings(engine=engine, **content)
-    return read_as(file, Settings)
-
-
 def _loopback_in(file: Path) -> str:
-    settings = _read_settings(file)
+    settings = read_as(file, Settings)
     return LOOPBACK if settings is None else settings.loopback
 
 

@@ -8,7 +8,6 @@ import logging
 import uuid
 from collections.abc import Collection
 from dataclasses import dataclass
-from functools import partial
 
 from lakebase_operator.api.branch import hosted
 from lakebase_operator.api.cluster import Declared
@@ -17,9 +16,9 @@ from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.model import Stored
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import branch_names, is_deleted
-from lakebase_operator.platform.local.branches import MANIFEST, StoredBranch, read_branch
+from lakebase_operator.platform.local.branches import StoredBranch, read_branch
 from lakebase_operator.platform.local.directory import Directory
-from lakebase_operator.platform.local.files import FileDamaged, Reread
+from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.state_files import read_manifest, read_status
 
 _log = logging.getLogger("lakebase.operator")
@@ -38,22 +37,13 @@ class KnownBranch:
     """The branch stays declared until its members have ended, so that no page server writes objects after their removal."""
 
 
-class _BranchFiles:
-    def __init__(self, directory: Directory) -> None:
-        self.directory = directory
-        self.manifest = Reread(directory.home / MANIFEST, partial(read_branch, directory))
-        self.status = Reread(directory.status.path, partial(read_status, directory))
-
-
 class Family:
     """The lakebase of one directory, and its branches as of the last `refresh`."""
 
     def __init__(self, directory: Directory) -> None:
         """Reads the branches for the first time."""
         self._directory = directory.host
-        self._manifest = Reread(self._directory.manifest_file, partial(read_manifest, self._directory))
-        self._status = Reread(self._directory.status.path, partial(read_status, self._directory))
-        self._files: dict[str, _BranchFiles] = {}
+        self._homes: dict[str, Directory] = {}
         self._problem = ""
         self.issuing = asyncio.Lock()
         """Held while a certificate is made."""
@@ -66,11 +56,11 @@ class Family:
         """Reads the manifests and statuses of all branches again."""
         try:
             names = branch_names(self._directory)
-            self._files = {n: self._files.get(n) or _BranchFiles(self._directory.of_branch(n)) for n in names}
-            self.branches = {name: self._read(files) for name, files in self._files.items()}
+            self._homes = {n: self._homes.get(n) or self._directory.of_branch(n) for n in names}
+            self.branches = {name: self._read(home) for name, home in self._homes.items()}
         except (OSError, StatusUnreadable) as error:
             # A lakebase that an earlier release started has no directory for branches until the next `up`.
-            if str(error) != self._problem and (self._files or not isinstance(error, FileNotFoundError)):
+            if str(error) != self._problem and (self._homes or not isinstance(error, FileNotFoundError)):
                 _log.warning("branches are neither made nor removed: %s", error)
             self.declared, self._problem = None, str(error)
         else:
@@ -82,7 +72,7 @@ class Family:
             self.refresh()
             return
         try:
-            self.branches |= {name: self._read(self._files[name]) for name in names if name in self._files}
+            self.branches |= {name: self._read(self._homes[name]) for name in names if name in self._homes}
         except StatusUnreadable:
             self.refresh()
         else:
@@ -91,15 +81,15 @@ class Family:
     def manifest(self, branch: str = "") -> Declared:
         """Returns the manifest that the planner takes for a branch, or for the lakebase. Raises: ValueError, OSError."""
         if not branch:
-            return self._manifest.read()
+            return read_manifest(self._directory)
         known = self._known(branch)
         if known.stored is None:
             raise FileDamaged(known.declared.mistake)
-        return hosted(known.stored.manifest, self._manifest.read().spec)
+        return hosted(known.stored.manifest, read_manifest(self._directory).spec)
 
     def stored(self) -> Stored | None:
         """Returns the lakebase's stored status as it is now. Raises: StatusUnreadable."""
-        return self._status.read()
+        return read_status(self._directory)
 
     def host(self, branch: str) -> Host:
         """Returns the lakebase as a branch's planner sees it.
@@ -110,12 +100,14 @@ class Family:
         if stored is None:
             raise StatusUnreadable("the lakebase has no status yet")
         parent = self.branches.get(declared.parent)
-        return Host(self._manifest.read().metadata.name, stored.status, declared, parent.status if parent else None)
+        return Host(
+            read_manifest(self._directory).metadata.name, stored.status, declared, parent.status if parent else None
+        )
 
     def concerns(self) -> dict[str, object]:
         """Returns for each branch, and under "" for the lakebase, a value that changes when another's files have news for it."""
         try:
-            manifest, stored = self._manifest.read(), self.stored()
+            manifest, stored = read_manifest(self._directory), self.stored()
         except (ValueError, OSError, StatusUnreadable):
             # The rounds report this, and try again by themselves.
             return {}
@@ -138,17 +130,16 @@ class Family:
             raise FileDamaged(self._problem or f"the branch {branch} is deleted")
         return self.branches[branch]
 
-    def _read(self, files: _BranchFiles) -> KnownBranch:
+    def _read(self, directory: Directory) -> KnownBranch:
         """Raises: StatusUnreadable if nothing tells the branch's UUID."""
-        directory = files.directory
         try:
-            found = files.status.read()
+            found = read_status(directory)
         except StatusUnreadable:
             # The branch's own rounds report this. Its manifest has the UUID, too.
             found = None
         status = found.status if found is not None else None
         try:
-            stored = files.manifest.read()
+            stored = read_branch(directory)
         except (ValueError, OSError) as error:
             declared = DeclaredBranch(directory.branch, self._uuid(directory.branch, status), mistake=str(error))
             return KnownBranch(directory, declared, None, status, is_deleted(directory))

@@ -1,17 +1,20 @@
 """Reads and writes small files: atomically for readers and, where needed, durably."""
 
 import fcntl
+import io
 import json
 import os
 import shutil
 import stat
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
-from functools import cache
+from contextlib import contextmanager, suppress
+from functools import cache, lru_cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
-# pydantic is imported where it is used: loading it would double the time of `dsn`.
+from lakebase_operator.platform.local.plain_records import from_plain
+
+# pydantic is imported where it is used: loading it would double the time of `dsn`, and the start of the supervisor.
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
@@ -25,6 +28,8 @@ class FileDamaged(ValueError):
 # How much of the end of a log is read for an error message.
 _LOG_BYTES = 4096
 _LOG_LINE_CHARACTERS = 300
+# A branch has about ten files that are read in each round. Above the limit, files are parsed again.
+_PARSED_FILES_MAX = 4096
 
 
 def write_durably(path: Path, content: str, mode: int = 0o644, *, group: int | None = None) -> None:
@@ -78,17 +83,56 @@ def locked(path: Path, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Generator[N
         os.close(descriptor)
 
 
+def read_bytes(path: Path | str) -> bytes:
+    """Returns the contents of a small file, in a third of the time of `Path.read_text`. Raises: OSError."""
+    with io.FileIO(path) as file:
+        return file.readall()
+
+
 def read_json(path: Path) -> dict[str, object] | None:
     """Returns the JSON object in `path`, or None where there is no such file.
 
     Raises: FileDamaged where it holds something else.
     """
     try:
-        text = path.read_text()
+        return _json_object(path, read_bytes(path))
     except FileNotFoundError:
         return None
+
+
+def read_parsed(path: Path, parse: Callable[[Path, dict[str, object]], T]) -> T | None:
+    """Returns what `parse` makes of the JSON object in `path`, or None where there is no such file.
+
+    Parsing takes ten to a hundred times as long as reading, so it is repeated only after a change. Until then all callers get
+    the same object, and must not change it.
+
+    Raises: FileDamaged where the file holds no JSON object; whatever `parse` raises.
+    """
     try:
-        value: object = json.loads(text)
+        content = read_bytes(path)
+    except FileNotFoundError:
+        return None
+    # Contents are compared, because two versions of a file can have the same time, size and inode.
+    last = _last_parsed(os.fspath(path), parse)
+    with suppress(KeyError):
+        return last[content]
+    value = parse(path, _json_object(path, content))
+    last.clear()
+    last[content] = value
+    return value
+
+
+def read_as(path: Path, kind: type[T]) -> T | None:
+    """Returns the dataclass in `path`, or None where there is no such file. The caller must not change it.
+
+    Raises: FileDamaged, which says what in it is wrong.
+    """
+    return read_parsed(path, _parser_of(kind))
+
+
+def _json_object(path: Path, content: bytes) -> dict[str, object]:
+    try:
+        value: object = json.loads(content.decode())
     except ValueError as error:
         raise FileDamaged(f"{path}: no JSON: {error}") from error
     if not isinstance(value, dict):
@@ -96,46 +140,27 @@ def read_json(path: Path) -> dict[str, object] | None:
     return cast("dict[str, object]", value)
 
 
-def read_as(path: Path, kind: type[T]) -> T | None:
-    """Returns what is in `path`, or None where there is no such file.
+@lru_cache(maxsize=_PARSED_FILES_MAX)
+def _last_parsed(_path: str, _parse: object) -> dict[bytes, Any]:
+    """Returns the place for the last contents of a file, and for what a parser has made of them."""
+    return {}
 
-    Raises: FileDamaged, which says what in it is wrong.
-    """
+
+@cache
+def _parser_of(kind: type[object]) -> Callable[[Path, dict[str, object]], Any]:
+    return partial(_parse_as, kind)
+
+
+def _parse_as(kind: type[T], path: Path, content: dict[str, object]) -> T:
+    """Needs pydantic only for a file that differs from what this release writes."""
+    with suppress(TypeError, ValueError):
+        return from_plain(kind, content)
     from pydantic import ValidationError
 
-    content = read_json(path)
-    if content is None:
-        return None
     try:
         return adapter_of(kind).validate_python(content)
     except ValidationError as error:
         raise FileDamaged(f"{path}: {error.errors()[0]['loc']}: {error.errors()[0]['msg']}") from error
-
-
-class Reread(Generic[T]):
-    """Reads a file again and again, and parses it only after a change. Parsing takes ten to a hundred times as long."""
-
-    def __init__(self, path: Path, parse: Callable[[], T]) -> None:
-        """parse: reads the file itself, also a missing one. What it raises is not kept."""
-        self._path = path
-        self._parse = parse
-        self._last: tuple[bytes, T] | None = None
-
-    def read(self) -> T:
-        """Returns what `parse` makes of the file as it is now."""
-        content = self._content()
-        if self._last is not None and self._last[0] == content:
-            return self._last[1]
-        value = self._parse()
-        # Contents are compared, because two versions of a file can have the same time, size and inode.
-        self._last = (content, value) if content is not None and content == self._content() else None
-        return value
-
-    def _content(self) -> bytes | None:
-        try:
-            return self._path.read_bytes()
-        except OSError:
-            return None
 
 
 def make_way(directory: Path, *, for_others: bool) -> None:

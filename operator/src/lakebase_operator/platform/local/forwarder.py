@@ -6,14 +6,15 @@ connection that closes when the session ends.
 """
 
 import asyncio
+import json
 import logging
-from dataclasses import dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from lakebase_operator.api.door import Route, Target
 from lakebase_operator.door.handover import Offer
 from lakebase_operator.door.proxy import Door, Port
-from lakebase_operator.platform.local.files import adapter_of, publish, read_as, write_durably
+from lakebase_operator.platform.local.files import publish, read_as, write_durably
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.local.waking import wait_for, waking
 
@@ -71,7 +72,7 @@ class TargetFiles:
         fresh = Targets(known.version + 1, read_write, read_only, is_fenced, is_asleep, why)
         if fresh == replace(known, version=fresh.version):
             return
-        write_durably(self._targets, adapter_of(Targets).dump_json(fresh, indent=1).decode())
+        write_durably(self._targets, json.dumps(asdict(fresh), indent=1))
         wake(self.wake)
 
     def wanted(self) -> Targets:
@@ -90,7 +91,7 @@ class TargetFiles:
 
     def report(self, targets: Targets, *, wakes: bool = True) -> None:
         """Publishes the targets that the forwarder has applied."""
-        publish(self._forwarded, adapter_of(Targets).dump_python(targets))
+        publish(self._forwarded, asdict(targets))
         if wakes:
             wake(self._listener)
 

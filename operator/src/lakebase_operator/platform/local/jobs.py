@@ -65,10 +65,6 @@ class Jobs:
         """Returns the state of each job."""
         return {name: seen for name, job in self._jobs.items() if (seen := job.seen()) is not None}
 
-    def failure(self) -> tuple[str, str] | None:
-        """Returns the key and error message of a failed import."""
-        return self._import_job.failure()
-
     def changed(self) -> bool:
         """Whether an import has ended since the last call, so that object storage should be read again."""
         return self._import_job.changed()

@@ -7,15 +7,16 @@
 Times are seconds of CLOCK_BOOTTIME, which all processes of a machine share and which cannot be set.
 """
 
+import json
 import os
 import time
 from dataclasses import asdict, dataclass, field
 from enum import StrEnum
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 
 from lakebase_operator.platform.local.confinement import Confinement
-from lakebase_operator.platform.local.files import Reread, adapter_of, publish, read_as, remove_durably, write_durably
+from lakebase_operator.platform.local.files import publish, read_as, remove_durably, write_durably
 from lakebase_operator.platform.local.wake import wake
 
 # An environment variable that names a member and its directory, so that a new supervisor finds the processes to adopt.
@@ -124,7 +125,6 @@ class MemberFiles:
         self.lock = root / "supervisor.lock"
         # The named pipe that the supervisor wakes when a state has changed.
         self.listener = root / "operator.wake"
-        self._wanted: dict[str, Reread[WantedMember | None]] = {}
 
     def create(self) -> None:
         """Makes the directories."""
@@ -134,8 +134,7 @@ class MemberFiles:
     def want(self, member: WantedMember) -> None:
         """Asks the supervisor to run `member`; durable on return."""
         if self.wanted_member(member.name) != member:
-            text = adapter_of(WantedMember).dump_json(member, indent=1).decode()
-            write_durably(self.wanted / f"{member.name}.json", text)
+            write_durably(self.wanted / f"{member.name}.json", json.dumps(asdict(member), indent=1))
             wake(self.wake)
 
     def unwant(self, name: str) -> None:
@@ -168,12 +167,7 @@ class MemberFiles:
 
         Raises: ValueError if a file is damaged.
         """
-        # The supervisor calls this at each wake-up, for the members of all branches.
-        self._wanted = {
-            name: self._wanted.get(name) or Reread(self.wanted / f"{name}.json", partial(self.wanted_member, name))
-            for name in _names(self.wanted)
-        }
-        return {name: member for name, file in self._wanted.items() if (member := file.read()) is not None}
+        return {name: member for name in _names(self.wanted) if (member := self.wanted_member(name)) is not None}
 
     def names(self) -> set[str]:
         """Returns the names of all members that are wanted, or whose processes the supervisor still reports on."""

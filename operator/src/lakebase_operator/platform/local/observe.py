@@ -17,10 +17,10 @@ from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.local.directory import Directory, MemberNote
 from lakebase_operator.platform.local.family import Family
-from lakebase_operator.platform.local.files import last_line
+from lakebase_operator.platform.local.files import last_line, read_bytes
 from lakebase_operator.platform.local.forwarder import Targets
 from lakebase_operator.platform.local.jobs import Jobs
-from lakebase_operator.platform.local.members import MemberState, WantedMember, boot_id, boot_seconds
+from lakebase_operator.platform.local.members import MemberState, boot_id, boot_seconds
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import read_request, read_status
 from lakebase_operator.platform.local.supervisor import describe, running_supervisor
@@ -102,16 +102,14 @@ class Observer:
         return {name: note.role for name, note in notes.items() if note is not None}
 
     def _members(self, roles: dict[str, Role]) -> dict[str, ObservedMember]:
-        files = self._directory.supervisor
-        supervised = running_supervisor(files) is not None
+        supervised, due = running_supervisor(self._directory.supervisor) is not None, self._site.authority.due(roles)
         return {
-            name: self._member(name, role, files.wanted_member(name), files.state(name), supervised)
-            for name, role in roles.items()
+            name: self._member(name, role, supervised=supervised, is_due=name in due) for name, role in roles.items()
         }
 
-    def _member(
-        self, name: str, role: Role, wanted: WantedMember | None, state: MemberState | None, supervised: bool
-    ) -> ObservedMember:
+    def _member(self, name: str, role: Role, *, supervised: bool, is_due: bool) -> ObservedMember:
+        files = self._directory.supervisor
+        wanted, state = files.wanted_member(name), files.state(name)
         note = MemberNote.read(self._directory.member(name))
         identity = self._directory.volume(name) / "identity"
         running = state is not None and state.is_live
@@ -133,9 +131,9 @@ class Observer:
             exit=self._end(name, state) if state is not None and not running else "",
             revision=state.revision if state is not None else "",
             # An empty digest makes the planner rewrite the member's files, which renews a certificate that is due.
-            digest=note.digest if note is not None and not self._site.authority.is_due(name) else "",
+            digest=note.digest if note is not None and not is_due else "",
             labels=note.labels if note is not None else {},
-            disk=identity.read_text().strip() if identity.exists() else "",
+            disk=read_bytes(identity).decode().strip() if identity.exists() else "",
             start_problem=(state.error or "") if state is not None else "",
         )
 

@@ -5,7 +5,7 @@ import signal
 from dataclasses import dataclass
 from pathlib import Path
 
-_PROC = Path("/proc")
+from lakebase_operator.platform.local.files import read_bytes
 
 
 @dataclass(frozen=True)
@@ -35,7 +35,7 @@ def state(pid: int) -> str | None:
 def children() -> dict[int, list[Process]]:
     """Returns the living children of every process that has some."""
     found: dict[int, list[Process]] = {}
-    for entry in _PROC.iterdir():
+    for entry in Path("/proc").iterdir():
         if entry.name.isdigit() and (read := _stat(int(entry.name))) is not None:
             process, parent = read
             found.setdefault(parent, []).append(process)
@@ -94,6 +94,6 @@ def _stat_fields(pid: int) -> list[str]:
 def _read(pid: int, name: str) -> str:
     """Returns a file of a process; empty if the process is gone."""
     try:
-        return (_PROC / str(pid) / name).read_bytes().decode(errors="replace")
+        return read_bytes(f"/proc/{pid}/{name}").decode(errors="replace")
     except (FileNotFoundError, ProcessLookupError):
         return ""

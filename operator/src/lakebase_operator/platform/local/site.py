@@ -50,6 +50,9 @@ class LocalSite:
         self.authority = Authority(directory, settings, issuing)
         self.passwords = Passwords(directory.secrets)
         self.role_passwords = RolePasswords(directory.secrets)
+        self._credential_files = [
+            directory.authority / name for name in ("ca.pem", f"{OPERATOR}.pem", f"{OPERATOR}.key")
+        ]
         self._places: dict[str, Place] = {}
         self._removed: set[str] = set()
 
@@ -184,5 +187,5 @@ class LocalSite:
 
     def credentials(self) -> Credentials | None:
         """Returns the operator's own certificate, None where there is none yet."""
-        files = [self.directory.authority / name for name in ("ca.pem", f"{OPERATOR}.pem", f"{OPERATOR}.key")]
+        files = self._credential_files
         return Credentials(*files) if all(file.exists() for file in files) else None

@@ -1,5 +1,7 @@
 """Reads and writes the manifest, the stored status and the user's request as files, in the planner's types."""
 
+from pathlib import Path
+
 from pydantic import ValidationError
 
 from lakebase_operator.api.cluster import LakebaseCluster
@@ -9,8 +11,8 @@ from lakebase_operator.plan.model import Request, Stored
 from lakebase_operator.platform import StatusUnreadable, VersionConflict
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.files import FileDamaged, adapter_of, read_json
-from lakebase_operator.platform.local.status_file import StoreDamaged
+from lakebase_operator.platform.local.files import FileDamaged, adapter_of, read_parsed
+from lakebase_operator.platform.local.status_file import StoreDamaged, parse_stored
 from lakebase_operator.platform.local.wake import wake
 
 _ADVICE = "; it can be removed: what it says is found out again from the safekeepers and object storage"
@@ -23,12 +25,15 @@ def read_manifest(directory: Directory) -> LakebaseCluster:
     """
     file = directory.manifest_file
     try:
-        content = read_json(file)
-        if content is not None:
-            return parse_cluster(content, is_accepted=True)
+        if (manifest := read_parsed(file, _parse_manifest)) is not None:
+            return manifest
     except ValueError as error:
         raise FileDamaged(f"{error}; remove the file, and run {directory.up} again") from error
     raise FileDamaged(f"{file} is missing: run {directory.up} again")
+
+
+def _parse_manifest(_: Path, content: dict[str, object]) -> LakebaseCluster:
+    return parse_cluster(content, is_accepted=True)
 
 
 def read_status(directory: Directory) -> Stored | None:
@@ -37,17 +42,19 @@ def read_status(directory: Directory) -> Stored | None:
     Raises: StatusUnreadable.
     """
     try:
-        found = directory.status.read()
-        if found.version == 0:
-            return None
-        return Stored(ClusterStatus.model_validate(found.status), str(found.version))
-    except StoreDamaged as error:
+        return read_parsed(directory.status.path, _parse_status)
+    except (StoreDamaged, FileDamaged) as error:
         raise StatusUnreadable(f"{error}{_ADVICE}") from error
     except ValidationError as error:
         problem = error.errors()[0]
         raise StatusUnreadable(f"the stored status: {problem['loc']}: {problem['msg']}{_ADVICE}") from error
     except OSError as error:
         raise StatusUnreadable(f"the stored status cannot be read: {error}") from error
+
+
+def _parse_status(path: Path, content: dict[str, object]) -> Stored | None:
+    found = parse_stored(path, content)
+    return None if found.version == 0 else Stored(ClusterStatus.model_validate(found.status), str(found.version))
 
 
 def present_status(directory: Directory) -> ClusterStatus:

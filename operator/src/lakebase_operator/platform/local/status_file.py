@@ -44,12 +44,7 @@ class Store:
             content = read_json(self.path)
         except ValueError as error:
             raise StoreDamaged(str(error)) from error
-        if content is None:
-            return Stored(0, {})
-        version, status = content.get("version"), content.get("status")
-        if not isinstance(version, int) or not isinstance(status, dict):
-            raise StoreDamaged(f"{self.path}: no `version` and `status`")
-        return Stored(version, cast("dict[str, object]", status))
+        return Stored(0, {}) if content is None else parse_stored(self.path, content)
 
     def replace(self, expected_version: int, status: Mapping[str, object]) -> None:
         """Replaces the status if its version is still `expected_version`; durable on return.
@@ -61,3 +56,11 @@ class Store:
             if found.version != expected_version:
                 raise VersionConflict(f"the stored status has version {found.version}, not {expected_version}")
             write_durably(self.path, json.dumps({"version": expected_version + 1, "status": status}, indent=1))
+
+
+def parse_stored(path: Path, content: Mapping[str, object]) -> Stored:
+    """Returns the status in the JSON object of a store's file. Raises: StoreDamaged."""
+    version, status = content.get("version"), content.get("status")
+    if not isinstance(version, int) or not isinstance(status, dict):
+        raise StoreDamaged(f"{path}: no `version` and `status`")
+    return Stored(version, cast("dict[str, object]", status))
