@@ -18,7 +18,7 @@ ENGINE := cd engine &&
 WITH_ENV := source build/env.sh &&
 VENV := operator/.venv/bin
 
-.PHONY: help setup build build-tests generate docs fmt lint quick check demo test images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
+.PHONY: help setup build build-tests generate docs fmt lint quick check demo test test-all images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -71,20 +71,22 @@ lint: setup build ## Check formatting, clippy, types and import layers, and comp
 quick: ## The inner loop, within a minute once built: the pure crates' tests that need no server, and the planner's rules
 	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
 	@scripts/quick
-	@$(VENV)/pytest -q tests/unit/plan \
-	  --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
+	@$(VENV)/pytest -q tests/unit/plan --ignore-glob='*/test_model_check.py' --ignore-glob='*/test_planted_bugs.py'
 
-check: export LAKEBASE_SETUP_SUITES := lint browser documents
+check: export LAKEBASE_SETUP_SUITES := lint browser integration
 check: setup lint build-tests ## Before a commit: lint, Rust and Python unit tests, documents with their links and commands, the operator's page in a browser
-	@scripts/test rust python documents browser
+	@scripts/test rust unit documents browser
 
 demo: build ## Start a local lakebase, kill its primary under load, and check that no acknowledged commit is lost
 	@$(WITH_ENV) PYTHONPATH=tests python -m demo
 
-# Set-up installs a suite's extra dependencies only if that suite is going to run.
-test: export LAKEBASE_SETUP_SUITES := $(or $(ONLY),browser operated object-store integration)
-test: setup build-tests ## Set up, build and run all suites (ONLY="rust integration" for some)
+# The first tier needs no further tools, so a newcomer does not wait for Chromium or an S3 server.
+test: export LAKEBASE_SETUP_SUITES := $(if $(ONLY),browser integration)
+test: setup build-tests ## Set up, build, and run the Rust and unit tests, the simulator and one real lakebase (ONLY="rust pooler" for others)
 	@scripts/test $(ONLY)
+
+test-all: ## That, and a test on real processes for every promise
+	@$(MAKE) test ONLY=all
 
 images: build ## Build the images lakebase/engine:dev, engine-postgis:dev, operator:dev and lakehouse:dev (docker)
 	@scripts/images
@@ -139,8 +141,8 @@ bench: setup ## Benchmark against reference systems; prints a table and writes b
 	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p page-load"
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
-soak: export LAKEBASE_SETUP_SUITES := databases $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations soak-stores)
-soak: setup ## The long runs: PostgreSQL's suites against our decoder, redo and shards, 1.5 GB imported and exported, consensus to its full bounds, ten minutes of chaos without and with page servers, 200 fenced reads, the pure crates on emulated arm64 (ONLY="soak-redo soak-chaos" for some)
+soak: export LAKEBASE_SETUP_SUITES := integration $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations soak-stores)
+soak: setup ## More seeds, sizes and repetitions, and the tests that need slow tools: hours (ONLY="soak-redo soak-chaos" for some)
 	@$(MAKE) build PROFILE=release
 	@scripts/test --soak $(ONLY)
 

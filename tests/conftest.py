@@ -1,5 +1,6 @@
 """Settings for all tests."""
 
+import gc
 import signal
 
 import pytest
@@ -12,6 +13,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if not IS_SOAK:
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak")])
         items[:] = [item for item in items if not item.get_closest_marker("soak")]
+
+
+def pytest_collection_finish() -> None:
+    """The modules of all tests stay to the end, so the garbage collector need not visit their objects again and again."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)

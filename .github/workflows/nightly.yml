@@ -15,7 +15,7 @@ jobs:
           - make fuzz FUZZ_SECONDS=300
           - make soak
           - make soak-failover
-          - make api-server
+          - make soak ONLY=soak-api-server
           - make bench # shared runners show only failures and trends; published figures come from an idle machine
     runs-on: ubuntu-24.04
     timeout-minutes: 350

@@ -15,7 +15,7 @@ KILLS = 5
 def measure() -> list[Row]:
     """Kills the primary several times. Raises: Unavailable where PgBouncer is not installed."""
     seconds: list[float] = []
-    with LocalLakebase(replicas=REPLICAS) as lakebase:
+    with LocalLakebase(replicas=REPLICAS, shards=2) as lakebase:
         lakebase.wait_status("its replicas", lambda status: status.members.replicas == f"{REPLICAS}/{REPLICAS}")
         with lakebase.connect() as connection:
             create_table(connection)

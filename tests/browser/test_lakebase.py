@@ -3,15 +3,17 @@
 import re
 from pathlib import Path
 
+import pytest
 from playwright.sync_api import Page, expect
 
 from lakebase_testing.clients import Inserters, create_table
 from lakebase_testing.local import LocalLakebase
 
 
+@pytest.mark.promise("The page for browsers follows a failover")
 def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
     """Under load, the WAL positions on the page move. After the kill, it shows the new primary, the record and the event."""
-    with LocalLakebase(replicas=2, up=False) as lakebase:
+    with LocalLakebase(replicas=2, shards=2, up=False) as lakebase:
         lakebase.change(databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}])
         lakebase.up("--ui")
         before = lakebase.wait_ready()

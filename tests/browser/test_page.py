@@ -125,6 +125,7 @@ def test_the_last_backup_and_its_proof_are_shown(page: Page, seen: Seen, picture
     page.screenshot(path=pictures / "backed-up.png", full_page=True)
 
 
+@pytest.mark.promise("The page for browsers shows names and messages as text, never as markup")
 def test_markup_in_names_and_messages_is_shown_as_text(page: Page, seen: Seen) -> None:
     """Names, conditions and events come from manifests, members and PostgreSQL's errors: the page must not run markup in them."""
     well = observations.well()

@@ -4,7 +4,6 @@
 """
 
 import os
-import random
 import re
 import shutil
 import signal
@@ -15,7 +14,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from lakebase_operator.platform.local.directory import is_free, port_range
+from lakebase_operator.platform.local.directory import is_free
 from lakebase_testing.documents import TOP, blocks, commands, furnish
 from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, scratch
 from lakebase_testing.local import LocalLakebase
@@ -75,10 +74,8 @@ def elsewhere(script: str) -> str:
     """Replaces the document's ports, 7101 to 7700, with free ones: another test may run the same commands, or have left processes
     behind.
     """
-    ports = port_range()
-    thousands = range(ports.start // 1000 + 1, ports.stop // 1000)
-    candidates = random.SystemRandom().sample(thousands, len(thousands))
-    free = next(each for each in candidates if all(is_free(1000 * each + rest) for rest in range(101, 701)))
+    # No worker of a run has these ports, and the kernel takes those for outgoing connections from 32768 on.
+    free = next(each for each in (31, 32) if all(is_free(1000 * each + rest) for rest in range(101, 701)))
     return re.sub(r"(?<!\d)7(?=[\d%$])", str(free), script)
 
 
@@ -90,8 +87,9 @@ def before(data: Path) -> str:
 
 
 @pytest.mark.soak
+@pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_major_upgrade(place: Path) -> None:
-    """The commands of docs/guides/major-upgrade.md. In `make test`, test_major_upgrade.py has the same ones."""
+    """The commands of docs/guides/major-upgrade.md. In `make test-all`, test_major_upgrade.py has the same ones."""
     (script,) = commands("docs/guides/major-upgrade.md", "Rehearse, upgrade, undo")
     try:
         seen = typed(f"set -e\nlakebase up\n{script}", place, upgradable_environment())
@@ -102,8 +100,9 @@ def test_the_major_upgrade(place: Path) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_migration(place: Path) -> None:
-    """The commands of docs/guides/migrate.md. In `make test`, test_migration.py has the same ones."""
+    """The commands of docs/guides/migrate.md. In `make test-all`, test_migration.py has the same ones."""
     (script,) = commands("docs/guides/migrate.md", "Move")
     with source(17) as old:
         try:
@@ -114,6 +113,7 @@ def test_the_migration(place: Path) -> None:
     assert re.search(r"No obstacles.*shop: following.*takes the writes.*prices", seen, re.DOTALL)
 
 
+@pytest.mark.promise("The commands of the manual work as they are written")
 def test_a_first_lakebase_on_this_machine(place: Path) -> None:
     """Checks the promise of docs/start/getting-started.md: the row is there after the primary was killed, and the last command
     removes everything.
@@ -146,6 +146,7 @@ psql "$(lakebase-operator local dsn)" -c 'DELETE FROM visits' -c 'TABLE visits'
 
 
 @pytest.mark.soak
+@pytest.mark.promise("The commands of the manual work as they are written")
 def test_a_lakebase_by_hand() -> None:
     """Runs every command of docs/internals/by-hand.md as an ordinary user: kills, a standby, an export, and a branch."""
     home = give_to_postgres(scratch("by-hand"))
@@ -165,6 +166,7 @@ def test_a_lakebase_by_hand() -> None:
     shutil.rmtree(home)
 
 
+@pytest.mark.promise("The commands of the manual work as they are written")
 def test_the_documented_imports_and_exports_work() -> None:
     """Runs the documented dump, import and export, then removes the lakebase from its bucket. The test changes only addresses and
     paths.
@@ -195,7 +197,7 @@ lakebase-operator local down
 {from_storage_alone}
 {remove}
 """
-    with LocalLakebase(up=False, ordinary_user=True) as lakebase:
+    with LocalLakebase(shards=2, up=False, ordinary_user=True) as lakebase:
         home, bucket = lakebase.root, storage_url("s3", lakebase.root)
         # The commands look for the lakebase in this place.
         (home / ".lakebase").symlink_to(lakebase.directory.root)

@@ -1,6 +1,6 @@
 """Estimates the remaining time of a run, from the durations of its parts in the last run, or from the finished ones.
 
-Knows nothing about the parts. Uses the standard library only, since `scripts/test` has nothing else.
+Knows nothing about the parts.
 """
 
 import json
@@ -11,6 +11,14 @@ from statistics import fmean
 TIMES = Path(__file__).resolve().parents[2] / "build" / "times"
 FIRST_TIMES = Path(__file__).resolve().parent / "times"
 """Durations on two cores, in files of the same names: for the first run on a machine."""
+
+
+def known_seconds(file: Path) -> dict[str, float]:
+    """Returns the durations of parts from their last run on this machine, or else from FIRST_TIMES."""
+    seconds: dict[str, float] = {}
+    for known in (FIRST_TIMES / file.name, file):
+        seconds |= json.loads(known.read_text()) if known.exists() else {}
+    return seconds
 
 
 class Estimate:
@@ -25,9 +33,7 @@ class Estimate:
         self._parts = parts
         self._file = file
         self._side_by_side = side_by_side
-        self._seconds: dict[str, float] = {}
-        for known in (FIRST_TIMES / file.name, file):
-            self._seconds |= json.loads(known.read_text()) if known.exists() else {}
+        self._seconds = known_seconds(file)
         self._left = list(parts)
 
     def took(self, part: str, seconds: float | None) -> None:
@@ -41,7 +47,7 @@ class Estimate:
         self._seconds[part] = seconds
         self._file.parent.mkdir(parents=True, exist_ok=True)
         whole = self._file.with_suffix(".new")
-        whole.write_text(json.dumps(self._seconds, indent=1) + "\n")
+        whole.write_text(json.dumps(self._seconds, indent=1, sort_keys=True) + "\n")
         whole.replace(self._file)
 
     def __str__(self) -> str:

@@ -5,18 +5,19 @@ import socket
 
 from lakebase_operator.platform.local.directory import port_range
 
-# The range is above the ports of the Rust suites (10,000 to 15,000), which run at the same time. It is below the kernel's range
-# for outgoing connections, so that none of these takes a chosen port before its server starts, or while a test keeps the server
-# down. Suites that run side by side get different parts.
-_RANGE = port_range()
 _given: set[int] = set()
 
 
 def free_port() -> int:
-    """Returns a port that no process listens on, and that this run has not returned before."""
-    source = random.SystemRandom()
+    """Returns a port that no process listens on, and that this run has not returned before.
+
+    The range is above the ports of the Rust tests (10,000 to 15,000), which run at the same time. It is below the kernel's range
+    for outgoing connections, so that none of these takes a chosen port before its server starts, or while a test keeps the server
+    down. Each worker of a run has a part of it.
+    """
+    source, ports = random.SystemRandom(), port_range()
     for _ in range(1_000):
-        port = source.choice(_RANGE)
+        port = source.choice(ports)
         if port in _given:
             continue
         with socket.socket() as probe:

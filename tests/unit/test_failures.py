@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from lakebase_testing.failures import in_brief, skipped_without_root, why
+from lakebase_testing.failures import Counts, count_report, in_brief, why
 
 REPORT = """<testsuites><testsuite name="pytest" errors="1" failures="1" skipped="0" tests="3">
 <testcase classname="tests.test_a" name="test_good" time="1"/>
@@ -106,7 +106,16 @@ def test_only_what_needs_root_may_be_skipped(tmp_path: Path) -> None:
     )
     (tmp_path / "report.xml").write_text(f"<testsuites><testsuite>{cases}</testsuite></testsuites>")
 
-    assert skipped_without_root(tmp_path / "report.xml") == 2
+    assert count_report(tmp_path / "report.xml") == Counts(skipped=4, excused=2)
+
+
+def test_a_suite_counts_as_the_tests_in_it(tmp_path: Path) -> None:
+    """A suite that fails with its exit status alone, for example by a crash, is one failure."""
+    suite = '<testcase><properties><property name="counts" value="{}"/></properties>{}</testcase>'
+    cases = suite.format("70 0 2 1", "") + suite.format("5 3 0 0", "<failure/>") + suite.format("9 0 0 0", "<failure/>")
+    (tmp_path / "report.xml").write_text(f"<testsuite><testcase/>{cases}</testsuite>")
+
+    assert count_report(tmp_path / "report.xml") == Counts(passed=85, failed=4, skipped=2, excused=1)
 
 
 def test_an_error_that_pytest_has_shortened_is_shown_to_its_end(tmp_path: Path) -> None:

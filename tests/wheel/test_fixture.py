@@ -2,6 +2,8 @@
 
 import subprocess
 
+import pytest
+
 from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.installed import Installation
 
@@ -38,6 +40,7 @@ def test_checkout(lakebase_branch, number):
 """
 
 
+@pytest.mark.promise("The fixture lakebase_branch gives each test a fresh branch of one seed")
 def test_each_test_of_two_workers_gets_a_fresh_branch_of_one_seed(user: Installation) -> None:
     """No test sees another's row, the lakebase itself stays empty, and no branch is left."""
     install = ["uv", "pip", "install", "--quiet", "--python", user.venv / "bin" / "python", "--link-mode", "copy"]

@@ -79,6 +79,7 @@ def test_help_lists_every_local_command(user: Installation) -> None:
     assert user.output("lakebase help up").startswith("Usage: lakebase up ")
 
 
+@pytest.mark.promise("The wheel alone gives an ordinary user a lakebase that survives its primary")
 def test_a_row_survives_the_primary_without_checkout_or_manifest(user: Installation) -> None:
     """The commands of the README, then the first steps of the manual. They share one lakebase, because a start takes seconds."""
     readme = "".join(commands("README.md", "Install, run, test"))
