@@ -7,7 +7,7 @@ from collections.abc import Generator
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
 from lakebase_operator.resources.site import Role
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.local import SHORT_DETECTION, LocalLakebase
 from lakebase_testing.pgbouncer import PgBouncer
 from lakebase_testing.pod_doors import Member, Scene
 from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
@@ -26,7 +26,7 @@ SECONDS = 2
 
 def measure() -> Generator[Row]:
     """Raises: AssertionError if a transaction is lost, or a client gets an error that it must not get."""
-    with pooled_lakebase(SCALE) as lakebase:
+    with pooled_lakebase(SCALE, SHORT_DETECTION) as lakebase:
         yield from _switchovers(lakebase)
         yield from _kills(lakebase)
         yield _throughput(lakebase)

@@ -157,6 +157,7 @@ def site(imported: Site, directory: Path) -> Site:
     return site
 
 
+@pytest.mark.promise("A backup is verified by a restore into a PostgreSQL that no client can reach")
 def test_sound_backup_is_proven_by_a_secluded_postgres(imported: Site, directory: Path) -> None:
     """An ordinary user runs the proof, in a directory whose path is too long for a socket."""
     site = replace(imported, directory=directory / ("long, " * 20))
@@ -184,6 +185,7 @@ def test_sound_backup_is_proven_by_a_secluded_postgres(imported: Site, directory
     assert int(str(report["relations"])) > 600, "three databases have over 200 catalogs and indexes each"
 
 
+@pytest.mark.promise("Verification names the table of a damaged backup, and the next backup repairs it")
 def test_flipped_bit_is_named_with_its_table_and_repaired_by_the_next_backup(site: Site) -> None:
     """The bit is in a TOAST table, whose own name would tell the user nothing."""
     copy = site.flip_marker_bit()
@@ -202,6 +204,7 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
     assert site.failure(site.proof()) == f"lakebase: backup 1: file://{copy} is damaged: it is missing"
 
 
+@pytest.mark.promise("Verification fails if your own SQL fails, or returns false or null")
 @pytest.mark.parametrize(
     ("sql", "message"),
     [
@@ -252,6 +255,7 @@ def test_damage_in_an_older_backup_is_found(site: Site) -> None:
     assert f"backup 2 is sound, but not backup 1: file://{copy} is damaged in shop.public.orders" in line
 
 
+@pytest.mark.promise("Verification finds corrupt tables and indexes whose checksums are right")
 def test_each_corrupt_table_is_found_in_exactly_one_part(directory: Path) -> None:
     """All checksums are right: indexes no longer match their function, and a heap has more columns than its catalog says.
 

@@ -3,7 +3,6 @@
 import json
 import os
 import random
-import shutil
 import subprocess
 import time
 from collections.abc import Generator
@@ -15,13 +14,13 @@ import pytest
 
 from lakebase_operator.resources.backup import create_variables
 from lakebase_testing.admin import Json
-from lakebase_testing.backups import copies, kept, lakebase, missing_and_unnamed
+from lakebase_testing.backups import copies, exported_backup, kept, lakebase, missing_and_unnamed
 from lakebase_testing.bucket import differences
 from lakebase_testing.cluster import LocalCluster, Writer
-from lakebase_testing.environment import IS_SOAK, environment, give_to_postgres
+from lakebase_testing.environment import IS_SOAK, environment
 from lakebase_testing.locked_bucket import BUCKET, locked_bucket
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import StockServer, amcheck, parse_lsn, value
+from lakebase_testing.postgres import amcheck, parse_lsn, value
 from lakebase_testing.waiting import wait_for
 
 SETTINGS = PageServiceSettings(shards=2, stripe_blocks=16, freeze_interval="10min")
@@ -72,19 +71,8 @@ class Original:
 
     def exported(self, url: str, *options: str, **variables: str) -> object:
         """Returns the digest that stock PostgreSQL finds in the export of a backup."""
-        directory = self.cluster.directory / "export"
-        directory.mkdir()
-        lakebase("export", f"--backup={url}", f"--to={directory / 'files'}", *options, status=0, **variables)
-        for path in (directory, *directory.rglob("*")):
-            give_to_postgres(path)
-        server = StockServer.create(directory, directory / "files")
-        try:
-            server.start()
-            with server.connect() as connection:
-                return value(connection, DIGEST)
-        finally:
-            server.stop()
-            shutil.rmtree(directory)
+        with exported_backup(url, *options, **variables) as server, server.connect() as connection:
+            return value(connection, DIGEST)
 
 
 class Restored(LocalCluster):
@@ -114,6 +102,7 @@ def original() -> Generator[Original]:
         yield Original(cluster, writer)
 
 
+@pytest.mark.promise("A restored lakebase takes over no damaged layer from its backup")
 def test_a_damaged_copy_is_borrowed_until_the_original_has_repaired_it(original: Original, tmp_path: Path) -> None:
     """A restored lakebase must not take damage into its own store, and then report that it needs no backup."""
     url, backups = tmp_path.as_uri(), tmp_path / original.cluster.id
@@ -138,6 +127,7 @@ def test_a_damaged_copy_is_borrowed_until_the_original_has_repaired_it(original:
         assert restored.digest() == state.digest
 
 
+@pytest.mark.promise("Every moment of a backup's history can be restored or exported")
 def test_each_moment_of_a_backup_comes_back(original: Original, tmp_path: Path) -> None:
     """By position and by time, as an export and as a lakebase with another number of shards."""
     url = tmp_path.as_uri()
@@ -191,6 +181,7 @@ def test_a_quiet_time_comes_back_from_a_backup_that_was_complete_by_then(origina
     assert len(marked) == len(set(marked))
 
 
+@pytest.mark.promise("A backup is kept until the lakebase that is restored from it has copied all of it")
 def test_a_restored_lakebase_holds_its_backup_until_it_has_all_layers(original: Original, tmp_path: Path) -> None:
     """The original goes on, and its policy forgets the backup before the first layer is copied."""
     url, backups = tmp_path.as_uri(), tmp_path / original.cluster.id
@@ -227,6 +218,7 @@ def test_a_restored_lakebase_holds_its_backup_until_it_has_all_layers(original: 
         assert heir.exported(url, f"--of={restored.id}") == state.digest
 
 
+@pytest.mark.promise("Killed backups and a failing store leave every kept backup whole, and no garbage")
 def test_killed_backups_on_a_failing_store_leave_whole_ones_and_no_garbage(original: Original, tmp_path: Path) -> None:
     """Ten run at once, beside writes and compaction. Every other one copies all layers again, so that there is much to remove."""
     url, backups, chance = tmp_path.as_uri(), tmp_path / original.cluster.id, random.Random(28)
@@ -266,6 +258,7 @@ def test_killed_backups_on_a_failing_store_leave_whole_ones_and_no_garbage(origi
     assert original.exported(url) == state.digest
 
 
+@pytest.mark.promise("Backups in a bucket with Object Lock survive the deletion of all objects")
 def test_a_locked_bucket_and_keys_that_cannot_delete_keep_backups(original: Original, tmp_path: Path) -> None:
     """Even the owner's keys only hide locked objects."""
     url, state = f"s3://{BUCKET}/demo", original.write()
@@ -289,6 +282,7 @@ def test_a_locked_bucket_and_keys_that_cannot_delete_keep_backups(original: Orig
         assert restored.digest() == state.digest
 
 
+@pytest.mark.promise("A damaged lakebase does not push out its last good backup")
 def test_damage_and_mistakes_are_named_and_harm_no_backup(tmp_path: Path) -> None:
     """A damaged layer of the lakebase must not push the last good backup out."""
     cluster = LocalCluster(page_service=SETTINGS)
@@ -333,6 +327,7 @@ def test_damage_and_mistakes_are_named_and_harm_no_backup(tmp_path: Path) -> Non
     cluster.remove()
 
 
+@pytest.mark.promise("A backup copies no faster than its limit")
 def test_a_backup_is_no_faster_than_its_limit(original: Original, tmp_path: Path) -> None:
     """The limit leaves the disk to commits. It spaces the starts of layers, so the last layer is free."""
     began_at = time.monotonic()

@@ -29,12 +29,14 @@ def key_holders(lakebase: LocalLakebase) -> set[str]:
     return {mark[0] for each in environments if KEY in each and (mark := files.read_mark(each[MARK]))}
 
 
+@pytest.mark.promise("After the loss of the bucket, a backup has every commit up to the one that the status named")
+@pytest.mark.promise("Backups that have vanished from their store are reported")
 def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_that_its_status_named(
     tmp_path: Path,
 ) -> None:
-    """The restored lakebase then must neither act for the original nor depend on the backup."""
+    """The backups' store is lost once, too. The restored lakebase must neither act for the original nor depend on the backup."""
     backups, keys = tmp_path / "backups", {KEY: "unused"}
-    with LocalLakebase(up=False, environment=keys) as first:
+    with LocalLakebase(up=False, shards=2, environment=keys) as first:
         first.change(backup={"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"})
         first.up()
         dsn = first.dsn()
@@ -46,6 +48,11 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
                 "create subscription s connection 'host=/nonexistent' publication p with (connect = false)"
             )
             connection.execute("alter subscription s enable")
+        assert "vanished" not in first.command("backup").stderr
+        shutil.rmtree(backups)
+        assert "have vanished" in first.command("backup").stderr
+        assert "vanished" in first.command("status").stdout
+
         with Inserters(lambda: dsn) as inserters:
             wait_for("100 ids", lambda: inserters.count() >= 100)
             before_request, epoch = inserters.ids(), time.time() - time.monotonic()
@@ -62,7 +69,7 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
     assert state.last is not None
     newest_at = datetime.fromisoformat(state.last.newest_commit).timestamp() - epoch
 
-    with LocalLakebase(up=False, shards=1, environment=keys) as second:
+    with LocalLakebase(up=False, environment=keys) as second:
         verify = {"sql": f"select count(*) >= {len(before_request)} from acknowledged"}
         second.change(
             bootstrap={"restore": {"from": f"file://{backups}"}},

@@ -39,9 +39,10 @@ def move_to_small_disks(lakebase: LocalLakebase, stack: ExitStack) -> list[Small
     return list(disks.values())
 
 
+@pytest.mark.promise("A branch cannot fill the safekeepers' disks, and its lakebase goes on committing")
 def test_the_lakebase_commits_while_a_branch_has_used_its_share() -> None:
     """Regression: the branch took all room, and the lakebase's commits waited, too."""
-    with ExitStack() as stack, ThreadPoolExecutor() as threads, LocalLakebase(shards=1, detection="10s") as lakebase:
+    with ExitStack() as stack, ThreadPoolExecutor() as threads, LocalLakebase() as lakebase:
         disks = move_to_small_disks(lakebase, stack)
         branch = lakebase.branch("greedy")
 

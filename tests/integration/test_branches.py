@@ -1,5 +1,9 @@
-"""Branches and restores by the commands of `lakebase-operator local`. All tests share one lakebase, in any order."""
+"""Branches and restores by the commands of `lakebase-operator local`, and by the package `lakebase`.
 
+All tests share one lakebase, in any order. tests/wheel has the fixture for pytest.
+"""
+
+import asyncio
 import json
 import os
 import pty
@@ -7,7 +11,7 @@ import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from pathlib import Path
 from time import monotonic
 from typing import cast
@@ -17,7 +21,7 @@ import pytest
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.naming import page_server
+from lakebase import Error, local
 from lakebase_operator.platform.local.confinement import shortcomings
 from lakebase_operator.platform.local.directory import FORWARDER, OPERATOR, READ_WRITE, is_free, owner_of, owner_of_port
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -32,7 +36,7 @@ SECRET = "not-for-branches"
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalLakebase]:
     """One lakebase for all tests. A credential in its environment must not reach a branch."""
-    with LocalLakebase(shards=1, environment={"AWS_SECRET_ACCESS_KEY": SECRET}) as started:
+    with LocalLakebase(environment={"AWS_SECRET_ACCESS_KEY": SECRET}) as started:
         yield started
 
 
@@ -89,6 +93,7 @@ def wait_no_branch_is_left(lakebase: LocalLakebase) -> None:
     wait_for("their logs to be deleted", lambda: len(cast("list[object]", admin.get("/v1/status")["logs"])) == count)
 
 
+@pytest.mark.promise("A branch begins at the chosen time or position, and outlives its parent")
 def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: LocalLakebase) -> None:
     """Now, a time, a position, and a branch of a branch. None sees what another one writes."""
     position, _ = insert(lakebase, 2)
@@ -128,6 +133,7 @@ def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: Local
     wait_no_branch_is_left(lakebase)
 
 
+@pytest.mark.promise("No client connects to a branch before its onCreateSQL has run")
 def test_nobody_connects_before_a_branch_is_prepared(lakebase: LocalLakebase) -> None:
     """`onCreateSQL` makes data anonymous, and a copy's subscription would take changes away from its original."""
     parent = superuser_dsn(lakebase.directory, lakebase.status().primary)
@@ -166,6 +172,7 @@ def test_nobody_connects_before_a_branch_is_prepared(lakebase: LocalLakebase) ->
     branch.delete()
 
 
+@pytest.mark.promise("A refused branch gets a sentence, and leaves nothing behind")
 def test_a_refused_branch_leaves_nothing(lakebase: LocalLakebase) -> None:
     """Each refusal is a sentence."""
     for options, expected in (
@@ -176,6 +183,77 @@ def test_a_refused_branch_leaves_nothing(lakebase: LocalLakebase) -> None:
         assert expected in refusal(lakebase, "branch", "--name", "refused", *options)
 
     wait_no_branch_is_left(lakebase)
+
+
+def run(dsn: str, statements: str) -> list[tuple[object, ...]]:
+    """Commits the statements, and returns the rows of the first."""
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        cursor = connection.execute(statements.encode())
+        return cursor.fetchall() if cursor.description else []
+
+
+@pytest.mark.promise("A branch that is reset keeps its address, its password and its expiry")
+def test_python_compares_a_branch_resets_it_at_its_address_and_deletes_it(lakebase: LocalLakebase) -> None:
+    """An application keeps its connection string over a reset, and the branch keeps its statements and its expiry."""
+    host = local(lakebase.directory.root)
+    run(host.dsn, "create table notes as select 'first' as note")
+
+    def expiry_ms() -> int:
+        return next(it.expires_ms for it in lakebase.status().branches if it.name == "work")
+
+    with host.branch("work", expires_after="2h", on_create_sql="update notes set note = upper(note)") as branch:
+        expires_ms = expiry_ms()
+        assert branch.diff() == ""
+        run(branch.dsn, 'alter table notes add "größe" int; delete from notes')
+        run(host.dsn, "insert into notes values ('second')")
+
+        diff = lakebase.command("branch", "diff", "work").stdout
+        branch.reset()
+
+        changed = [line for line in diff.splitlines() if line[0] in "+-"]
+        assert changed == ["--- demo", "+++ work", "-    note text", "+    note text,", '+    "größe" integer']
+        assert run(branch.dsn, "table notes order by 1") == [("FIRST",), ("SECOND",)]
+        assert abs(expiry_ms() - expires_ms) < 30_000
+        mapping = "create foreign data wrapper w; create server s foreign data wrapper w; create user mapping for app server s"
+        lakebase.command("psql", "--superuser", "-d", "app", "-c", f"{mapping} options (password 'it''s secret')")
+        assert "-    password '…'\n" in branch.diff()
+        with pytest.raises(Error, match='database "nowhere" does not exist'):
+            branch.diff("nowhere")
+
+    assert host.find("work") is None
+    branch.delete()
+    with pytest.raises(Error, match="has no branch work"):
+        branch.reset()
+
+
+def test_what_a_killed_program_left_goes_after_its_expiry(lakebase: LocalLakebase) -> None:
+    """An expired branch stays declared, and 200 of them would refuse every further one. This call comes from an event loop."""
+    host = local(lakebase.directory.root)
+    left = host.branch()
+    left.extend("1s")
+    wait_for("the expiry", lambda: host.find(left.name) is None)
+
+    async def from_a_coroutine() -> None:
+        with pytest.raises(Error, match="in the future"):
+            host.branch(at="2099-01-01 00:00Z")
+
+    asyncio.run(from_a_coroutine())
+
+    assert not lakebase.directory.of_branch(left.name).home.exists()
+
+
+def test_mistakes_in_python_are_named(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """Every refusal is the package's one exception."""
+    host = local(lakebase.directory.root)
+
+    with pytest.raises(Error, match=str(tmp_path)):
+        local(tmp_path)
+    with pytest.raises(Error, match=r"^name: "):
+        host.branch("../Feature_1")
+    with pytest.raises(Error, match=r"^expires_after: "):
+        host.branch(expires_after="soon")
+    with pytest.raises(Error, match="not a timedelta"):
+        host.branch(expires_after=timedelta(hours=1))  # pyright: ignore[reportArgumentType]  # The mistake under test.
 
 
 def answer(lakebase: LocalLakebase, typed: str, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -200,6 +278,7 @@ def commit_until_cut_off(connection: Connection) -> int:
     return position
 
 
+@pytest.mark.promise("A restore asks first, keeps address and password, and leaves branches alone")
 def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None:
     """The address and the password stay, old connections end, and a branch of the state that is left goes on."""
     _, time = insert(lakebase, 2)
@@ -231,28 +310,8 @@ def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None
     branch.delete()
 
 
-@pytest.mark.soak
-def test_one_of_two_restores_at_once_is_refused(lakebase: LocalLakebase) -> None:
-    """The first one waits meanwhile, since its page server is held back."""
-    first, _ = insert(lakebase, 2)
-    second, _ = insert(lakebase, 3)
-    status, supervisor = lakebase.status(), lakebase.directory.supervisor
-    held = page_server(NAME, max(status.first_free_shard, status.next_shard, status.shards[-1].shard + 1))
-    supervisor.hold(held)
-
-    with lakebase.spawn("restore", "--to", first, "--yes") as command:
-        try:
-            wait_for("the restore's page server", lambda: supervisor.wanted_member(held))
-            assert "is under way" in refusal(lakebase, "restore", "--to", second, "--yes")
-            assert rows(lakebase) == [1, 2, 3]
-        finally:
-            supervisor.release(held)
-        said, errors = command.communicate(timeout=PATIENCE_SECONDS)
-
-    assert command.returncode == 0, said + errors
-    assert rows(lakebase) == [1, 2]
-
-
+@pytest.mark.promise("A branch survives restarts until it expires")
+@pytest.mark.promise("A branch's superuser reaches neither the files nor the keys of its lakebase")
 def test_a_manifest_declares_a_branch_that_survives_restarts_until_it_expires(
     lakebase: LocalLakebase, tmp_path: Path
 ) -> None:

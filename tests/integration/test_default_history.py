@@ -13,10 +13,10 @@ ROWS = 2000
 """Overwriting them takes four times the `historySize` of the test."""
 
 
-@pytest.mark.soak
+@pytest.mark.promise("By default a mistake of any size can be taken back for a day, and older history is given up")
 def test_a_large_mistake_can_be_taken_back_for_a_day() -> None:
     """Regression: only bytes counted, so a large UPDATE removed the moment before it once page servers were ten minutes old."""
-    with LocalLakebase(shards=1, detection="10s", up=False) as lakebase:
+    with LocalLakebase(up=False) as lakebase:
         clock = JumpingClock(lakebase, behind_seconds=2 * DAY)
         lakebase.change(retention={"historySize": "1Mi"})
         lakebase.up()

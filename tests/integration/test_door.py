@@ -122,6 +122,7 @@ def test_pause_waits_for_a_login_to_postgres(scene: Scene, pooler: Member) -> No
             assert value(first, "select pg_backend_pid()") != value(second, "select pg_backend_pid()"), "pools grow"
 
 
+@pytest.mark.promise("A pause of the pooler ends by itself if the operator does not end it")
 def test_pause_waits_for_transactions_and_ends_by_itself(pooler: Member) -> None:
     """An operator that freezes during a switchover must not stop the clients for good."""
     with pooler.connect() as connection:
@@ -134,6 +135,7 @@ def test_pause_waits_for_transactions_and_ends_by_itself(pooler: Member) -> None
     assert pooler.pgbouncer().state is PoolerState.SERVING
 
 
+@pytest.mark.promise("Behind the pooler, a killed primary fails only open transactions")
 def test_failover_fails_only_open_transactions(scene: Scene, pooler: Member) -> None:
     """The old primary still runs, so only the door can end PgBouncer's connections to it."""
     with ThreadPoolExecutor() as threads, pooler.connect() as idle, closing(pooler.connect()) as busy:
@@ -242,6 +244,7 @@ def test_door_copies_for_a_pgbouncer_that_takes_no_socket(scene: Scene, pooler: 
             assert session.recv(1) == b"R", "PostgreSQL asks for the password"
 
 
+@pytest.mark.promise("The pooler admits nobody whom PostgreSQL would refuse")
 @pytest.mark.parametrize(
     "options",
     [
@@ -302,6 +305,7 @@ def test_settings_are_reloaded(pooler: Member) -> None:
     assert "new settings" not in pooler.process.log_text()
 
 
+@pytest.mark.promise("A cancel request works through any pooler")
 def test_new_pooler_waits_for_its_access_rule_and_passes_cancel_requests_on(scene: Scene, pooler: Member) -> None:
     """Regression: a pooler was ready while it refused all logins, and dropped the cancel requests of another one's clients."""
     rules = scene.server.data / "pg_hba.conf"
@@ -367,6 +371,7 @@ def test_admin_port_is_for_the_operator(scene: Scene, door: Member) -> None:
         door.call("PUT", "/v1/route", {"read_write": 1})
 
 
+@pytest.mark.promise("Health checks, status, down and up leave a lakebase asleep")
 def test_only_logins_wake(scene: Scene, door: Member) -> None:
     """Health checks and probes do not count. A session that came just before the sleep goes on."""
     door.route(scene.route)
@@ -410,6 +415,7 @@ def test_relay_passes_large_values_and_cancel_requests(scene: Scene, door: Membe
         assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
 
 
+@pytest.mark.promise("A client that cannot wake its lakebase is told why")
 @pytest.mark.parametrize("role", [Role.DOOR, Role.POOLER])
 def test_client_is_told_why_when_time_is_up(scene: Scene, role: Role) -> None:
     """Also within TLS, and through PgBouncer."""

@@ -15,7 +15,7 @@ from lakebase_testing.postgres import value
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """Each test looks only at the history since its own beginning."""
-    with LocalLakebase(replicas=1, parameters={"max_prepared_transactions": "2"}) as lakebase:
+    with LocalLakebase(replicas=1, shards=2, parameters={"max_prepared_transactions": "2"}) as lakebase:
         yield lakebase
 
 
@@ -39,6 +39,7 @@ def history(lakebase: LocalLakebase, since: str, *options: str) -> list[tuple[st
     return [(str(entry["transaction"]), entry["what"]) for entry in listing["entries"]]
 
 
+@pytest.mark.promise("The history lists committed drops, truncations and large changes under the names of their time")
 def test_committed_deeds_are_listed_with_the_names_of_their_time(lakebase: LocalLakebase) -> None:
     """Small and aborted transactions, TOAST and catalogs are left out; subtransactions count for their parent."""
     deeds: dict[LiteralString, str] = {
@@ -75,6 +76,7 @@ def test_committed_deeds_are_listed_with_the_names_of_their_time(lakebase: Local
     assert "nothing is listed" not in lakebase.command("history").stderr
 
 
+@pytest.mark.promise("A branch from before a DROP DATABASE has that database")
 def test_branch_before_a_dropped_database_can_connect_to_it(lakebase: LocalLakebase) -> None:
     """`DROP DATABASE` makes the database invalid before it commits."""
     since = run(lakebase, "CREATE DATABASE shop STRATEGY file_copy", "DROP DATABASE shop")
@@ -97,6 +99,7 @@ def test_reload_leaves_no_restart_pending(lakebase: LocalLakebase) -> None:
         assert connection.execute("SELECT name FROM pg_settings WHERE pending_restart").fetchall() == []
 
 
+@pytest.mark.promise("A restore to an unclear target is refused")
 def test_unclear_targets_are_refused(lakebase: LocalLakebase) -> None:
     """A guess would restore to the wrong moment."""
     with connect(lakebase) as connection, connection.transaction(force_rollback=True):
@@ -112,6 +115,7 @@ def test_unclear_targets_are_refused(lakebase: LocalLakebase) -> None:
         assert sentence in lakebase.command("restore", "--yes", *options, check=False).stderr
 
 
+@pytest.mark.promise("A restore goes to just before a transaction, or to a restore point, also after faults")
 def test_entries_outlive_faults_reshards_and_restores(lakebase: LocalLakebase) -> None:
     """Page servers restart within one transaction, and the primary dies within another one, which is not listed."""
     # With eight tables, each shard has some but for one chance in 128.

@@ -20,8 +20,8 @@ POOLER = "demo-pooler-0"
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
-    """One lakebase for all tests. A busy machine must not make its primary look lost."""
-    with pooled_lakebase(detection="10s") as made:
+    """One lakebase for all tests."""
+    with pooled_lakebase() as made:
         yield made
 
 
@@ -35,6 +35,7 @@ def unnoticed(lakebase: LocalLakebase) -> Generator[Tellers]:
     tellers.check_stored()
 
 
+@pytest.mark.promise("Clients of the pooler get no error from a switchover")
 @pytest.mark.parametrize("count", [2, pytest.param(20, marks=pytest.mark.soak)])
 def test_switchovers_cost_no_error(lakebase: LocalLakebase, count: int) -> None:
     """Clients keep their connections and their prepared statements."""
@@ -47,6 +48,7 @@ def test_switchovers_cost_no_error(lakebase: LocalLakebase, count: int) -> None:
     assert lakebase.status().term >= term + count
 
 
+@pytest.mark.promise("Clients of the pooler get no error from a setting that needs a restart")
 @pytest.mark.parametrize("replicas", [0, 1])
 def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, replicas: int) -> None:
     """Without a replica the only compute restarts, and clients wait for its cold start."""
@@ -61,6 +63,7 @@ def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, re
     assert lakebase.command("psql", "--pooler", "-Atc", "show shared_buffers").stdout.strip() == size
 
 
+@pytest.mark.promise("Clients of the pooler get no error from an update of engine and operator")
 def test_update_of_the_engine_and_the_operator_costs_no_error(lakebase: LocalLakebase) -> None:
     """A new operator that finds the engine at another path replaces the computes, and leaves the pooler running."""
     engine, newer = lakebase.directory.settings().engine, lakebase.root / "newer"
@@ -79,6 +82,7 @@ def test_update_of_the_engine_and_the_operator_costs_no_error(lakebase: LocalLak
     assert lakebase.process(POOLER) == pooler
 
 
+@pytest.mark.promise("Behind the pooler, a killed primary fails only open transactions")
 def test_killed_primary_fails_only_open_transactions(lakebase: LocalLakebase) -> None:
     """A client between two transactions keeps its connection, and a login after the primary's death waits."""
     dsn = lakebase.dsn(pooler=True)

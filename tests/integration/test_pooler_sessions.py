@@ -57,7 +57,7 @@ STATE = f"select array[current_schemas(false)::text, {_VALUES}]"
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """Has a table `t` in each schema, and no pooler yet."""
-    with LocalLakebase(replicas=0, shards=1, detection="10s") as made:
+    with LocalLakebase(replicas=0) as made:
         with psycopg.connect(superuser_dsn(made.directory, made.status().primary)) as superuser:
             superuser.execute('create role reader role app; create role "Reader" role app')
         with made.connect() as connection:
@@ -92,6 +92,7 @@ def connect(dsn: str, **login: str) -> Connection:
     return psycopg.connect(dsn, options=options, autocommit=True, prepare_threshold=1_000_000)
 
 
+@pytest.mark.promise("Clients of the pooler keep their own settings, and never get another client's")
 def test_clients_that_share_a_session_keep_their_settings(lakebase: LocalLakebase, pooler: str) -> None:
     """Regression: `RESET ALL` lost the login's `search_path`, the path was read as SQL, and a `SET` reached other clients."""
     direct = lakebase.dsn()
@@ -177,6 +178,7 @@ def test_first_login_of_a_pool_runs_no_sql(lakebase: LocalLakebase, pooler: str)
         assert value(client, "select count(*) from public.t") == 0
 
 
+@pytest.mark.promise("Locks and temporary tables of a pooled client do not reach the next one")
 def test_state_of_a_session_ends_with_the_transaction(pooler: str) -> None:
     """Regression: an advisory lock outlived its client, and a temporary table hid another client's table."""
     with connect(pooler) as first, connect(pooler) as second:
@@ -247,6 +249,7 @@ def migrator(pooler: str) -> Iterator[Connection]:
         yield client
 
 
+@pytest.mark.promise("A changed column type never makes a pooled prepared statement store or return a wrong value")
 def test_changed_result_reaches_only_clients_that_are_told(pooler: str, migrator: Connection) -> None:
     """Regression: a driver that had kept the description, as JDBC does, read the bits of a real as an integer."""
     with connect(pooler) as old, connect(pooler) as new:
@@ -265,6 +268,7 @@ def test_changed_result_reaches_only_clients_that_are_told(pooler: str, migrator
         assert struct.pack("!f", 7) not in answer
 
 
+@pytest.mark.promise("A changed column type never makes a pooled prepared statement store or return a wrong value")
 @pytest.mark.parametrize("encoding", ["UTF8", "LATIN1"])
 def test_changed_parameter_stores_no_wrong_value(pooler: str, migrator: Connection, encoding: str) -> None:
     """Regression: the bits of an integer were stored as a real. The insert gets a session that has never seen it."""

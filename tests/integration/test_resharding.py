@@ -5,7 +5,7 @@ import re
 import shutil
 import signal
 import subprocess
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -26,7 +26,7 @@ from lakebase_testing.clients import Auditor, Pgbench, create_table, tpcb_sums
 from lakebase_testing.environment import IS_SOAK, environment, give_to_postgres, scratch
 from lakebase_testing.local import NAME, LocalLakebase, load
 from lakebase_testing.postgres import StockServer, format_lsn, parse_lsn, value
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 SEED = int(os.environ.get("LAKEBASE_SEED", "1"))
 COUNTS = (3, 7, 2, 1) if IS_SOAK else (3, 1)
@@ -65,11 +65,15 @@ def shards(status: ClusterStatus) -> list[int]:
     return [grant.shard for grant in status.shards]
 
 
+def first_heir(status: ClusterStatus) -> int:
+    """The number of the first shard that the next change makes."""
+    return max(status.next_shard, max(shards(status)) + 1)
+
+
 @contextmanager
 def stuck_change(lakebase: LocalLakebase, count: int) -> Generator[subprocess.Popen[str]]:
     """Runs the command `reshard` with a last heir that cannot start before the block's end; yields when the others are ready."""
-    status = lakebase.status()
-    last = page_server(NAME, max(status.next_shard, max(shards(status)) + 1) + count - 1)
+    last = page_server(NAME, first_heir(lakebase.status()) + count - 1)
     lakebase.directory.supervisor.hold(last)
     lakebase.declare_shards(count)
     with lakebase.spawn("reshard", str(count)) as command:
@@ -215,10 +219,11 @@ def kill_during_change(lakebase: LocalLakebase, random: Random, count: int) -> l
     return hit
 
 
+@pytest.mark.promise("Page servers split and merge under load and kills, and no commit is lost")
 def test_splits_and_merges_under_load_and_kills_lose_nothing() -> None:
     """Under TPC-B. The computes' caches are smaller than the database, so reads reach the page servers."""
     random, hits = Random(SEED), list[ReshardPhase]()
-    lakebase = LocalLakebase(shards=1, parameters={"shared_buffers": "8MB"})
+    lakebase = LocalLakebase(parameters={"shared_buffers": "8MB"})
     lakebase.change(compute={"replicas": 1, "cache": {"size": "24Mi"}})
     with lakebase, stock_standby(lakebase) as standby:
         dsn = lakebase.dsn()
@@ -248,89 +253,70 @@ def test_splits_and_merges_under_load_and_kills_lose_nothing() -> None:
         assert_blocks_equal(lakebase, standby)
 
 
-@pytest.mark.soak
-def test_a_change_restarts_nothing_and_a_setting_survives_it_and_a_cold_start() -> None:
-    """`ALTER SYSTEM` is not in the WAL: the shard with hash 0 keeps its file, and has to hand it on to its heir."""
-    with LocalLakebase(replicas=1, shards=1) as lakebase:
-        fill(lakebase)
-        sql(lakebase, "alter system set work_mem = '7MB'")
-        sql(lakebase, "select pg_reload_conf()")
-        before = lakebase.wait_ready()
-        others = {it.name: lakebase.process(it.name) for it in (*before.computes, *before.safekeepers)}
-        postmaster = lakebase.postmaster(before.primary)
-
-        with load(lakebase) as inserters:
-            lakebase.declare_shards(4)
-            lakebase.up()
-            assert shards(lakebase.status()) == [1, 2, 3, 4], "`up` returns when the manifest is in force"
-            record = lakebase.reshard(2).last_resharding
-
-        print(record)
-        assert inserters.errors == []
-        assert {name: lakebase.process(name) for name in others} == others
-        assert lakebase.postmaster(before.primary) == postmaster
-        assert wait_shards(lakebase, 2) == [5, 6]
-        lakebase.command("down")
-        lakebase.up()
-        assert (sql(lakebase, "show work_mem"), count_rows(lakebase)) == ("7MB", ROWS)
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """One lakebase for the changes that get stuck. It begins with one shard."""
+    with LocalLakebase() as started:
+        fill(started)
+        sql(started, "alter system set work_mem = '7MB'")
+        sql(started, "select pg_reload_conf()")
+        yield started
 
 
-@pytest.mark.soak
-def test_a_change_that_is_taken_back_leaves_nothing_behind() -> None:
-    """An export reads from the parent meanwhile, and the next change works."""
-    with LocalLakebase(shards=1) as lakebase:
-        fill(lakebase)
+@pytest.mark.promise("A change of the number of page servers that is taken back leaves nothing behind")
+@pytest.mark.promise("A change of the number of page servers is finished although a safekeeper is lost")
+def test_a_change_that_is_taken_back_leaves_nothing_and_the_next_outlives_a_safekeeper(lakebase: LocalLakebase) -> None:
+    """An export reads from the parent during the first change.
 
-        with load(lakebase), stuck_change(lakebase, 3) as command:
+    In the second, the new safekeeper copies its list of shards, the parent included, and must keep WAL only for the heirs.
+    """
+    with load(lakebase):
+        with stuck_change(lakebase, 3) as command:
             lakebase.export(lakebase.root / "during")
             record = lakebase.reshard(1).last_resharding
-            said, errors = command.communicate(timeout=30)
+            said, errors = command.communicate(timeout=PATIENCE_SECONDS)
 
         assert record is not None
         assert (record.is_done, wait_shards(lakebase, 1)) == (False, [0])
         assert "page servers 1 -> 3: 2 of 3 new ones are ready; demo-ps-3 has not started" in said
         assert "1 page servers were declared meanwhile" in errors
-        lakebase.reshard(2)
+
+        with stuck_change(lakebase, 2):
+            lakebase.command("kill", "demo-sk-1", "--lose-disk")
+            lakebase.wait_status("a new member", lambda it: [grant.member for grant in it.safekeepers] == [1, 3, 4])
         assert wait_shards(lakebase, 2) == [4, 5]
-        assert_bucket_is_exact(lakebase)
+    assert_bucket_is_exact(lakebase)
 
 
-@pytest.mark.soak
-def test_a_change_outlives_a_stop_a_copy_and_a_lost_or_restored_status() -> None:
-    """The shard map in object storage says which shards serve, whatever the status says."""
-    with LocalLakebase(shards=2) as lakebase, LocalLakebase(shards=3, up=False) as copy:
-        fill(lakebase)
-        status_file = lakebase.directory.root / "store" / "status.json"
-        backup = status_file.read_bytes()
-        with stuck_change(lakebase, 3):
-            lakebase.command("down")
-        change = lakebase.status().resharding
-        assert change is not None
-        assert change.phase is ReshardPhase.FILL
-        subprocess.run(["cp", "-a", lakebase.directory.root, copy.directory.root], check=True)
+@pytest.mark.promise("A change of the number of page servers is finished after a stop, a copy or a lost status")
+@pytest.mark.promise("Settings of ALTER SYSTEM survive a change of the number of page servers")
+def test_a_change_outlives_a_stop_a_copy_and_a_lost_or_restored_status(lakebase: LocalLakebase) -> None:
+    """The shard map in object storage says which shards serve, whatever the status says.
 
-        copy.up()
-        assert (wait_shards(copy, 3), count_rows(copy)) == ([2, 3, 4], ROWS)
-        copy.command("down")
+    `ALTER SYSTEM` is not in the WAL: the shard with hash 0 keeps its file, and has to hand it on to its heir.
+    """
+    status_file = lakebase.directory.root / "store" / "status.json"
+    backup, first = status_file.read_bytes(), first_heir(lakebase.status())
+    expected = ([first, first + 1, first + 2], ROWS, "7MB")
 
-        status_file.unlink()
-        lakebase.up()
-        assert (wait_shards(lakebase, 3), count_rows(lakebase)) == ([2, 3, 4], ROWS)
+    def found(started: LocalLakebase) -> tuple[list[int], int, str]:
+        return wait_shards(started, 3), count_rows(started), sql(started, "show work_mem")
 
+    with stuck_change(lakebase, 3):
         lakebase.command("down")
-        status_file.write_bytes(backup)
-        lakebase.up()
-        assert (wait_shards(lakebase, 3), count_rows(lakebase)) == ([2, 3, 4], ROWS)
+    change = lakebase.status().resharding
+    assert change is not None
+    assert change.phase is ReshardPhase.FILL
+    with LocalLakebase(shards=3, up=False) as copy:
+        subprocess.run(["cp", "-a", lakebase.directory.root, copy.directory.root], check=True)
+        copy.up()
+        assert found(copy) == expected
 
+    status_file.unlink()
+    lakebase.up()
+    assert found(lakebase) == expected
 
-@pytest.mark.soak
-def test_a_safekeeper_that_is_replaced_during_a_change_keeps_wal_only_for_the_heirs() -> None:
-    """The new safekeeper copies its list of shards, the parent included, and all page servers restart for its address."""
-    with LocalLakebase(shards=1) as lakebase:
-        fill(lakebase)
-
-        with load(lakebase):
-            with stuck_change(lakebase, 2):
-                lakebase.command("kill", "demo-sk-1", "--lose-disk")
-                lakebase.wait_status("a new member", lambda it: [grant.member for grant in it.safekeepers] == [1, 3, 4])
-            assert wait_shards(lakebase, 2) == [1, 2]
+    lakebase.command("down")
+    status_file.write_bytes(backup)
+    lakebase.up()
+    assert found(lakebase) == expected

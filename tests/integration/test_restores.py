@@ -1,17 +1,13 @@
-"""Branches, restores and undos under load and faults, with real processes.
+"""Branches, restores and undos under load, with real processes.
 
-LAKEBASE_SEED chooses other positions and another order; LAKEBASE_ROUNDS repeats the actions of the first test.
+LAKEBASE_SEED chooses other positions and another order; LAKEBASE_ROUNDS repeats the actions of the test.
 """
 
 import os
 import shutil
 import subprocess
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
 from itertools import pairwise
 from random import Random
 
@@ -19,13 +15,12 @@ import psycopg
 import pytest
 
 from lakebase_operator.api.branch_status import RestoreRecord
-from lakebase_operator.api.status import ClusterStatus, RestorePhase
 from lakebase_operator.naming import page_server
-from lakebase_testing import bucket
 from lakebase_testing.churn import Churn
 from lakebase_testing.clients import Acknowledgement, Inserters, Pgbench, create_table, stored_ids, tpcb_sums
 from lakebase_testing.environment import environment, give_to_postgres, scratch
-from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load, superuser_dsn, time_of_first_write
+from lakebase_testing.leftovers import assert_nothing_is_left_or_missing
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, format_lsn, parse_lsn, value
 from lakebase_testing.waiting import wait_for
 
@@ -55,45 +50,6 @@ def exported(lakebase: LocalLakebase, position: str) -> tuple[list[str], set[int
     finally:
         server.stop()
         shutil.rmtree(directory)
-
-
-def logs(lakebase: LocalLakebase) -> list[set[str]]:
-    """The branches whose logs each safekeeper has."""
-    directories = (lakebase.directory.volume(grant.name) / "data" / "logs" for grant in lakebase.status().safekeepers)
-    return [{path.name for path in directory.glob("*/*")} for directory in directories]
-
-
-def assert_nothing_is_left_or_missing(lakebase: LocalLakebase, branches: list[LocalBranch]) -> None:
-    """Asserts that objects, logs and members are exactly those of the lakebase, its kept states and these branches."""
-    status = lakebase.status()
-    assert status.identity is not None
-    objects = lakebase.directory.root / "objects" / status.identity.cluster
-    states = [(branch.name, branch.status()) for branch in branches] + [(NAME, status)]
-    # Compact the shards with hash 0 last: their sweeps remove the layers that the other shards' compactions have dropped.
-    servers = [page_server(name, shard.shard) for name, state in states for shard in reversed(state.shards)]
-    wanted = {state.identity.branch for _, state in states if state.identity} | {it.branch for it in status.kept}
-    found: list[str] = []
-
-    def is_exact() -> bool:
-        for server in servers:
-            for route in ("/v1/freeze", "/v1/compact"):
-                assert lakebase.admin(server).call("POST", route).status == 200
-        members = {grant.name for grant in lakebase.status().safekeepers} | set(servers)
-        members |= {grant.name for it in (lakebase, *branches) for grant in it.status().computes}
-        try:
-            found[:] = bucket.differences(objects)
-        except FileNotFoundError:
-            return False
-        found.extend(f"log {branch}" for held in logs(lakebase) for branch in held ^ wanted)
-        found.extend(
-            f"disk {name}" for name in {it.name for it in (lakebase.directory.root / "volumes").iterdir()} ^ members
-        )
-        return not found
-
-    try:
-        wait_for("the named objects, logs and disks, and no others", is_exact)
-    finally:
-        print(found)
 
 
 @dataclass(frozen=True)
@@ -229,6 +185,7 @@ class Journey:
         self.branches[branch.name] = branch, dump(branch.superuser())
 
 
+@pytest.mark.promise("Branches, restores and undos under load have exactly the data of their position")
 def test_branches_restores_and_undos_equal_exports_at_the_same_positions() -> None:
     """Under TPC-B, inserts and changes of the schema. Afterwards no object is without a name, and none is missing."""
     random = Random(SEED)
@@ -268,150 +225,3 @@ def answers(dsn: str) -> bool:
     except psycopg.OperationalError:
         return False
     return True
-
-
-def mark(lakebase: LocalLakebase, number: int) -> str:
-    """Commits a row; returns the position behind it."""
-    with lakebase.connect() as connection:
-        connection.execute("create table if not exists marks (n int)")
-        connection.execute("insert into marks values (%s)", [number])
-        return str(value(connection, "select pg_current_wal_flush_lsn()::text"))
-
-
-def marks(database: LocalLakebase | LocalBranch) -> object:
-    """The rows that `mark` wrote."""
-    with database.connect() as connection:
-        return value(connection, "select array_agg(n order by n) from marks")
-
-
-def restore_beside_a_client(lakebase: LocalLakebase, position: str) -> RestoreRecord:
-    """Asserts that the reported standstill begins before a writing client is cut off, and outlasts its refusals."""
-    dsn, ended = lakebase.dsn(), threading.Event()
-
-    def now_ms() -> int:
-        return time.time_ns() // 1_000_000
-
-    def write(old: psycopg.Connection) -> tuple[int, int]:
-        """Returns when it was cut off, and the start of its last attempt that the old state served, or none did."""
-        written_ms = 0
-        with suppress(psycopg.OperationalError):
-            while not ended.wait(0.02):
-                began_ms = now_ms()
-                old.execute("select lo_create(0)")
-                written_ms = began_ms
-        cut_ms, closed_ms = now_ms(), written_ms
-        while True:
-            began_ms, is_last = now_ms(), ended.is_set()
-            with suppress(psycopg.OperationalError), psycopg.connect(dsn, autocommit=True) as new:
-                new.execute("select lo_create(0)")
-                print(f"no write for {now_ms() - written_ms} ms")
-                return cut_ms, closed_ms
-            assert not is_last, "the command has returned, and clients cannot write"
-            closed_ms = began_ms
-            ended.wait(0.02)
-
-    with psycopg.connect(dsn, autocommit=True) as connection, ThreadPoolExecutor(1) as pool:
-        client = pool.submit(write, connection)
-        try:
-            record = lakebase.restore(position)
-        finally:
-            ended.set()
-    cut_ms, closed_ms = client.result()
-    print(f"{record.standstill_ms} ms by the record")
-    assert record.standstill_ms > 0
-    assert record.switched_ms <= cut_ms
-    assert 0 < closed_ms <= record.switched_ms + record.standstill_ms
-    return record
-
-
-def is_starting(status: ClusterStatus) -> bool:
-    """Whether the successor of a restore has its log and its shards."""
-    restore = status.restore
-    return (
-        restore is not None
-        and restore.phase is RestorePhase.START
-        and bool(restore.successor and restore.successor.shards)
-    )
-
-
-@pytest.mark.soak
-def test_a_restore_that_fails_leaves_the_database_and_one_that_loses_its_operator_goes_on() -> None:
-    """The successor's page server is held back, so that the faults hit the middle of the restore."""
-    with LocalLakebase(shards=1, replicas=1) as lakebase:
-        with lakebase.connect() as connection:
-            create_table(connection)
-        position, identity = mark(lakebase, 1), lakebase.status().identity
-        mark(lakebase, 2)
-        supervisor = lakebase.directory.supervisor
-
-        supervisor.hold(page_server(NAME, 1))
-        with load(lakebase), lakebase.spawn("restore", "--to", position, "--yes") as failing:
-            lakebase.wait_status("the successor to start", is_starting)
-            lakebase.command("fence")
-            _, errors = failing.communicate(timeout=60)
-            lakebase.command("fence", "--release")
-        assert failing.returncode == 1
-        assert "fenced meanwhile" in errors
-        assert (lakebase.status().identity, marks(lakebase)) == (identity, [1, 2])
-        assert_nothing_is_left_or_missing(lakebase, [])
-
-        supervisor.hold(page_server(NAME, 2))
-        with lakebase.spawn("restore", "--to", position, "--yes") as interrupted:
-            lakebase.wait_status("the successor to start", is_starting)
-            lakebase.kill("operator")
-            lakebase.command("kill", "primary")
-            # No failover is certain: an operator that hears no majority in its first round starts the primary again.
-            time_of_first_write(lakebase.dsn(), "select pg_current_xact_id()")
-            supervisor.release(page_server(NAME, 2))
-            said, errors = interrupted.communicate(timeout=60)
-        assert interrupted.returncode == 0, said + errors
-        assert marks(lakebase) == [1]
-        lakebase.wait_status("a replica", lambda status: status.replicas == 1)
-        with lakebase.connect(read_only=True) as connection:
-            assert value(connection, "select pg_is_in_recovery()") is True
-
-
-@pytest.mark.soak
-def test_a_restored_lakebase_outlives_its_status_its_safekeepers_and_its_first_state() -> None:
-    """Object storage says which state is main. A branch follows a replaced safekeeper at once, a kept state at its undo."""
-    with LocalLakebase(shards=1) as lakebase:
-        position = mark(lakebase, 1)
-        mark(lakebase, 2)
-        left = datetime.now(UTC).isoformat()
-        branch = lakebase.branch("copy")
-        status_file = lakebase.directory.root / "store" / "status.json"
-        backup = status_file.read_bytes()
-        restored = restore_beside_a_client(lakebase, position)
-        mark(lakebase, 3)
-
-        for status in (backup, None):
-            lakebase.command("down")
-            status_file.unlink()
-            if status is not None:
-                status_file.write_bytes(status)
-            lakebase.up()
-            kept = lakebase.wait_status("the kept state", lambda status: status.kept and status.kept[0].end_of_log).kept
-            assert (marks(lakebase), [state.branch for state in kept]) == ([1, 3], [restored.from_branch])
-            # Regression: without the status, this restore succeeded with one of the two rows of that time.
-            assert "restore --undo first" in lakebase.command("restore", "--to", left, "--yes", check=False).stderr
-            # Regression: an export gave the rows of the restore's target instead.
-            export = lakebase.command("export", str(lakebase.root / "left"), "--at", left, check=False)
-            assert "restore --undo first" in export.stderr
-
-        lakebase.command("kill", "demo-sk-1", "--lose-disk")
-        for database in (lakebase, branch):
-            wait_for(
-                "a new member", lambda it=database: [grant.member for grant in it.status().safekeepers] == [1, 3, 4]
-            )
-        lakebase.change(retention={"undoFor": "1s"})
-        lakebase.up()
-        lakebase.undo()
-        assert marks(lakebase) == [1, 2]
-        assert [grant.member for grant in lakebase.status().safekeepers] == [1, 3, 4]
-        lakebase.restore(position)
-        lakebase.wait_status("both states to expire", lambda status: not status.kept and not status.removing)
-
-        assert_nothing_is_left_or_missing(lakebase, [branch])
-        assert "has nothing to undo" in lakebase.command("restore", "--undo", "--yes", check=False).stderr
-        lakebase.reshard(2)
-        assert (marks(lakebase), marks(branch)) == ([1], [1, 2])

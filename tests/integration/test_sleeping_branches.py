@@ -19,7 +19,7 @@ _SLEEP_SECONDS_MAX = 120
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """Everything sleeps after the shortest permitted time."""
-    made = LocalLakebase(shards=1, detection="10s")
+    made = LocalLakebase()
     made.change_compute(sleepAfter="5s", storageSleepAfter="5s")
     with made:
         with made.connect() as connection:
@@ -51,6 +51,7 @@ def wait_without_members(lakebase: LocalLakebase) -> None:
     wait_for("the safekeepers to stop", lambda: not any(map(supervisor.state, names)), _SLEEP_SECONDS_MAX)
 
 
+@pytest.mark.promise("Sleeping branches keep their rows while their parent compacts, splits and is restored")
 def test_branches_wake_with_their_rows_after_compaction_split_and_restore(
     lakebase: LocalLakebase, branches: dict[str, LocalBranch]
 ) -> None:
@@ -78,6 +79,7 @@ def test_branches_wake_with_their_rows_after_compaction_split_and_restore(
     assert answer(lakebase) == f"{ROWS} third third"
 
 
+@pytest.mark.promise("A safekeeper's disk that is lost during sleep is replaced without a client")
 def test_a_disk_that_is_lost_in_sleep_is_replaced_without_a_client(
     lakebase: LocalLakebase, branches: dict[str, LocalBranch]
 ) -> None:

@@ -42,11 +42,12 @@ def lakebase(store: Store) -> Iterator[LocalLakebase]:
     """One lakebase for all tests."""
     with serving(store) as store.bucket.endpoint:
         keys = {name.removeprefix("BACKUP_"): setting for name, setting in store.bucket.variables.items()}
-        with LocalLakebase(shards=1, environment=keys, up=False) as found:
+        with LocalLakebase(environment=keys, up=False) as found:
             found.up("--object-storage", f"{store.bucket.url}/demo")
             yield found
 
 
+@pytest.mark.promise("A crash of PostgreSQL that ends all sessions shows in the status")
 def test_a_backend_that_is_killed_shows_in_the_status(lakebase: LocalLakebase) -> None:
     """It ends every session, as when the kernel lacks memory. Regression: only PostgreSQL's log told of it."""
     with lakebase.connect():
@@ -60,6 +61,7 @@ def test_a_backend_that_is_killed_shows_in_the_status(lakebase: LocalLakebase) -
     assert "was terminated by signal 9" in said
 
 
+@pytest.mark.promise("No page server is restarted while object storage is silent, and commits go on")
 def test_a_rollout_waits_for_a_silent_store_whose_flaws_the_status_names(lakebase: LocalLakebase, store: Store) -> None:
     """Regression: the page server was stopped and could not start, while `ObjectStorage` said `Answers` for minutes."""
     with lakebase.connect() as connection:

@@ -2,13 +2,16 @@
 
 import json
 import os
+import shutil
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import cast
 
 from lakebase_testing.admin import Json
-from lakebase_testing.environment import environment
+from lakebase_testing.environment import environment, give_to_postgres, scratch
+from lakebase_testing.postgres import StockServer
 
 
 def lakebase(*arguments: object, status: int = 0, **variables: str) -> str:
@@ -25,6 +28,23 @@ def run_engine(
     result = subprocess.run(line, capture_output=True, text=True, check=False, timeout=300, env=os.environ | variables)
     assert result.returncode == status, f"{' '.join(line)}:\n{result.stdout}{result.stderr}"
     return result
+
+
+@contextmanager
+def exported_backup(url: str, *options: str, **variables: str) -> Generator[StockServer]:
+    """A stock PostgreSQL on the export of a backup."""
+    directory = scratch("export")
+    lakebase("export", f"--backup={url}", f"--to={directory / 'files'}", *options, status=0, **variables)
+    (directory / "files" / "pg_hba.conf").write_text("host all all 127.0.0.1/32 trust\n")
+    for path in (directory, *directory.rglob("*")):
+        give_to_postgres(path)
+    server = StockServer.create(directory, directory / "files")
+    try:
+        server.start()
+        yield server
+    finally:
+        server.stop()
+        shutil.rmtree(directory)
 
 
 def record(backups: Path, number: int | None = None) -> Json:

@@ -12,15 +12,15 @@ from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.state_files import read_request, swap_request
 from lakebase_testing.clients import Pgbench
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.local import LONG_DETECTION, LocalLakebase
 from lakebase_testing.tellers import Tellers
 from lakebase_testing.waiting import wait_for
 
 
 @contextmanager
-def pooled_lakebase(scale: int = 1, detection: str = "1500ms") -> Generator[LocalLakebase]:
+def pooled_lakebase(scale: int = 1, detection: str = LONG_DETECTION) -> Generator[LocalLakebase]:
     """A lakebase with a replica, a pooler and pgbench's tables."""
-    lakebase = LocalLakebase(replicas=1, shards=1, detection=detection)
+    lakebase = LocalLakebase(replicas=1, detection=detection)
     lakebase.change(pooler={"mode": "transaction"})
     with lakebase:
         Pgbench.initialise(lakebase.dsn(), scale)

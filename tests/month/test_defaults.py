@@ -16,6 +16,7 @@ AGE_SECONDS = 615
 """Page servers give up nothing in their first ten minutes."""
 
 
+@pytest.mark.promise("By default a mistake of any size can be taken back for a day, and older history is given up")
 def test_a_small_mistake_is_taken_back_after_a_large_one_and_a_failover() -> None:
     """Regression: five seconds after the large UPDATE, the moment before the small one was gone."""
     with LocalLakebase(up=False) as lakebase:

@@ -146,10 +146,11 @@ class Month:
         self.lakebase.wait_page_server(grant.shard, grant.generation)
 
 
+@pytest.mark.promise("By default a mistake of any size can be taken back for a day, and older history is given up")
 def test_a_month_loses_no_row_and_leaves_no_garbage(tmp_path: Path) -> None:
     """Regression: no test outlived the first ten minutes of a page server, so none saw what the default history gives up."""
     backups = tmp_path / "backups"
-    with LocalLakebase(replicas=1, shards=1, detection="10s", up=False) as lakebase:
+    with LocalLakebase(replicas=1, up=False) as lakebase:
         clock = JumpingClock(lakebase, behind_seconds=DORMANT_SECONDS + 40 * DAY)
         backup = {"to": {"url": f"file://{backups}"}, "schedule": "@daily", "keep": KEEP, "renewAfter": "2w"}
         lakebase.change(pooler={}, backup=backup, retention={"historySize": "1Mi"})
@@ -190,7 +191,7 @@ def test_a_month_loses_no_row_and_leaves_no_garbage(tmp_path: Path) -> None:
             issued, _ = lifetime((lakebase.directory.certificates / f"{name}.pem").read_text())
             assert issued * 1000 > began_ms, f"the certificate of {name} was not renewed"
 
-    with LocalLakebase(shards=1, detection="10s", up=False) as restored:
+    with LocalLakebase(up=False) as restored:
         restored.change(bootstrap={"restore": {"from": f"file://{backups}"}})
         restored.up()
         with restored.connect() as connection:
