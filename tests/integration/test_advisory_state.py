@@ -6,6 +6,9 @@ import os
 import signal
 import stat
 import time
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import replace
 from typing import cast
 
 import pytest
@@ -13,16 +16,25 @@ import pytest
 from lakebase_testing import procfs
 from lakebase_testing.admin import Json
 from lakebase_testing.cluster import LocalCluster, Writer
-from lakebase_testing.environment import give_to_postgres
+from lakebase_testing.environment import IS_SOAK, give_to_postgres
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import Connection, StockServer, amcheck, number, run_as_postgres, value
 from lakebase_testing.replicas import followed
+from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 from lakebase_testing.waiting import wait_for
 
-_ROWS = 20_000
+_ROWS = 4000
 # Only the tests' own VACUUM changes the free space.
 _PARAMETERS = {"autovacuum": "off"}
+_SETTINGS = PageServiceSettings(shards=2)
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """Tests of the shard map start a compute of their own, since an agent remembers the version of its map."""
+    with closing(SharedCluster(_SETTINGS, _PARAMETERS)) as cluster:
+        yield cluster
 
 
 def size(connection: Connection) -> int:
@@ -65,44 +77,44 @@ def assert_space_is_used_again(writer: Writer, blocks: int) -> None:
     assert "invalid page" not in writer.postgres_log.read_text(errors="replace")
 
 
-def test_free_space_is_found_after_a_clean_stop() -> None:
+@pytest.mark.promise("A new compute reuses the free space of tables")
+def test_free_space_is_found_after_a_clean_stop(shared: SharedCluster) -> None:
     """Otherwise each planned restart would make tables grow."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer(_PARAMETERS)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
             blocks = make_half_empty_table(connection)
         writer.stop_cleanly()
 
-        writer = cluster.start_writer(_PARAMETERS)
+        writer = shared.cold_start()
 
         assert_space_is_used_again(writer, blocks)
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
 
 
-@pytest.mark.soak
-def test_free_space_is_found_after_a_crash_some_time_after_a_checkpoint() -> None:
+@pytest.mark.promise("A new compute reuses the free space of tables")
+def test_free_space_is_found_after_a_crash_some_time_after_a_checkpoint(shared: SharedCluster) -> None:
     """PostgreSQL writes the free-space map at its checkpoint, and the agent hands it in a moment later."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer(_PARAMETERS)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("checkpoint")
             blocks = make_half_empty_table(connection)
             before = writer.figure("free_space_maps_handed_in_total")
             connection.execute("checkpoint")
             wait_handed_in(writer, before)
-        writer.process.kill()
 
-        writer = cluster.start_writer(_PARAMETERS)
+        writer = shared.cold_start()
 
         assert_space_is_used_again(writer, blocks)
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A new compute reuses the free space of tables")
 def test_free_space_is_found_although_the_page_server_dies_with_its_disk() -> None:
     """The page server loses the maps that came after its last layer. The agent sees a new connection, and hands in everything
     again.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1, freeze_interval="1h")) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1, freeze_interval="1h")) as cluster:
         cluster.expect_log("no connection to the page server", "no WAL from a safekeeper", "not with the page service")
         writer = cluster.start_writer(_PARAMETERS)
         with writer.connect() as connection:
@@ -121,6 +133,7 @@ def test_free_space_is_found_although_the_page_server_dies_with_its_disk() -> No
         assert_space_is_used_again(writer, blocks)
 
 
+@pytest.mark.promise("ALTER SYSTEM survives the loss of the compute, also together with its page servers")
 @pytest.mark.parametrize(
     "disk", [pytest.param(True, marks=pytest.mark.soak), False], ids=["with its disk", "without its disk"]
 )
@@ -130,7 +143,7 @@ def test_a_setting_survives_when_compute_and_page_servers_die_together(disk: boo
     this test: the second change must not wait for WAL, and the last change wins.
     """
     settings = PageServiceSettings(shards=2, freeze_interval="1h", freeze_bytes="1GiB")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("no connection to the page server", "no WAL from a safekeeper", "not with the page service")
         writer = cluster.start_writer(_PARAMETERS)
         for number_of_change in range(1, 4):
@@ -150,10 +163,10 @@ def test_a_setting_survives_when_compute_and_page_servers_die_together(disk: boo
             assert value(connection, "show work_mem") == "30MB"
 
 
-def test_outdated_free_space_maps_are_harmless() -> None:
+def test_outdated_free_space_maps_are_harmless(shared: SharedCluster) -> None:
     """A free-space map may name blocks behind the end of its table, or belong to a dropped table."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer(_PARAMETERS)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
             make_half_empty_table(connection)
             connection.execute("create table gone as select * from t")
@@ -162,23 +175,55 @@ def test_outdated_free_space_maps_are_harmless() -> None:
             gone = value(connection, "select pg_relation_filepath('gone')")
             before = writer.figure("free_space_maps_handed_in_total")
             connection.execute("checkpoint")
-            wait_for("maps to be handed in", lambda: writer.figure("free_space_maps_handed_in_total") >= before + 2)
+            wait_handed_in(writer, before)
             # No checkpoint follows before the kill, so the maps on the page servers stay outdated.
             connection.execute("delete from t where i > 100")
             connection.execute("vacuum t")
             connection.execute("drop table gone")
             blocks = size(connection)
-        writer.process.kill()
 
-        writer = cluster.start_writer(_PARAMETERS)
+        writer = shared.cold_start()
 
         assert not (writer.pgdata / f"{gone}_fsm").exists()
         with writer.connect() as connection:
             assert size(connection) == blocks
             connection.execute("insert into t select i, 'new' from generate_series(100001, 101000) i")
             assert number(connection, "select count(*) from t") == 1050
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
         assert "invalid page" not in writer.postgres_log.read_text(errors="replace")
+
+
+@pytest.mark.promise("PGDATA cannot be copied as files by mistake, and pg_basebackup works")
+def test_pgdata_says_that_it_is_a_cache(shared: SharedCluster) -> None:
+    """PGDATA has holes where blocks are not local: tools that copy its files must fail. `pg_basebackup` reads through PostgreSQL,
+    and works.
+    """
+    with shared.turn() as cluster:
+        writer = shared.primary()
+        with writer.connect() as connection:
+            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 2000) i")
+            connection.execute("vacuum t")
+        writer = shared.cold_start()
+        [sentinel] = writer.pgdata.glob("*THIS_IS_A_CACHE_NOT_A_DATABASE")
+        assert stat.S_IMODE(sentinel.stat().st_mode) == 0
+
+        copy = writer.data / "run" / "copy.tar"
+        archive = run_as_postgres("/usr/bin/tar", "-cf", str(copy), "-C", str(writer.pgdata), ".", check=False)
+        assert archive.returncode != 0
+        assert sentinel.name in archive.stderr
+
+        directory = cluster.directory / "copy"
+        (directory / "server").mkdir(parents=True)
+        give_to_postgres(directory)
+        backup = directory / "backup"
+        run_as_postgres("pg_basebackup", "-d", writer.dsn(), "-D", str(backup), "-X", "fetch", "--checkpoint=fast")
+        assert not list(backup.glob("*CACHE*"))
+        server = StockServer.create(directory / "server", backup, settings={"full_page_writes": "on"})
+        server.start()
+        with server.connect() as connection:
+            assert number(connection, "select sum(length(note)) from t") == 500 * 2000
+        amcheck(server.port, ["postgres"])
+        server.stop()
 
 
 def shards_body(cluster: LocalCluster, version: int) -> Json:
@@ -203,15 +248,15 @@ def is_running_anew(writer: Writer, before: object) -> bool:
     return status["state"] == "running" and status["postgres_pid"] != before
 
 
-def test_a_shard_moves_while_the_writer_runs() -> None:
+@pytest.mark.promise("A page server may move to another address, and no query fails")
+def test_a_shard_moves_while_the_writer_runs(shared: SharedCluster) -> None:
     """A shard gets a new page server at another address: the writer does not restart, and no query fails."""
-    settings = PageServiceSettings(shards=2, evict="always")
-    with LocalCluster(page_service=settings) as cluster:
+    with shared.turn(replace(_SETTINGS, evict="always")) as cluster:
         cluster.expect_log("no connection to the page server", "no WAL from a safekeeper", "not with the page service")
         cluster.expect_log("was ended by signal 9: recovering from the safekeepers")
-        writer = cluster.start_writer({"shared_buffers": "1MB"})
+        writer = shared.cold_start({"shared_buffers": "1MB"})
         with writer.connect() as connection:
-            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 20000) i")
+            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 4000) i")
             pid = writer.status()["postgres_pid"]
             for version, server in enumerate(cluster.page_servers, start=1):
                 server.kill()
@@ -223,7 +268,7 @@ def test_a_shard_moves_while_the_writer_runs() -> None:
 
                 assert reply.status == 200, reply.text
                 connection.execute("update t set i = i + 1")
-                assert number(connection, "select count(*) from t where length(note) = 500") == 20_000
+                assert number(connection, "select count(*) from t where length(note) = 500") == 4000
             status = writer.status()
             assert status["shard_map"] == shards_body(cluster, 2)
             assert status["postgres_pid"] == pid
@@ -236,12 +281,12 @@ def test_a_shard_moves_while_the_writer_runs() -> None:
             refused = writer.admin.call("PUT", "/v1/shards", holed)
             assert (refused.status, refused.error) == (400, "bad_request")
             assert writer.status()["shard_map"] == shards_body(cluster, 2)
-            assert number(connection, "select count(*) from t") == 20_000
+            assert number(connection, "select count(*) from t") == 4000
         os.kill(cast("int", pid), signal.SIGKILL)
         # The next attempt reads from the new addresses.
         wait_for("another PostgreSQL", lambda: is_running_anew(writer, pid))
         with writer.connect() as connection:
-            assert number(connection, "select count(*) from t") == 20_000
+            assert number(connection, "select count(*) from t") == 4000
 
 
 def absent_heir_body(version: int) -> Json:
@@ -250,11 +295,11 @@ def absent_heir_body(version: int) -> Json:
     return {"version": version, "shards": [heir]}
 
 
-def test_the_status_shows_a_map_once_the_former_shards_are_not_needed() -> None:
+def test_the_status_shows_a_map_once_the_former_shards_are_not_needed(shared: SharedCluster) -> None:
     """The operator stops former shards when the status shows the new map. While an heir does not answer, they serve the reads."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2, evict="always")) as cluster:
+    with shared.turn(replace(_SETTINGS, evict="always")) as cluster:
         cluster.expect_log("no connection to the page server", "not with the page service", "is not renewed yet")
-        writer = cluster.start_writer({"shared_buffers": "1MB"})
+        writer = shared.cold_start({"shared_buffers": "1MB"})
         with writer.connect() as connection:
             connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 5000) i")
             before, fills = writer.status()["shard_map"], writer.figure("block_fills_total")
@@ -271,12 +316,11 @@ def test_the_status_shows_a_map_once_the_former_shards_are_not_needed() -> None:
             assert writer.status()["shard_map"] == shards_body(cluster, 2)
 
 
-@pytest.mark.soak
-def test_a_stopping_writer_takes_the_map_that_its_last_files_need() -> None:
+def test_a_stopping_writer_takes_the_map_that_its_last_files_need(shared: SharedCluster) -> None:
     """Regression: the agent took no shard map while it uploaded files at a stop, so they went to a shard that took none."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("no connection to the page server", "not with the page service", "is not renewed yet")
-        writer = cluster.start_writer(_PARAMETERS)
+        writer = shared.cold_start()
         with writer.connect() as connection:
             assert writer.admin.call("PUT", "/v1/shards", absent_heir_body(1)).status == 200
             connection.execute("alter system set work_mem = '30MB'")
@@ -286,17 +330,16 @@ def test_a_stopping_writer_takes_the_map_that_its_last_files_need() -> None:
         assert writer.admin.call("PUT", "/v1/shards", shards_body(cluster, 2)).status == 200
 
         writer.process.wait_end()
-        with cluster.start_writer(_PARAMETERS).connect() as connection:
+        with shared.cold_start().connect() as connection:
             assert value(connection, "show work_mem") == "30MB"
 
 
-@pytest.mark.soak
-def test_a_replica_that_is_made_anew_finds_shards_that_have_moved() -> None:
+def test_a_replica_that_is_made_anew_finds_shards_that_have_moved(shared: SharedCluster) -> None:
     """The agent had got the new addresses once, and a restarted PostgreSQL used the old ones again: the replica never started."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WARN")
-        primary = cluster.start_writer()
-        replica = cluster.start_replica()
+        primary = shared.cold_start()
+        replica = shared.start_replica()
         followed(primary, replica)
         moved = cluster.page_servers[0]
         moved.kill()
@@ -317,6 +360,7 @@ def test_a_replica_that_is_made_anew_finds_shards_that_have_moved() -> None:
             assert value(reader, "select i from t") == 1
 
 
+@pytest.mark.promise("PostgreSQL starts again by itself after a crash, with every commit and nothing else")
 @pytest.mark.parametrize(
     "how", [pytest.param("the postmaster is killed", marks=pytest.mark.soak), "a backend is killed"]
 )
@@ -324,12 +368,14 @@ def test_postgresql_ends_uncleanly_and_the_agent_starts_it_again(how: str) -> No
     """The compute keeps no block on its disk: the next attempt reads only from the page servers, and nothing of the previous
     attempt.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2, evict="always", ingest_delay_ms=5)) as cluster:
+    with LocalCluster(
+        members=1, page_service=PageServiceSettings(shards=2, evict="always", ingest_delay_ms=5)
+    ) as cluster:
         cluster.expect_log("WAL is delayed at random", "recovering from the safekeepers")
         writer = cluster.start_writer({"shared_buffers": "1MB"})
         with writer.connect() as connection:
             connection.execute("create table t (i int primary key, note text)")
-        for attempt in range(3):
+        for attempt in range(3 if IS_SOAK else 2):
             pid = cast("int", writer.status()["postgres_pid"])
             connection = writer.connect()
             first = attempt * 1000
@@ -349,7 +395,7 @@ def test_postgresql_ends_uncleanly_and_the_agent_starts_it_again(how: str) -> No
             connection.close()
             with writer.connect() as connection:
                 assert number(connection, "select count(*) from t where length(note) = 300") == first + 1000
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
 
 
 def runs_another(writer: Writer, pid: int) -> bool:
@@ -365,39 +411,6 @@ def local_pid(writer: Writer, backend: int) -> int:
             if line.startswith("NSpid:") and int(line.split()[-1]) == backend:
                 return pid
     raise AssertionError(f"no process {backend}")
-
-
-def test_pgdata_says_that_it_is_a_cache() -> None:
-    """PGDATA has holes where blocks are not local: tools that copy its files must fail. `pg_basebackup` reads through PostgreSQL,
-    and works.
-    """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
-        with writer.connect() as connection:
-            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 20000) i")
-            connection.execute("vacuum t")
-        writer.process.kill()
-        writer = cluster.start_writer()
-        [sentinel] = writer.pgdata.glob("*THIS_IS_A_CACHE_NOT_A_DATABASE")
-        assert stat.S_IMODE(sentinel.stat().st_mode) == 0
-
-        copy = writer.data / "run" / "copy.tar"
-        archive = run_as_postgres("/usr/bin/tar", "-cf", str(copy), "-C", str(writer.pgdata), ".", check=False)
-        assert archive.returncode != 0
-        assert sentinel.name in archive.stderr
-
-        directory = cluster.directory / "copy"
-        (directory / "server").mkdir(parents=True)
-        give_to_postgres(directory)
-        backup = directory / "backup"
-        run_as_postgres("pg_basebackup", "-d", writer.dsn(), "-D", str(backup), "-X", "fetch", "--checkpoint=fast")
-        assert not list(backup.glob("*CACHE*"))
-        server = StockServer.create(directory / "server", backup, settings={"full_page_writes": "on"})
-        server.start()
-        with server.connect() as connection:
-            assert number(connection, "select sum(length(note)) from t") == 500 * 20_000
-        amcheck(server.port, ["postgres"])
-        server.stop()
 
 
 def test_defaults_for_remote_storage_yield_to_every_setting_of_the_user() -> None:

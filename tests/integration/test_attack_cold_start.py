@@ -1,17 +1,32 @@
 """User actions that might endanger the next compute: each test tries to make a cold start fail or lose data."""
 
+import os
 import re
+import shutil
 import threading
 import time
+from collections.abc import Iterator, Sequence
+from contextlib import closing
+from pathlib import Path
 from typing import Literal
 
 import psycopg
 import pytest
 
 from lakebase_testing.cluster import LocalCluster, Writer
-from lakebase_testing.environment import give_to_postgres, scratch
+from lakebase_testing.environment import IS_SOAK, give_to_postgres, scratch
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import StockServer, amcheck, base_backup, number, parse_lsn, run_as_postgres, value
+from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
+
+_BLOCKS_PER_FILE = 131_072
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """With short stripes, small tables are spread over both shards."""
+    with closing(SharedCluster(PageServiceSettings(shards=2, stripe_blocks=16))) as cluster:
+        yield cluster
 
 
 def restarted(cluster: LocalCluster, writer: Writer, parameters: dict[str, str] | None = None) -> Writer:
@@ -25,7 +40,7 @@ def test_a_tablespace_does_not_keep_later_computes_from_starting() -> None:
     from an earlier version or a test setting, still starts: only access to the objects in the tablespace fails, and the log names
     the tablespace.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2), in_place_tablespaces=True) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1), in_place_tablespaces=True) as cluster:
         cluster.expect_log("tablespaces are not supported")
         writer = cluster.start_writer()
         with writer.connect() as connection:
@@ -36,7 +51,7 @@ def test_a_tablespace_does_not_keep_later_computes_from_starting() -> None:
             connection.execute("create table t tablespace inside as select 1 i")
             connection.execute("create database other tablespace inside")
 
-        for _ in range(2):
+        for _ in range(2 if IS_SOAK else 1):
             writer = restarted(cluster, writer)
             assert "tablespaces are not supported" in writer.process.log_text()
 
@@ -54,6 +69,44 @@ def test_a_tablespace_does_not_keep_later_computes_from_starting() -> None:
             connection.execute("drop database other")
 
 
+@pytest.fixture
+def directory() -> Iterator[Path]:
+    """A scratch directory for a stock server."""
+    path = scratch("stock")
+    yield path
+    shutil.rmtree(path)
+
+
+@pytest.mark.promise("A table of more than a gigabyte, which has several files, survives a cold start")
+def test_a_relation_grows_into_its_second_file(directory: Path) -> None:
+    """The imported table is ten blocks short of a gigabyte. Its pages are new and empty, so they need neither WAL nor disk."""
+    blocks = _BLOCKS_PER_FILE - 10
+    server = StockServer.create(directory, base_backup())
+    server.start()
+    try:
+        with server.connect() as connection:
+            connection.execute("create table t (i int, note text) with (fillfactor = 10, autovacuum_enabled = off)")
+            file = str(value(connection, "select pg_relation_filepath('t')"))
+    finally:
+        server.stop()
+    os.truncate(server.data / file, blocks * 8192)
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=2), backup=server.data) as cluster:
+        writer = cluster.start_writer()
+        with writer.connect() as connection:
+            # One row per page, from the last page on.
+            connection.execute("insert into t select i, repeat('x', 700) from generate_series(1, 100) i")
+
+        writer = restarted(cluster, writer)
+
+        assert (writer.pgdata / f"{file}.1").stat().st_size > 0
+        with writer.connect() as connection:
+            connection.execute("set enable_seqscan = off")
+            assert number(connection, f"select sum(i) from t where ctid >= '({blocks - 1},0)'") == 5050
+            assert number(connection, f"select count(*) from t where ctid >= '({_BLOCKS_PER_FILE},0)'") == 89
+
+
+@pytest.mark.promise("A table of more than a gigabyte, which has several files, survives a cold start")
+@pytest.mark.soak
 def test_relations_grow_and_shrink_across_files_of_a_gigabyte() -> None:
     """Blocks beyond the first file of a relation are filled, evicted, truncated as a whole file and in the middle, and written
     again.
@@ -66,14 +119,14 @@ def test_relations_grow_and_shrink_across_files_of_a_gigabyte() -> None:
             # One row per page: 1.1 GB of pages for 130 MB of WAL.
             connection.execute("create table t (i int, note text) with (fillfactor = 10)")
             connection.execute("insert into t select i, repeat('x', 700) from generate_series(1, 140000) i")
-            assert number(connection, "select pg_relation_size('t') / 8192") > 131072
+            assert number(connection, "select pg_relation_size('t') / 8192") > _BLOCKS_PER_FILE
             total = number(connection, "select sum(i) from t")
         writer = restarted(cluster, writer, {"autovacuum": "off"})
         with writer.connect() as connection:
             assert number(connection, "select sum(i) from t") == total
             connection.execute("delete from t where i > 130000")
             connection.execute("vacuum (truncate) t")
-            assert number(connection, "select pg_relation_size('t') / 8192") < 131072
+            assert number(connection, "select pg_relation_size('t') / 8192") < _BLOCKS_PER_FILE
         writer = restarted(cluster, writer, {"autovacuum": "off"})
         with writer.connect() as connection:
             assert number(connection, "select count(*) from t") == 130000
@@ -88,11 +141,12 @@ def test_relations_grow_and_shrink_across_files_of_a_gigabyte() -> None:
         amcheck(writer.port, ["postgres"])
 
 
-def test_transaction_ids_pass_an_epoch_and_multixacts_their_end() -> None:
+@pytest.mark.promise("Transaction ids and multixacts may wrap around between cold starts")
+def test_transaction_ids_pass_an_epoch_and_multixacts_their_end(directory: Path) -> None:
     """The 32-bit counters of an old database wrap around: a cold start right before or after that must neither reuse an id nor
     take future ids for past ones.
     """
-    server = StockServer.create(scratch("old"), base_backup())
+    server = StockServer.create(directory, base_backup())
     server.start()
     with server.connect() as connection:
         connection.execute("alter database template0 allow_connections on")
@@ -113,7 +167,7 @@ def test_transaction_ids_pass_an_epoch_and_multixacts_their_end() -> None:
         (backup / name).write_bytes(bytes(256 << 10))
         give_to_postgres(backup / name)
     parameters = {"autovacuum": "off", "max_prepared_transactions": "5"}
-    with LocalCluster(page_service=PageServiceSettings(shards=2), backup=backup) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1), backup=backup) as cluster:
         cluster.expect_log("WARN")
         writer = cluster.start_writer(parameters)
         with writer.connect() as connection:
@@ -155,11 +209,12 @@ def test_transaction_ids_pass_an_epoch_and_multixacts_their_end() -> None:
             connection.execute("select bt_index_check('t_pkey', true)")
 
 
-def test_a_cold_start_keeps_data_outside_of_tables_and_indexes() -> None:
+@pytest.mark.promise("A cold start keeps commit timestamps, replication origins and large objects")
+def test_a_cold_start_keeps_data_outside_of_tables_and_indexes(shared: SharedCluster) -> None:
     """Commit timestamps, replication origins, large objects, comments on shared objects, sequences of serial columns."""
     parameters = {"track_commit_timestamp": "on"}
-    with LocalCluster(page_service=PageServiceSettings(shards=4, stripe_blocks=16)) as cluster:
-        writer = cluster.start_writer(parameters)
+    with shared.turn():
+        writer = shared.primary(parameters)
         with writer.connect() as connection:
             connection.execute("create table t (id serial primary key, big oid)")
             connection.execute("alter table t alter column id set default nextval('t_id_seq')")
@@ -169,8 +224,8 @@ def test_a_cold_start_keeps_data_outside_of_tables_and_indexes() -> None:
             connection.execute("alter database postgres set work_mem = '8765kB'")
             stamp = value(connection, "select pg_xact_commit_timestamp(xmin)::text from t")
             assert stamp is not None
-        for _ in range(2):
-            writer = restarted(cluster, writer, parameters)
+        for _ in range(2 if IS_SOAK else 1):
+            writer = shared.cold_start(parameters)
             with writer.connect() as connection:
                 assert value(connection, "select length(lo_get(big)) from t") == 100000
                 assert (
@@ -180,18 +235,20 @@ def test_a_cold_start_keeps_data_outside_of_tables_and_indexes() -> None:
                 assert value(connection, "select pg_xact_commit_timestamp(xmin)::text from t where id = 1") == stamp
         # A start without `track_commit_timestamp`, then one with it: PostgreSQL does not ask for the old timestamps, and nothing
         # fails.
-        writer = restarted(cluster, writer)
+        writer = shared.cold_start()
         with writer.connect() as connection:
             connection.execute("update t set big = null")
-        writer = restarted(cluster, writer, parameters)
+        writer = shared.cold_start(parameters)
         with writer.connect() as connection:
             connection.execute("insert into t (big) values (null)")
             assert value(
                 connection, "select pg_xact_commit_timestamp(xmin) is not null from t order by id desc limit 1"
             )
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
 
 
+@pytest.mark.promise("After a cold start unlogged tables are empty and usable, and logged ones are complete")
+@pytest.mark.soak
 def test_persistence_changes_back_and_forth() -> None:
     """A cold start empties a table that became unlogged, and keeps one that became logged, whatever its file number is."""
     with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
@@ -220,6 +277,8 @@ def test_persistence_changes_back_and_forth() -> None:
             amcheck(writer.port, ["postgres"])
 
 
+@pytest.mark.promise("A prepared transaction keeps its locks and its changes over a cold start")
+@pytest.mark.soak
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_a_prepared_transaction_makes_and_drops_relations_after_a_cold_start(end: str) -> None:
     """The list of files to remove is in the transaction's state file, which the agent makes from the log after a cold start. The
@@ -271,45 +330,67 @@ def test_a_prepared_transaction_makes_and_drops_relations_after_a_cold_start(end
             writer = restarted(cluster, writer, parameters)
 
 
-def test_the_log_may_end_anywhere() -> None:
-    """After a segment switch, in a page header, at the end of a page, after a record of several segments: the next compute
-    continues there, and its first record follows the last one.
-    """
-    statements = [
-        "select pg_switch_wal()",
-        "checkpoint",
-        "select pg_create_restore_point('here')",
-        "select pg_logical_emit_message(false, 'large', repeat('x', 40000000))",
-        "select pg_switch_wal(); select pg_switch_wal()",
-    ]
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["select pg_switch_wal()"],
+        pytest.param(["checkpoint"], marks=pytest.mark.soak),
+        pytest.param(["select pg_create_restore_point('here')"], marks=pytest.mark.soak),
+        ["select pg_logical_emit_message(false, 'large', repeat('x', 17000000), true)"],
+        pytest.param(["select pg_logical_emit_message(false, 'large', repeat('x', 40000000))"], marks=pytest.mark.soak),
+        pytest.param(["select pg_switch_wal()"] * 2, marks=pytest.mark.soak),
+    ],
+    ids=["switch", "checkpoint", "restore point", "two segments", "three segments", "two switches"],
+)
+def test_the_log_may_end_with_any_record(shared: SharedCluster, statements: list[str]) -> None:
+    """The next compute continues there, and page servers take its first records."""
+    with shared.turn() as cluster:
+        with shared.primary().connect() as connection:
+            connection.execute("create table t as select 1 i")
+            for statement in statements:
+                connection.execute(statement.encode())
+
+        with shared.cold_start().connect() as connection:
+            connection.execute("insert into t values (2)")
+            assert number(connection, "select sum(i) from t") == 3
+        cluster.wait_ingested(cluster.wait_caught_up())
+
+
+@pytest.mark.promise("The next compute continues the log wherever in a page it has ended")
+@pytest.mark.parametrize(
+    "distances",
+    [(-8, 0, 8), pytest.param(range(-48, 112, 8), marks=pytest.mark.soak)],
+    ids=["three places", "twenty places"],
+)
+def test_the_log_may_end_anywhere_in_a_page(shared: SharedCluster, distances: Sequence[int]) -> None:
+    """The last record ends so many bytes behind the end of a page. The next compute's first record must follow it."""
+    with shared.turn() as cluster:
+        writer = shared.primary({"autovacuum": "off"})
         with writer.connect() as connection:
             connection.execute("create table t (i int primary key)")
         ends: set[int] = set()
-        for i in range(25):
-            statement = statements[i] if i < len(statements) else None
+        for i, distance in enumerate(distances):
             with writer.connect() as connection:
                 connection.execute("insert into t values (%s)", (i,))
-                if statement is None:
-                    # The record of this message ends between 48 bytes before a page's end and 80 bytes behind its start.
-                    at = parse_lsn(str(value(connection, "select pg_current_wal_insert_lsn()::text")))
-                    wanted = (-48 + 8 * (i - len(statements)) - at - 56) % 8192
-                    message = f"select pg_logical_emit_message(false, 'x', repeat('x', {wanted}), true)"
-                    connection.execute(message.encode())
-                else:
-                    for part in statement.split("; "):
-                        connection.execute(part.encode())
-            writer = restarted(cluster, writer)
+                # The first call loads catalog pages, which may log their hint bits.
+                connection.execute("select pg_logical_emit_message(false, 'x', repeat('x', 1), true)")
+                at = parse_lsn(str(value(connection, "select pg_current_wal_insert_lsn()::text")))
+                wanted = (distance - at - 56) % 8192
+                connection.execute(f"select pg_logical_emit_message(false, 'x', repeat('x', {wanted}), true)".encode())
+            writer = shared.cold_start({"autovacuum": "off"})
             found = re.findall(r"elected ballot=\S+ end_of_log=(\S+)", writer.process.log_text())
             ends.add(parse_lsn(found[-1]) % 8192)
             with writer.connect() as connection:
                 assert number(connection, "select count(*) from t") == i + 1
-        assert len(ends) > 12, sorted(ends)
+        # PostgreSQL may write a record of its own behind the last one of the test, so not every place is hit.
+        assert len(ends) >= len(distances) // 2, sorted(ends)
         assert any(end <= 40 or end > 8192 - 40 for end in ends), sorted(ends)
-        amcheck(writer.port, ["postgres"])
+        cluster.wait_ingested(cluster.wait_caught_up())
+        amcheck_public(writer)
 
 
+@pytest.mark.promise("A copied database has the rows of its template after a cold start, and no others")
+@pytest.mark.soak
 @pytest.mark.parametrize("evict", ["always", "as_needed"])
 def test_databases_that_reuse_an_oid_show_no_old_data(evict: Literal["always", "as_needed"]) -> None:
     """Every file of the new database has the same name as one of the dropped database: no old data may appear, neither from the

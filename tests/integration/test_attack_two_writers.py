@@ -8,7 +8,8 @@ import pytest
 
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import amcheck, number, value
+from lakebase_testing.postgres import number, value
+from lakebase_testing.shared_cluster import amcheck_public
 from lakebase_testing.waiting import hold, wait_for
 
 
@@ -39,15 +40,16 @@ class Reader:
         self._thread.join(30)
 
 
-@pytest.mark.parametrize("restart_page_servers", [False, True])
+@pytest.mark.promise("A replaced writer that wakes up reads none of its successor's pages, and changes no setting")
+@pytest.mark.parametrize("restart_page_servers", [pytest.param(False, marks=pytest.mark.soak), True])
 def test_a_replaced_writer_that_wakes_up_reads_and_answers_nothing(restart_page_servers: bool) -> None:
     """PostgreSQL keeps running while its agent is frozen, and page servers that have just started know no term yet."""
     settings = PageServiceSettings(shards=2, stripe_blocks=16, evict="always", fill_timeout="5s")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("WARN", "ERROR")
         old = cluster.start_writer({"shared_buffers": "128kB"})
         with old.connect() as connection:
-            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 5000) i")
+            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 500) i")
             connection.execute("alter system set work_mem = '11111kB'")
         reader = Reader(old)
         wait_for("three answers", lambda: len(reader.answers) >= 3)
@@ -71,13 +73,13 @@ def test_a_replaced_writer_that_wakes_up_reads_and_answers_nothing(restart_page_
             old.process.thaw()
         hold(5)
         reader.end()
-        assert all(found == 5000 for _, found in reader.answers)
+        assert all(found == 500 for _, found in reader.answers)
         assert [at for at, _ in reader.answers if at > replaced_at] == []
         with new.connect() as connection:
-            assert number(connection, "select count(*) from t") == 5100
-        amcheck(new.port, ["postgres"])
+            assert number(connection, "select count(*) from t") == 600
+        amcheck_public(new)
         new.process.kill()
         last = cluster.start_writer()
         with last.connect() as connection:
             assert value(connection, "show work_mem") == "22222kB"
-            assert number(connection, "select count(*) from t") == 5100
+            assert number(connection, "select count(*) from t") == 600

@@ -188,6 +188,8 @@ def run_round(cluster: LocalCluster, writer: Writer, workers: list[Worker], chan
             raise worker.failure
 
 
+@pytest.mark.promise("No acknowledged row is lost when computes and page servers die, with their disks or without")
+@pytest.mark.soak
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "settings",

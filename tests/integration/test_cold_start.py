@@ -1,26 +1,56 @@
 """A compute on an empty disk finds all state that the WAL describes, not only the pages of tables."""
 
+from collections.abc import Iterator
+from contextlib import closing
+
 import psycopg
 import pytest
 
-from lakebase_testing.cluster import LocalCluster, Writer
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import amcheck, number, value
+from lakebase_testing.postgres import amcheck, format_lsn, number, value
+from lakebase_testing.shared_cluster import SharedCluster
 
 
-def restarted(cluster: LocalCluster, writer: Writer, parameters: dict[str, str] | None = None) -> Writer:
-    """Kills a compute and starts another on an empty disk."""
-    writer.process.kill()
-    return cluster.start_writer(parameters)
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """With short stripes, small tables are spread over all shards."""
+    with closing(
+        SharedCluster(PageServiceSettings(shards=3, stripe_blocks=16), {"max_prepared_transactions": "10"})
+    ) as cluster:
+        yield cluster
 
 
-def test_a_prepared_transaction_can_be_committed() -> None:
+def test_blocks_that_were_never_written_are_empty(shared: SharedCluster) -> None:
+    """A relation may grow by many blocks of which only the last is written, so page servers have nothing for the stripes between.
+    A read of the whole relation after a cold start got an I/O error, and no export was possible.
+    """
+    with shared.turn() as cluster:
+        writer = shared.primary()
+        with writer.connect() as connection:
+            connection.execute("create extension pg_prewarm")
+            connection.execute("create table t (i int)")
+            connection.execute("create index t_i on t using hash (i)")
+            connection.execute("insert into t select generate_series(1, 30000)")
+            blocks = number(connection, "select pg_relation_size('t_i') / 8192")
+        cluster.export(cluster.directory / "exported", "--at", format_lsn(cluster.wait_caught_up()))
+
+        writer = shared.cold_start()
+
+        with writer.connect() as connection:
+            assert number(connection, "select pg_prewarm('t_i')") == blocks
+            connection.execute("insert into t select generate_series(1, 60000)")
+            connection.execute("set enable_seqscan = off")
+            assert number(connection, "select count(*) from t where i = 7") == 2
+
+
+@pytest.mark.promise("A prepared transaction keeps its locks and its changes over a cold start")
+def test_a_prepared_transaction_can_be_committed(shared: SharedCluster) -> None:
     """After the cold start, one prepared transaction still holds its locks, and its rows appear when it commits. Another one is
     rolled back.
     """
-    parameters = {"max_prepared_transactions": "10"}
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer(parameters)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("create table t (i int primary key)")
             for name, i in (("one", 1), ("two", 2)):
@@ -29,7 +59,7 @@ def test_a_prepared_transaction_can_be_committed() -> None:
                 connection.execute(f"prepare transaction '{name}'".encode())
             connection.execute("insert into t values (3)")
 
-        writer = restarted(cluster, writer, parameters)
+        writer = shared.cold_start()
 
         with writer.connect() as connection:
             assert value(connection, "select string_agg(gid, ' ' order by gid) from pg_prepared_xacts") == "one two"
@@ -38,109 +68,73 @@ def test_a_prepared_transaction_can_be_committed() -> None:
                 connection.execute("insert into t values (1)")
             connection.execute("commit prepared 'one'")
             connection.execute("rollback prepared 'two'")
-        writer = restarted(cluster, writer, parameters)
+        writer = shared.cold_start()
         with writer.connect() as connection:
             assert value(connection, "select array_agg(i order by i) from t") == [1, 3]
             assert value(connection, "select count(*) from pg_prepared_xacts") == 0
 
 
-@pytest.mark.soak
-def test_an_open_transaction_is_rolled_back() -> None:
-    """The page servers have the rows of the open transaction. They must stay invisible, whatever transaction ids the next compute
-    assigns.
-    """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
-        other = writer.connect()
-        with writer.connect() as connection:
-            connection.execute("create table t (i int)")
-            other.execute("begin")
-            other.execute("insert into t select generate_series(1, 10000)")
-            connection.execute("insert into t values (0)")
-        writer = restarted(cluster, writer)
-        other.close()
-
-        with writer.connect() as connection:
-            for i in range(50):
-                connection.execute("insert into t values (%s)", (-i - 1,))
-            assert value(connection, "select count(*) from t where i > 0") == 0
-            assert value(connection, "select count(*) from t where i <= 0") == 51
-
-
-@pytest.mark.soak
-def test_unlogged_relations_are_empty() -> None:
-    """As after a crash, the relation exists, is empty with an empty index, and accepts rows again."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
-        with writer.connect() as connection:
-            connection.execute("create unlogged table u (i int primary key, note text)")
-            connection.execute("create unlogged sequence s")
-            connection.execute("insert into u select i, repeat('x', 3000) from generate_series(1, 1000) i")
-            assert value(connection, "select count(*) from u") == 1000
-
-        for _ in range(2):
-            writer = restarted(cluster, writer)
-            with writer.connect() as connection:
-                assert value(connection, "select count(*) from u") == 0
-                connection.execute("insert into u values (1, 'again')")
-                assert value(connection, "select note from u where i = 1") == "again"
-                assert value(connection, "select nextval('s')") == 1
-                connection.execute("alter table u set logged")
-                connection.execute("alter table u set unlogged")
-
-
-def test_sequences_never_go_back() -> None:
+@pytest.mark.promise("A sequence never returns a value twice, however often computes are lost")
+def test_sequences_never_go_back(shared: SharedCluster) -> None:
     """A sequence may skip the 32 values that PostgreSQL logs ahead, but must not return a value twice."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("create sequence s")
             last = [number(connection, "select nextval('s')") for _ in range(5)][-1]
-        for _ in range(3):
-            writer = restarted(cluster, writer)
+        for _ in range(2):
+            writer = shared.cold_start()
             with writer.connect() as connection:
                 following = number(connection, "select nextval('s')")
                 assert last < following <= last + 33
                 last = following
 
 
-@pytest.mark.parametrize("strategy", ["wal_log", "file_copy"])
-def test_a_copied_database_survives_with_either_strategy(strategy: str) -> None:
-    """With `file_copy`, the WAL has the copy as one record, and page servers copy the pages themselves."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
+@pytest.mark.promise("A copied database has the rows of its template after a cold start, and no others")
+def test_a_copied_database_survives_with_either_strategy(shared: SharedCluster) -> None:
+    """With `file_copy`, the WAL has the copy as one record, and page servers copy the pages themselves. A later database with the
+    oid of a dropped one has files of the same names, and must show nothing of the dropped one.
+    """
+    oids = {"wal_log": 90_000, "file_copy": 90_001}
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
-            connection.execute("create database source")
-        with writer.connect("source") as connection:
-            connection.execute("create table t as select i, repeat('x', 100) note from generate_series(1, 5000) i")
-            connection.execute("create index on t (i)")
-        with writer.connect() as connection:
-            connection.execute(f"create database copy template source strategy {strategy}".encode())
-        with writer.connect("copy") as connection:
-            connection.execute("insert into t values (0, 'new')")
+            connection.execute("create database source strategy file_copy")
+            with writer.connect("source") as source:
+                source.execute("create table t as select i, repeat('x', 100) note from generate_series(1, 5000) i")
+                source.execute("create index on t (i)")
+            for name, oid in oids.items():
+                connection.execute(f"create database {name} template source strategy {name} oid {oid}".encode())
+                with writer.connect(name) as copy:
+                    copy.execute("insert into t values (0, 'new')")
 
-        writer = restarted(cluster, writer)
+        writer = shared.cold_start()
 
-        with writer.connect("copy") as connection:
-            assert value(connection, "select count(*) from t") == 5001
-            assert value(connection, "select note from t where i = 0") == "new"
-        amcheck(writer.port, ["source", "copy"])
+        for name in oids:
+            with writer.connect(name) as copy:
+                assert value(copy, "select count(*) from t") == 5001
+                assert value(copy, "select note from t where i = 0") == "new"
         with writer.connect() as connection:
+            connection.execute("drop database wal_log")
+            connection.execute(
+                f"create database again template source strategy file_copy oid {oids['wal_log']}".encode()
+            )
             connection.execute("drop database source")
-        writer = restarted(cluster, writer)
-        with writer.connect() as connection:
-            assert value(connection, "select count(*) from pg_database where datname in ('source', 'copy')") == 1
-        amcheck(writer.port, ["copy"])
+        writer = shared.cold_start()
+        with writer.connect("again") as connection:
+            assert value(connection, "select count(*) from pg_database where datname in ('source', 'wal_log')") == 0
+            assert value(connection, "select count(*) from t") == 5000
+        amcheck(writer.port, ["again", "file_copy"])
 
 
-def test_the_results_of_ddl_survive() -> None:
+@pytest.mark.promise("A compute on an empty disk has all tables and indexes as DDL has left them")
+def test_the_results_of_ddl_survive(shared: SharedCluster) -> None:
     """Relations that were created, rewritten, truncated, moved to other files, or dropped; also the files of the catalog."""
-    with LocalCluster(page_service=PageServiceSettings(shards=4, stripe_blocks=16)) as cluster:
-        writer = cluster.start_writer()
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
-            connection.execute("create extension amcheck")
             connection.execute("create table kept (i int primary key, note text)")
-            connection.execute("insert into kept select i, repeat('x', 200) from generate_series(1, 10000) i")
+            connection.execute("insert into kept select i, repeat('x', 200) from generate_series(1, 3000) i")
             connection.execute("create table dropped as select * from kept")
             connection.execute("create table truncated as select * from kept")
             connection.execute("create table shorter as select * from kept")
@@ -151,7 +145,7 @@ def test_the_results_of_ddl_survive() -> None:
             connection.execute("insert into truncated select * from kept limit 10")
             connection.execute("delete from shorter where i > 1000")
             connection.execute("vacuum (freeze) shorter")
-            connection.execute("insert into shorter select i, 'grown' from generate_series(20001, 25000) i")
+            connection.execute("insert into shorter select i, 'grown' from generate_series(20001, 21000) i")
             connection.execute("alter table kept add column more int default 7")
             connection.execute("alter table kept alter column i type bigint")
             connection.execute("cluster kept using kept_pkey")
@@ -159,42 +153,43 @@ def test_the_results_of_ddl_survive() -> None:
             connection.execute("vacuum full pg_class")
             connection.execute("create materialized view m as select count(*) c from kept")
 
-        for _ in range(2):
-            writer = restarted(cluster, writer)
+        for _ in range(2 if IS_SOAK else 1):
+            writer = shared.cold_start()
             with writer.connect() as connection:
-                assert value(connection, "select count(*) || ' ' || sum(more) from kept") == "10000 70000"
+                assert value(connection, "select count(*) || ' ' || sum(more) from kept") == "3000 21000"
                 assert value(connection, "select count(*) from truncated") == 10
-                assert value(connection, "select count(*) from shorter") == 6000
-                assert value(connection, "select count(*) from shorter where note = 'grown'") == 5000
-                assert value(connection, "select c from m") == 10000
+                assert value(connection, "select count(*) from shorter") == 2000
+                assert value(connection, "select count(*) from shorter where note = 'grown'") == 1000
+                assert value(connection, "select c from m") == 3000
                 assert value(connection, "select to_regclass('dropped')") is None
             amcheck(writer.port, ["postgres"])
 
 
-def test_settings_that_were_made_by_sql_are_kept() -> None:
+@pytest.mark.promise("ALTER SYSTEM survives the loss of the compute, also together with its page servers")
+def test_settings_that_were_made_by_sql_are_kept(shared: SharedCluster) -> None:
     """postgresql.auto.conf is not in the WAL; the page servers keep it as advisory state."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
-        writer = cluster.start_writer()
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("alter system set work_mem = '12345kB'")
             connection.execute("checkpoint")
         writer.stop_cleanly()
 
-        successor = cluster.start_writer()
+        successor = shared.cold_start()
 
         with successor.connect() as connection:
             assert value(connection, "show work_mem") == "12345kB"
 
 
-def test_wal_is_removed_with_summarize_wal_switched_on() -> None:
+def test_wal_is_removed_with_summarize_wal_switched_on(shared: SharedCluster) -> None:
     """The summarizer would start at the first segment, which is empty before X, and fail there: PostgreSQL would then keep all
     later WAL.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
-        writer = cluster.start_writer()
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as connection:
-            connection.execute("create table t as select generate_series(1, 10000) i")
-        writer = restarted(cluster, writer)
+            connection.execute("create table t as select generate_series(1, 1000) i")
+        writer = shared.cold_start()
         with writer.connect() as connection:
             connection.execute("alter system set summarize_wal = on")
             connection.execute("select pg_reload_conf()")

@@ -1,14 +1,26 @@
 """State that PostgreSQL keeps in pages without WAL for it, and pages that were never written."""
 
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
+
+import pytest
 
 from lakebase_testing.cluster import LocalCluster, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, format_lsn, number, value
+from lakebase_testing.postgres import Connection, number, value
+from lakebase_testing.shared_cluster import SharedCluster
 from lakebase_testing.waiting import wait_for
 
 _QUIET = {"autovacuum": "off"}
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """The compute keeps no clean block on its disk."""
+    with closing(SharedCluster(PageServiceSettings(shards=1, evict="always"), _QUIET)) as cluster:
+        yield cluster
 
 
 def forget_buffers(connection: Connection, relation: str) -> None:
@@ -29,12 +41,13 @@ def forget_table(connection: Connection, table: str) -> None:
         forget_buffers(connection, table)
 
 
-def test_a_transaction_sees_what_its_commands_did_in_their_order() -> None:
+@pytest.mark.promise("A transaction sees its own changes in their order, although its pages are evicted")
+def test_a_transaction_sees_what_its_commands_did_in_their_order(shared: SharedCluster) -> None:
     """The number of the command that inserted or deleted a row is in the page, but not in the WAL. A page that was evicted during
     its transaction came back without these numbers, and a cursor saw later changes.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1, evict="always")) as cluster:
-        writer = cluster.start_writer(_QUIET)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as other, writer.connect() as connection:
             other.execute("create extension pg_buffercache")
             other.execute("create table t (i int, note text)")
@@ -52,12 +65,12 @@ def test_a_transaction_sees_what_its_commands_did_in_their_order() -> None:
             assert number(other, "select count(*) from t") == 91
 
 
-def test_an_open_transaction_holds_no_pages_that_others_have_committed() -> None:
+def test_an_open_transaction_holds_no_pages_that_others_have_committed(shared: SharedCluster) -> None:
     """Such state matters only to the transaction that wrote it. But an idle transaction once kept all pages on the compute's disk
     that others wrote meanwhile in transactions of several commands: until the disk was full.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1, evict="always")) as cluster:
-        writer = cluster.start_writer(_QUIET)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as other, writer.connect() as idle:
             other.execute("create extension pg_buffercache")
             other.execute("create extension pg_prewarm")
@@ -83,13 +96,13 @@ def test_an_open_transaction_holds_no_pages_that_others_have_committed() -> None
             idle.execute("commit")
 
 
-def test_a_page_that_was_split_is_known_to_the_vacuum_that_is_under_way() -> None:
+def test_a_page_that_was_split_is_known_to_the_vacuum_that_is_under_way(shared: SharedCluster) -> None:
     """When a B-tree leaf splits during VACUUM, PostgreSQL marks it without WAL: its right half may be in a place that VACUUM has
     already passed. An evicted page came back without the mark. Entries of removed rows stayed in the index, and later pointed to
     other rows.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1, evict="always")) as cluster:
-        writer = cluster.start_writer(_QUIET)
+    with shared.turn():
+        writer = shared.primary()
         with writer.connect() as other, writer.connect() as reader, writer.connect() as cleaner:
             other.execute("create extension pg_buffercache")
             other.execute("create extension pageinspect")
@@ -131,35 +144,12 @@ def test_a_page_that_was_split_is_known_to_the_vacuum_that_is_under_way() -> Non
             assert found == 4001 - 1334 + 900
 
 
-def test_blocks_that_were_never_written_are_empty() -> None:
-    """A relation may grow by many blocks of which only the last is written, so page servers have nothing for the stripes between.
-    A read of the whole relation after a cold start got an I/O error, and no export was possible.
-    """
-    with LocalCluster(page_service=PageServiceSettings(shards=3, stripe_blocks=16)) as cluster:
-        writer = cluster.start_writer(_QUIET)
-        with writer.connect() as connection:
-            connection.execute("create extension pg_prewarm")
-            connection.execute("create table t (i int)")
-            connection.execute("create index t_i on t using hash (i)")
-            connection.execute("insert into t select generate_series(1, 30000)")
-            blocks = number(connection, "select pg_relation_size('t_i') / 8192")
-        cluster.export(cluster.directory / "exported", "--at", format_lsn(cluster.wait_caught_up()))
-        writer.process.kill()
-
-        writer = cluster.start_writer(_QUIET)
-
-        with writer.connect() as connection:
-            assert number(connection, "select pg_prewarm('t_i')") == blocks
-            connection.execute("insert into t select generate_series(1, 60000)")
-            connection.execute("set enable_seqscan = off")
-            assert number(connection, "select count(*) from t where i = 7") == 2
-
-
+@pytest.mark.promise("ALTER SYSTEM survives the promotion of a replica")
 def test_a_setting_outlives_the_promotion_of_a_replica() -> None:
     """A replica has the configuration files from its start. As the new primary it once kept using them, with rules of
     `pg_hba.conf` that had been removed since. Its next change then replaced all newer files in the page service.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("WARN", "ERROR.*fenced")
         old = cluster.start_writer(standby=True)
         replica = cluster.start_replica()
@@ -181,12 +171,13 @@ def test_a_setting_outlives_the_promotion_of_a_replica() -> None:
             assert value(connection, "show work_mem") == "70MB"
 
 
+@pytest.mark.promise("WAL is kept until an intact layer with its changes is in object storage")
 def test_a_layer_that_was_damaged_on_its_way_does_not_replace_its_wal() -> None:
     """During an outage of object storage, new layers wait on the local disk. The WAL of a layer is kept until an intact copy is
     in object storage.
     """
     settings = PageServiceSettings(shards=1, freeze_interval="1s")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("object storage does not take", "ERROR", "WARN")
         (page_server,) = cluster.page_servers
         writer = cluster.start_writer(_QUIET)

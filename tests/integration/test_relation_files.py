@@ -1,10 +1,8 @@
 """Relation files are caches with holes: every reader must get the right pages, or an error with the reason, but never zeros."""
 
 import shutil
-from collections.abc import Generator
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Literal
 
 import psycopg
 import pytest
@@ -14,20 +12,21 @@ from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import Connection, compile_extension, number, value
 from lakebase_testing.waiting import wait_for
 
-_Evict = Literal["as_needed", "always"]
 _QUIET = {"autovacuum": "off"}
 _PAGES = 17
 _ROWS = 7 * _PAGES
 
 
-@contextmanager
-def unread_table(evict: _Evict, *tables: str) -> Generator[tuple[LocalCluster, Writer]]:
-    """A compute that has just started, and has no page of the tables on its disk."""
-    with LocalCluster(page_service=PageServiceSettings(shards=2, evict=evict)) as cluster:
+@pytest.fixture(scope="module", params=["as_needed", pytest.param("always", marks=pytest.mark.soak)])
+def unread(request: pytest.FixtureRequest) -> Iterator[tuple[LocalCluster, Writer]]:
+    """A compute that has started with no page of the tables on its disk. Each way to read a file has a table of its own."""
+    tables = (*_FUNCTIONS, "as_text", "copied", *map(table_of, _CALLS), "for_programs", "overwritten")
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=2, evict=request.param)) as cluster:
         writer = cluster.start_writer(_QUIET)
         with writer.connect() as connection:
             connection.execute("create extension pageinspect")
             connection.execute("create extension file_fdw")
+            connection.execute("create table lines (line text)")
             for table in tables:
                 # `create table as` would extend the file by more pages than it fills.
                 connection.execute(f"create table {table} (i int, note text)".encode())
@@ -36,6 +35,11 @@ def unread_table(evict: _Evict, *tables: str) -> Generator[tuple[LocalCluster, W
                 assert number(connection, f"select pg_relation_size('{table}') / 8192") == _PAGES
         writer.process.kill()
         yield cluster, cluster.start_writer(_QUIET)
+
+
+def table_of(call: str) -> str:
+    """The name of the table that is read by a call."""
+    return call.replace(" ", "_") + "_file"
 
 
 def path_of(connection: Connection, table: str) -> str:
@@ -70,12 +74,13 @@ _FUNCTIONS = {
 }
 
 
-@pytest.mark.parametrize("evict", ["as_needed", pytest.param("always", marks=pytest.mark.soak)])
-def test_functions_of_postgresql_read_pages_that_are_not_there(evict: _Evict) -> None:
+@pytest.mark.promise("Whatever reads a relation's file gets its pages or an error with the reason, never zeros")
+def test_functions_of_postgresql_read_pages_that_are_not_there(unread: tuple[LocalCluster, Writer]) -> None:
     """`pg_read_binary_file` once returned 139,264 zeros, and other bytes after the first scan. PostgreSQL reads the file as a
     stream there, and the C library makes the system calls internally.
     """
-    with unread_table(evict, *_FUNCTIONS, "as_text", "copied") as (cluster, writer), writer.connect() as connection:
+    cluster, writer = unread
+    with writer.connect() as connection:
         for table, statement in _FUNCTIONS.items():
             path = path_of(connection, table)
             names = {
@@ -95,7 +100,6 @@ def test_functions_of_postgresql_read_pages_that_are_not_there(evict: _Evict) ->
         assert value(connection, text) == "x" * 400
         # As in stock PostgreSQL, neither a relation's pages nor the output of `COPY` is valid text here. The error shows that the
         # file was read, which needs `fileno` of its stream.
-        connection.execute("create table lines (line text)")
         connection.execute("create server files foreign data wrapper file_fdw")
         path = path_of(connection, "copied")
         connection.execute(
@@ -125,17 +129,17 @@ _CALLS = {
 }
 
 
+@pytest.mark.promise("Whatever reads a relation's file gets its pages or an error with the reason, never zeros")
 @pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
-@pytest.mark.parametrize("evict", ["as_needed", pytest.param("always", marks=pytest.mark.soak)])
-def test_calls_of_extensions_read_pages_or_are_refused(evict: _Evict) -> None:
+def test_calls_of_extensions_read_pages_or_are_refused(unread: tuple[LocalCluster, Writer]) -> None:
     """PostgreSQL itself makes none of these calls. An extension that made them once read zeros."""
-    tables = {way: way.replace(" ", "_") + "_file" for way in _CALLS}
-    with unread_table(evict, *tables.values()) as (cluster, writer), writer.connect() as connection:
+    cluster, writer = unread
+    with writer.connect() as connection:
         library = cluster.directory / "ways_to_a_file.so"
         compile_extension(Path(__file__).with_name("ways_to_a_file.c"), library)
         connection.execute(f"create function read_file_by(text, text) returns bytea language c as '{library}'".encode())
         for way, refusal in _CALLS.items():
-            statement = f"select read_file_by('{way}', '{path_of(connection, tables[way])}')"
+            statement = f"select read_file_by('{way}', '{path_of(connection, table_of(way))}')"
             if refusal is None:
                 assert_pages(connection, value(connection, statement))
             else:
@@ -160,13 +164,14 @@ _PROGRAMS = {
 }
 
 
-def test_a_program_that_postgresql_starts_may_not_open_a_relation() -> None:
+@pytest.mark.promise("Whatever reads a relation's file gets its pages or an error with the reason, never zeros")
+def test_a_program_that_postgresql_starts_may_not_open_a_relation(unread: tuple[LocalCluster, Writer]) -> None:
     """The virtual disk cannot fetch pages for other programs: `cat` once returned zeros, and an archive of the directory had
     holes.
     """
-    with unread_table("as_needed", "t") as (_, writer), writer.connect() as connection:
-        connection.execute("create table lines (line text)")
-        path = path_of(connection, "t")
+    _, writer = unread
+    with writer.connect() as connection:
+        path = path_of(connection, "for_programs")
         relative = path.removeprefix(f"{writer.pgdata}/")
         for program in _PROGRAMS.values():
             said = writer.postgres_log.read_text().count("programs may not open it")
@@ -176,20 +181,22 @@ def test_a_program_that_postgresql_starts_may_not_open_a_relation() -> None:
                 f"the reason why {program} failed",
                 lambda said=said: writer.postgres_log.read_text().count("programs may not open it") > said,
             )
-        assert number(connection, "select count(*) from t") == _ROWS
+        assert number(connection, "select count(*) from for_programs") == _ROWS
 
         # Other files and commands work as before.
         connection.execute("copy lines from program 'cat PG_VERSION; ls base | grep -c pgsql; echo $0'")
         assert connection.execute("select * from lines").fetchall()[0] == ("17",)
 
 
-def test_statements_that_write_files_may_not_overwrite_a_relation() -> None:
+def test_statements_that_write_files_may_not_overwrite_a_relation(unread: tuple[LocalCluster, Writer]) -> None:
     """Such a file was there until the next start of a compute, and the table's own data was lost."""
-    with unread_table("as_needed", "t") as (_, writer), writer.connect() as connection:
-        path = path_of(connection, "t")
+    _, writer = unread
+    with writer.connect() as connection:
+        path = path_of(connection, "overwritten")
         connection.execute("select lo_from_bytea(4711, 'damage')")
-        for statement in (f"copy t to '{path}'", f"select lo_export(4711, '{path}')"):
+        said = writer.postgres_log.read_text().count("would be lost")
+        for statement in (f"copy overwritten to '{path}'", f"select lo_export(4711, '{path}')"):
             with pytest.raises(psycopg.errors.InsufficientPrivilege, match="not permitted"):
                 connection.execute(statement.encode())
-        wait_for("both reasons in its log", lambda: writer.postgres_log.read_text().count("would be lost") == 2)
-        assert number(connection, "select count(*) from t") == _ROWS
+        wait_for("both reasons in its log", lambda: writer.postgres_log.read_text().count("would be lost") == said + 2)
+        assert number(connection, "select count(*) from overwritten") == _ROWS
