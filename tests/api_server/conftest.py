@@ -1,12 +1,17 @@
-"""Fixtures: a real API server with simulated nodes and members, and one operator and one lakebase per module."""
+"""Fixtures: a real API server for the session, and for each module simulated nodes, an operator and a lakebase.
+
+The servers run until the process ends, and KUBECONFIG names them meanwhile: run this directory in a pytest process of its own.
+"""
 
 from collections.abc import Generator, Iterator
 
 import pytest
 
-from lakebase_testing.kubernetes import Lakebase, Namespace
+from lakebase_operator.addresses import IpFamily
+from lakebase_testing.kubernetes import Lakebase
 from lakebase_testing.postgres import remove_templates
 from simulated_nodes.api_server import ApiServer
+from simulated_nodes.direct_namespace import DirectNamespace
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
 
@@ -21,19 +26,21 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     return report
 
 
-@pytest.fixture(scope="session", autouse=True)
-def api_server() -> Iterator[ApiServer]:
-    """If no API server can be started, every test fails. A skip could be mistaken for a pass."""
-    with ApiServer() as found:
-        yield found
-
-
 @pytest.fixture(scope="session")
-def simulation(api_server: ApiServer) -> Iterator[Simulation]:
-    del api_server  # Requested only so that the API server runs.
-    with Simulation() as found:
+def api_server() -> Iterator[ApiServer]:
+    """If no API server can be started, every test fails. A skip could be mistaken for a pass.
+
+    It has both families, which saves `test_networks.py` the start of another one. Services get IPv4 unless they ask for more.
+    """
+    with ApiServer([IpFamily.IPV4, IpFamily.IPV6]) as found:
         yield found
     remove_templates()
+
+
+@pytest.fixture(scope="module")
+def simulation(api_server: ApiServer) -> Iterator[Simulation]:
+    with Simulation(api_server.families) as found:
+        yield found
 
 
 @pytest.fixture(scope="module")
@@ -43,19 +50,14 @@ def operator(simulation: Simulation, request: pytest.FixtureRequest) -> Iterator
 
 
 @pytest.fixture(scope="module")
-def namespace(api_server: ApiServer, request: pytest.FixtureRequest) -> Iterator[Namespace]:
-    del api_server
-    found = Namespace(request.path.stem.replace("_", "-"), has_object_store=False)
+def namespace(api_server: ApiServer, request: pytest.FixtureRequest) -> Iterator[DirectNamespace]:
+    found = DirectNamespace(api_server, request.path.stem.replace("_", "-"))
     yield found
-    # Delete pods before the namespace. If pods remain, Kubernetes retries the namespace only after half their grace
-    # period, which is a minute, and with a hundred lakebases each retry visits thousands of objects.
-    for kind in ("lakebases", "pods"):
-        found.kubectl("delete", kind, "--all", "--timeout=600s", seconds=620)
-    found.delete(seconds=600)
+    found.empty()
 
 
 @pytest.fixture(scope="module")
-def lakebase(simulation: Simulation, operator: OperatorProcess, namespace: Namespace) -> Lakebase:
+def lakebase(simulation: Simulation, operator: OperatorProcess, namespace: DirectNamespace) -> Lakebase:
     """A Ready lakebase with one replica and one shard."""
     del operator  # Requested only so that the operator runs.
     found = Lakebase(

@@ -4,38 +4,40 @@ import asyncio
 import json
 
 import pytest
-import yaml
 
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_testing.examples import branch_examples, example_manifest
-from lakebase_testing.kubernetes import CommandFailed, Namespace
+from lakebase_testing.kubernetes import CommandFailed, Document, Namespace
+from simulated_nodes.direct_namespace import DirectNamespace
 
 AT = "2026-12-22T08:00:00Z"
 ID = "44444444-4444-4444-4444-444444444444"
 
 
-def manifest(name: str, **spec: object) -> str:
-    """Returns a Branch of `demo` as YAML."""
+def manifest(name: str, **spec: object) -> Document:
+    """Returns a Branch of `demo`."""
     named = {"apiVersion": "lakebase.dev/v1alpha1", "kind": "Branch", "metadata": {"name": name}}
-    return yaml.safe_dump({**named, "spec": {"cluster": "demo", **spec}})
+    return {**named, "spec": {"cluster": "demo", **spec}}
 
 
-def refusal(namespace: Namespace, text: str) -> str:
+def refusal(namespace: DirectNamespace, document: Document) -> str:
     """Returns why the API server would refuse a manifest; empty if it would accept it."""
     try:
-        namespace.kubectl("apply", "--dry-run=server", "-f", "-", text=text)
+        namespace.dry_run(document)
     except CommandFailed as error:
         return str(error)
     return ""
 
 
+@pytest.mark.promise("Kubernetes accepts every example")
 @pytest.mark.parametrize("file", branch_examples())
-def test_branch_example_is_accepted(namespace: Namespace, file: str) -> None:
+def test_branch_example_is_accepted(namespace: DirectNamespace, file: str) -> None:
     """Users copy these files."""
-    assert refusal(namespace, yaml.safe_dump(example_manifest(file))) == ""
+    assert refusal(namespace, example_manifest(file)) == ""
 
 
+@pytest.mark.promise("`kubectl apply` refuses a mistaken manifest, and says what to write")
 @pytest.mark.parametrize(
     ("name", "spec", "expected"),
     [
@@ -47,14 +49,17 @@ def test_branch_example_is_accepted(namespace: Namespace, file: str) -> None:
         ("pr", {"expiresAfter": "0s"}, "write 1s to 3650d"),
     ],
 )
-def test_invalid_branch_is_refused(namespace: Namespace, name: str, spec: dict[str, object], expected: str) -> None:
+def test_invalid_branch_is_refused(
+    namespace: DirectNamespace, name: str, spec: dict[str, object], expected: str
+) -> None:
     """The error appears at `kubectl apply`."""
     assert expected in refusal(namespace, manifest(name, **spec))
 
 
-def test_fields_that_choose_the_data_cannot_be_changed_added_or_removed(namespace: Namespace) -> None:
+@pytest.mark.promise("The fields that choose a branch's data cannot be changed")
+def test_fields_that_choose_the_data_cannot_be_changed_added_or_removed(namespace: DirectNamespace) -> None:
     """Otherwise the manifest would describe other data than the branch has."""
-    namespace.kubectl("apply", "-f", "-", text=manifest("fixed", at=AT))
+    namespace.kubectl("apply", "-f", "-", text=json.dumps(manifest("fixed", at=AT)))
     changes: dict[str, dict[str, object]] = {
         "at": {},
         "cluster": {"at": AT, "cluster": "other"},
@@ -67,19 +72,20 @@ def test_fields_that_choose_the_data_cannot_be_changed_added_or_removed(namespac
     assert refusal(namespace, manifest("fixed", at=AT, parent="", expiresAfter="3d")) == ""
 
 
-def test_statements_can_be_corrected_until_they_have_run(namespace: Namespace) -> None:
+def test_statements_can_be_corrected_until_they_have_run(namespace: DirectNamespace) -> None:
     """A later change would suggest that the data has been made anonymous in another way."""
-    namespace.kubectl("apply", "-f", "-", text=manifest("anonymous", onCreateSQL=["SELECT 1"]))
+    namespace.kubectl("apply", "-f", "-", text=json.dumps(manifest("anonymous", onCreateSQL=["SELECT 1"])))
     corrected = manifest("anonymous", onCreateSQL=["SELECT 2"])
     assert refusal(namespace, corrected) == ""
 
-    prepared = json.dumps({"status": {"bootstrap": {"isPrepared": True}}})
-    namespace.kubectl("patch", "branch/anonymous", "--subresource=status", "--type=merge", "--patch", prepared)
+    namespace.patch_status("branch", "anonymous", {"bootstrap": {"isPrepared": True}})
 
     assert "spec.onCreateSQL: it was carried out" in refusal(namespace, corrected)
 
 
-def test_a_branch_without_a_spec_is_invalid_only_while_its_namespace_is_not_being_deleted(namespace: Namespace) -> None:
+def test_a_branch_without_a_spec_is_invalid_only_while_its_namespace_is_not_being_deleted(
+    namespace: DirectNamespace,
+) -> None:
     """The operator relies on this order of checks before it removes a deleted branch's data (`deleted_branches.py`)."""
     going = Namespace("going", has_object_store=False)
     going.delete(wait=False)

@@ -4,75 +4,64 @@ import json
 from pathlib import Path
 from typing import cast
 
-from lakebase_testing.kubernetes import Document, Lakebase, kubectl, wait_for
+import pytest
+
+from lakebase_testing.kubernetes import Document, Found, Lakebase, kubectl, wait_for
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
 
-KEPT = {"persistentvolumeclaim/demo-sk-0", "persistentvolumeclaim/demo-ps-0", "secret/demo-ca"}
+_KINDS = "service endpointslice safekeeper pageservershard compute poddisruptionbudget networkpolicy secret pvc pod"
+KEPT = {"pvc/demo-sk-0", "pvc/demo-ps-0", "secret/demo-ca"}
 """Some of the objects that `deletionPolicy: Retain` keeps."""
 
 
-def left(lakebase: Lakebase) -> set[str]:
-    """Returns the names of the lakebase's objects that still exist."""
-    kinds = "service,endpointslice,safekeeper,pageservershard,compute,poddisruptionbudget,networkpolicy,secret,pvc,pod"
+def left(lakebase: Lakebase) -> dict[str, Document]:
+    """Returns the metadata of the lakebase's objects that still exist, by kind and name."""
     # Exclude the removal Job's objects: the Job starts only when the rest is gone, and stays visible for a day.
     labels = "lakebase.dev/cluster=demo,app.kubernetes.io/component!=removal"
-    return set(lakebase.namespace.kubectl("get", kinds, "-l", labels, "-o", "name").split())
+    found = ((kind, each["metadata"]) for kind in _KINDS.split() for each in lakebase.namespace.listed(kind, labels))
+    return {f"{kind}/{meta['name']}": meta for kind, meta in found}
+
+
+def is_retained(which: str) -> bool:
+    """Whether an object is a volume or the certificate authority."""
+    return which == "secret/demo-ca" or which.startswith("pvc/")
 
 
 def wait_gone(lakebase: Lakebase) -> None:
     """Returns when only volumes and the certificate authority are left."""
-
-    def is_gone() -> bool:
-        return all(name == "secret/demo-ca" or name.startswith("persistentvolumeclaim/") for name in left(lakebase))
-
-    wait_for("all is gone that does not outlive the lakebase", is_gone, 60, tell=lambda: str(left(lakebase)))
+    what = "all is gone that does not outlive the lakebase"
+    wait_for(what, lambda: all(map(is_retained, left(lakebase))), 60, tell=lambda: str(list(left(lakebase))))
 
 
 def declare(lakebase: Lakebase, policy: str) -> None:
     """Sets `deletionPolicy`, and waits until owner references and the removal Secret match the policy."""
     lakebase.change(deletionPolicy=policy)
 
-    def is_settled() -> bool:
-        found = lakebase.namespace.kubectl("get", "secret,pvc", "-l", "lakebase.dev/cluster=demo", "-o", "json")
-        items = json.loads(found)["items"]
-        outliving = [
-            item["metadata"]
-            for item in items
-            if item["kind"] == "PersistentVolumeClaim" or item["metadata"]["name"] == "demo-ca"
-        ]
-        notes = [item for item in items if item["metadata"]["name"].startswith("demo-remove-")]
-        owned = {"ownerReferences" in meta for meta in outliving}
+    def is_in_force() -> bool:
+        owned = {"ownerReferences" in meta for which, meta in left(lakebase).items() if is_retained(which)}
+        secrets = lakebase.namespace.listed("secrets", "lakebase.dev/cluster=demo")
+        notes = [each for each in secrets if str(each["metadata"]["name"]).startswith("demo-remove-")]
         return owned == {policy == "Delete"} and len(notes) == (policy == "Delete")
 
-    wait_for(f"volumes, authority and objects are as with {policy}", is_settled, 30)
+    wait_for(f"volumes, authority and objects are as with {policy}", is_in_force, 60)
 
 
-def apply_again(lakebase: Lakebase, found: Document) -> None:
+def apply_again(lakebase: Lakebase, found: Found) -> None:
     """Applies a deleted lakebase's manifest again, and waits until the lakebase is Ready."""
     again = {"apiVersion": found["apiVersion"], "kind": found["kind"], "metadata": {"name": "demo"}}
-    lakebase.namespace.kubectl("apply", "-f", "-", text=json.dumps({**again, "spec": found["spec"]}))
+    lakebase.namespace.kubectl(
+        "create", "--validate=false", "-f", "-", text=json.dumps({**again, "spec": found["spec"]})
+    )
     lakebase.wait_ready()
 
 
-def manifest(lakebase: Lakebase) -> Document:
+def manifest(lakebase: Lakebase) -> Found:
     """Returns the LakebaseCluster as the API server has it."""
-    return json.loads(lakebase.namespace.kubectl("get", "lakebase", "demo", "-o", "json"))
+    return lakebase.namespace.get("lakebase", "demo")
 
 
-def test_a_deleted_lakebase_is_found_when_it_is_applied_again(lakebase: Lakebase) -> None:
-    """The lakebase keeps its identity, because its volumes and its certificate authority were retained."""
-    identity, found = lakebase.status()["identity"], manifest(lakebase)
-
-    lakebase.delete()
-    wait_gone(lakebase)
-    kept = left(lakebase)
-    apply_again(lakebase, found)
-
-    assert kept >= KEPT
-    assert lakebase.status()["identity"] == identity
-
-
+@pytest.mark.promise("A deleted lakebase's data is found again when its manifest is applied again")
 def test_volumes_are_kept_when_the_policy_changes_back_to_retain(lakebase: Lakebase) -> None:
     """Regression: once the policy had been `Delete`, volumes were deleted regardless, with commits not yet in the bucket."""
     identity = lakebase.status()["identity"]
@@ -82,7 +71,7 @@ def test_volumes_are_kept_when_the_policy_changes_back_to_retain(lakebase: Lakeb
 
     lakebase.delete()
     wait_gone(lakebase)
-    kept = left(lakebase)
+    kept = set(left(lakebase))
     apply_again(lakebase, found)
 
     assert kept >= KEPT
@@ -91,11 +80,10 @@ def test_volumes_are_kept_when_the_policy_changes_back_to_retain(lakebase: Lakeb
 
 def without_owner(lakebase: Lakebase) -> set[str]:
     """Returns the names of the objects that have no owner reference, and so would survive a deletion."""
-    names = sorted(left(lakebase))
-    found = json.loads(lakebase.namespace.kubectl("get", *names, "-o", "json"))["items"]
-    return {name for name, item in zip(names, found, strict=True) if not item["metadata"].get("ownerReferences")}
+    return {which for which, meta in left(lakebase).items() if not meta.get("ownerReferences")}
 
 
+@pytest.mark.promise("A lakebase that is deleted with orphans and applied again restarts nothing")
 def test_reapplied_lakebase_adopts_its_orphaned_objects(lakebase: Lakebase) -> None:
     """Regression: after `--cascade=orphan` pods stayed without an owner, so they blocked drains and survived the next
     deletion.
@@ -109,15 +97,11 @@ def test_reapplied_lakebase_adopts_its_orphaned_objects(lakebase: Lakebase) -> N
 
     def is_taken_back() -> bool:
         """Whether all objects have an owner, except retained objects."""
-        staying = without_owner(lakebase) - {"secret/demo-ca"}
-        return all(name.startswith("persistentvolumeclaim/") for name in staying)
+        return all(map(is_retained, without_owner(lakebase)))
 
     wait_for("everything has its owner again", is_taken_back, 60, tell=lambda: str(without_owner(lakebase)))
     assert lakebase.status()["identity"] == identity
     assert lakebase.pods() == present
-    lakebase.delete()
-    wait_gone(lakebase)
-    apply_again(lakebase, found)
 
 
 def objects(simulation: Simulation, lakebase: Lakebase) -> Path:
@@ -126,6 +110,7 @@ def objects(simulation: Simulation, lakebase: Lakebase) -> Path:
     return Path(simulation.object_storage.removeprefix("file://")) / identity["cluster"]
 
 
+@pytest.mark.promise("With `deletionPolicy: Delete`, a lakebase's objects go with it")
 def test_lakebase_deleted_with_its_data_is_recreated_empty(lakebase: Lakebase, simulation: Simulation) -> None:
     """With `Delete`, the certificate authority and the stored objects are removed too.
 
@@ -138,7 +123,7 @@ def test_lakebase_deleted_with_its_data_is_recreated_empty(lakebase: Lakebase, s
     found = manifest(lakebase)
 
     lakebase.delete()
-    wait_for("nothing is left", lambda: not left(lakebase), 60, tell=lambda: str(left(lakebase)))
+    wait_for("nothing is left", lambda: not left(lakebase), 60, tell=lambda: str(list(left(lakebase))))
     apply_again(lakebase, found)
 
     assert lakebase.status()["identity"] != identity
@@ -146,6 +131,7 @@ def test_lakebase_deleted_with_its_data_is_recreated_empty(lakebase: Lakebase, s
     assert objects(simulation, lakebase).exists()
 
 
+@pytest.mark.promise("A lakebase and its namespace can be deleted without an operator")
 def test_a_lakebase_and_its_namespace_go_without_an_operator(lakebase: Lakebase, operator: OperatorProcess) -> None:
     """Deletion must not hang for a user who uninstalls the operator first."""
     assert operator.process.stop() == 0

@@ -19,7 +19,8 @@ from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_testing.examples import example_manifest, lakebase_examples
 from lakebase_testing.grammar import cases
-from lakebase_testing.kubernetes import TOP, CommandFailed, Document, Lakebase, Namespace
+from lakebase_testing.kubernetes import TOP, CommandFailed, Document, Lakebase, Namespace, wait_for
+from simulated_nodes.direct_namespace import DirectNamespace
 
 # The operator creates these kinds once and never applies them again.
 _CREATED = ("Pod", "PersistentVolumeClaim")
@@ -45,6 +46,7 @@ def example(**changes: object) -> Document:
     return document
 
 
+@pytest.mark.promise("`kubectl apply` refuses a mistaken manifest, and says what to write")
 @pytest.mark.parametrize(
     ("path", "value", "expected"),
     [
@@ -105,14 +107,13 @@ def example(**changes: object) -> Document:
         ("spec.deletionPolicy", "Keep", 'Unsupported value: "Keep"'),
     ],
 )
+@pytest.mark.usefixtures("declared")
 def test_invalid_manifest_is_refused_with_a_helpful_message(
-    declared: Lakebase, path: str, value: object, expected: str
+    namespace: DirectNamespace, path: str, value: object, expected: str
 ) -> None:
     """The error appears at `kubectl apply`, so that users need not search the operator's log."""
     with pytest.raises(CommandFailed) as refused:
-        declared.namespace.kubectl(
-            "apply", "--dry-run=server", "-f", "-", text=yaml.safe_dump(example(**{path: value}))
-        )
+        namespace.dry_run(example(**{path: value}))
 
     assert expected in str(refused.value)
 
@@ -126,22 +127,21 @@ def test_invalid_manifest_is_refused_with_a_helpful_message(
     ],
 )
 def test_value_can_be_corrected_until_it_is_in_force(
-    declared: Lakebase, path: str, value: object, expected: str
+    declared: Lakebase, namespace: DirectNamespace, path: str, value: object, expected: str
 ) -> None:
     """Rules compare with the status, not with the previous manifest.
 
     Otherwise a mistyped size or statement would be permanent.
     """
-    where = ["lakebase", declared.name, "--subresource=status", "--type=merge", "--patch"]
-    changed = yaml.safe_dump(example(**{path: value}))
+    changed = example(**{path: value})
     in_force = {"volumes": {"safekeepers": "20Gi", "pageServers": "50Gi"}, "bootstrap": {"declared": True}}
 
-    declared.namespace.kubectl("patch", *where, json.dumps({"status": dict.fromkeys(in_force)}))
-    declared.namespace.kubectl("apply", "--dry-run=server", "-f", "-", text=changed)
-    declared.namespace.kubectl("patch", *where, json.dumps({"status": in_force}))
+    namespace.patch_status("lakebase", declared.name, dict.fromkeys(in_force))
+    namespace.dry_run(changed)
+    namespace.patch_status("lakebase", declared.name, in_force)
     with pytest.raises(CommandFailed) as refused:
-        declared.namespace.kubectl("apply", "--dry-run=server", "-f", "-", text=changed)
-    declared.namespace.kubectl("patch", *where, json.dumps({"status": dict.fromkeys(in_force)}))
+        namespace.dry_run(changed)
+    namespace.patch_status("lakebase", declared.name, dict.fromkeys(in_force))
 
     assert expected in str(refused.value)
 
@@ -166,6 +166,7 @@ def test_source_of_a_restore_is_fixed_once_it_has_succeeded_but_keys_and_backups
 @pytest.mark.parametrize("file", ["backup.yaml", "restore-from-backup.yaml"])
 def test_pods_of_backups_and_restores_are_admitted_as_restricted(namespace: Namespace, file: str) -> None:
     """The namespace enforces the pod security standard `restricted`."""
+    wait_for("the account that pods need", lambda: namespace.kubectl("get", "serviceaccount", "default"), 60)
     made = objects_of(parse_cluster(example_manifest(file)), namespace.name, Defaults(ENGINE_IMAGE))
     pods = [found for found in made if found["kind"] == "Pod" and "BACKUP_" in json.dumps(found)]
 
@@ -174,68 +175,99 @@ def test_pods_of_backups_and_restores_are_admitted_as_restricted(namespace: Name
     assert said.count("created") == 2
 
 
-def test_the_api_server_and_the_operator_read_a_manifest_alike(declared: Lakebase) -> None:
-    """The API server takes defaults from the schema and the operator takes them from its models. Both must agree."""
-    apply = ["apply", "--dry-run=server", "-o", "json", "-f", "-"]
-    found = json.loads(declared.namespace.kubectl(*apply, text=yaml.safe_dump(example())))
-
-    assert read_manifest(found).spec == parse_cluster(example()).spec
-
-
+@pytest.mark.promise("Kubernetes accepts every example")
 @pytest.mark.parametrize("file", lakebase_examples())
-def test_example_is_accepted_and_read_as_the_operator_reads_it(namespace: Namespace, file: str) -> None:
-    """The CRD's rules must accept every file in `examples/`."""
+def test_example_is_accepted_and_read_as_the_operator_reads_it(namespace: DirectNamespace, file: str) -> None:
+    """The CRD's rules must accept every file in `examples/`, and its defaults must be those of the operator's models."""
     # Two examples are named `demo`, which other tests create in this namespace, and one names another namespace.
-    manifest = {**example_manifest(file), "metadata": {"name": "example"}}
+    manifest: Document = {**example_manifest(file), "metadata": {"name": "example"}}
 
-    created = namespace.kubectl("create", "--dry-run=server", "-o", "json", "-f", "-", text=yaml.safe_dump(manifest))
+    created = namespace.dry_run(manifest)
 
-    assert read_manifest(json.loads(created)).spec == parse_cluster(manifest).spec
+    assert read_manifest(created).spec == parse_cluster(manifest).spec
 
 
-def in_a_file(spec: str, annotations: str = "{}") -> str:
+ACCEPTED = [
+    "compute: {resources: {requests: {cpu: 2, memory: 512M}, limits: {cpu: 2.5, memory: 1.5Gi}}}",
+    "compute: {resources: {requests: {cpu: 0.5, memory: 1e9}, limits: {cpu: '0.5', memory: '1073741824'}}}",
+    "compute: {resources: {requests: {cpu: 500m, memory: 1073741824}, limits: {cpu: '', memory: 1181116006400m}}}",
+    "compute: {cache: {size: 1e10}, replicas: 0x2}",
+    "compute: {cache: {size: 20G}, replicas: 2.0}",
+    "compute: {replicas: , resources: }",
+    "postgres: {parameters: {jit: , work_mem: 1MB}}",
+    "safekeepers: {storage: {size: 21474836480}}",
+    "retention:",
+    *(f"retention: {{history: '{text}'}}" for text, meant in cases("durations") if meant != "refused"),
+    "retention: {history: 521w2d23h59m59s1000ms, undoFor: 0.5s500ms}",
+    "backup: {to: {url: 's3://other'}, schedule: '@daily', renewAfter: 2w}",
+    "replicas:",
+    "paused: yes",
+    "paused: y",
+    "overlay: {compute: {metadata: {labels: {<<: {tier: web}, tier: sql}}}}",
+]
+"""Lines of a spec that both platforms accept."""
+REFUSED = [
+    *(
+        f"compute: {{resources: {{limits: {{cpu: {cpu}}}}}}}"
+        for cpu in ("two", "true", "-1", "[]", "[1]", "{}", "{a: 1}")
+    ),
+    *(
+        f"compute: {{resources: {{limits: {{memory: {memory}}}}}}}"
+        for memory in ("1GB", "512", "'512'", "512m", "-1Gi")
+    ),
+    *(f"compute: {{replicas: {replicas}}}" for replicas in ("'2'", "true", "2.5")),
+    "safekeepers: {count: '3'}",
+    "paused: 'yes'",
+    "paused: 1",
+    "retention: {historySize: 1.5}",
+    *(f"retention: {{history: '{text}'}}" for text, meant in cases("durations") if meant == "refused"),
+    "retention: {history: 521w2d23h59m59s1001ms}",
+    "retention: {history: 999ms}",
+    "postgres: {parameters: {jit: off}}",
+]
+"""Lines of a spec that both platforms refuse."""
+
+
+def name_of(spec: str) -> str:
+    """Returns the name of the manifest that has this line."""
+    return f"line{[*ACCEPTED, *REFUSED].index(spec)}"
+
+
+def in_a_file(spec: str) -> str:
     """Returns a manifest as raw YAML text, so that the test can compare how the Go and Python parsers read it."""
+    annotations = "{at: 12:30, since: 2026-01-31, 1: one}"
     return f"""
 apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster
-metadata: {{name: written, annotations: {annotations}}}
+metadata: {{name: {name_of(spec)}, annotations: {annotations}}}
 spec:
   objectStorage: {{url: s3://lakebase/written}}
   {spec}
 """
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        "compute: {resources: {requests: {cpu: 2, memory: 512M}, limits: {cpu: 2.5, memory: 1.5Gi}}}",
-        "compute: {resources: {requests: {cpu: 0.5, memory: 1e9}, limits: {cpu: '0.5', memory: '1073741824'}}}",
-        "compute: {resources: {requests: {cpu: 500m, memory: 1073741824}, limits: {cpu: '', memory: 1181116006400m}}}",
-        "compute: {cache: {size: 1e10}, replicas: 0x2}",
-        "compute: {cache: {size: 20G}, replicas: 2.0}",
-        "compute: {replicas: , resources: }",
-        "postgres: {parameters: {jit: , work_mem: 1MB}}",
-        "safekeepers: {storage: {size: 21474836480}}",
-        "retention:",
-        *(f"retention: {{history: '{text}'}}" for text, meant in cases("durations") if meant != "refused"),
-        "retention: {history: 521w2d23h59m59s1000ms, undoFor: 0.5s500ms}",
-        "backup: {to: {url: 's3://other'}, schedule: '@daily', renewAfter: 2w}",
-        "replicas:",
-        "paused: yes",
-        "paused: y",
-        "overlay: {compute: {metadata: {labels: {<<: {tier: web}, tier: sql}}}}",
-    ],
-)
-def test_manifest_that_kubernetes_accepts_means_the_same_locally(declared: Lakebase, spec: str) -> None:
+@pytest.fixture(scope="module")
+def taken(namespace: Namespace, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Document]:
+    """What `kubectl apply` has stored of these manifests, by name. One call reads all files."""
+    directory = tmp_path_factory.mktemp("manifests")
+    for spec in (*ACCEPTED, *REFUSED):
+        (directory / f"{name_of(spec)}.yaml").write_text(in_a_file(spec))
+    # kubectl goes on after a refusal.
+    with pytest.raises(CommandFailed) as refusals:
+        namespace.kubectl("apply", "-f", str(directory))
+    print(refusals.value)
+    return {str(each["metadata"]["name"]): {**each} for each in namespace.listed("lakebase")}
+
+
+@pytest.mark.promise("A manifest means the same on one machine and on Kubernetes")
+@pytest.mark.parametrize("spec", ACCEPTED)
+def test_manifest_that_kubernetes_accepts_means_the_same_locally(taken: dict[str, Document], spec: str) -> None:
     """One manifest serves both platforms.
 
     Regression: both refused `memory: 512M`, and only Kubernetes refused `replicas: "2"`.
     """
-    text = in_a_file(spec, "{at: 12:30, since: 2026-01-31, 1: one}")
+    found, read = taken[name_of(spec)], read_cluster(in_a_file(spec))
 
-    found = json.loads(declared.namespace.kubectl("apply", "--dry-run=server", "-o", "json", "-f", "-", text=text))
-
-    read = read_cluster(text)
     assert read_manifest(found).spec == read.spec
     written = cast("dict[str, str]", metadata(found)["annotations"])
     assert {name: written[name] for name in read.metadata.annotations} == {
@@ -245,38 +277,16 @@ def test_manifest_that_kubernetes_accepts_means_the_same_locally(declared: Lakeb
     }
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        *(
-            f"compute: {{resources: {{limits: {{cpu: {cpu}}}}}}}"
-            for cpu in ("two", "true", "-1", "[]", "[1]", "{}", "{a: 1}")
-        ),
-        *(
-            f"compute: {{resources: {{limits: {{memory: {memory}}}}}}}"
-            for memory in ("1GB", "512", "'512'", "512m", "-1Gi")
-        ),
-        *(f"compute: {{replicas: {replicas}}}" for replicas in ("'2'", "true", "2.5")),
-        "safekeepers: {count: '3'}",
-        "paused: 'yes'",
-        "paused: 1",
-        "retention: {historySize: 1.5}",
-        *(f"retention: {{history: '{text}'}}" for text, meant in cases("durations") if meant == "refused"),
-        "retention: {history: 521w2d23h59m59s1001ms}",
-        "retention: {history: 999ms}",
-        "postgres: {parameters: {jit: off}}",
-    ],
-)
-def test_what_kubernetes_refuses_is_refused_on_one_machine(declared: Lakebase, spec: str) -> None:
+@pytest.mark.promise("A manifest means the same on one machine and on Kubernetes")
+@pytest.mark.parametrize("spec", REFUSED)
+def test_what_kubernetes_refuses_is_refused_on_one_machine(taken: dict[str, Document], spec: str) -> None:
     """Users try a manifest with `local up` and then rely on it on Kubernetes."""
-    text = in_a_file(spec)
-
-    with pytest.raises(CommandFailed):
-        declared.namespace.kubectl("apply", "--dry-run=server", "-f", "-", text=text)
+    assert name_of(spec) not in taken
     with pytest.raises(ManifestError):
-        read_cluster(text)
+        read_cluster(in_a_file(spec))
 
 
+@pytest.mark.promise("Status fields of a later operator survive earlier definitions")
 def test_unknown_status_fields_are_kept(declared: Lakebase) -> None:
     """The CRDs may be older than the operator. If its status fields were pruned, the operator would rewrite them forever."""
     noted = {"later": 1, "members": {"later": "1/1"}}

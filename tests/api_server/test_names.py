@@ -1,7 +1,6 @@
 """Another PostgreSQL installation already uses the object names that a lakebase needs."""
 
 import json
-from typing import cast
 
 import pytest
 
@@ -44,21 +43,23 @@ OTHERS: dict[str, Document] = {
 
 def found(namespace: Namespace, which: str) -> Document:
     """Returns an object's content, UID, labels and owners, without the fields that controllers update."""
-    document = cast("Document", json.loads(namespace.kubectl("get", which, "-o", "json")))
+    document = namespace.get(*which.split("/"))
     kept = {part: value for part, value in document.items() if part not in ("metadata", "status")}
-    meta = cast("Document", document["metadata"])
+    meta = document["metadata"]
     return {**kept, **{part: meta.get(part) for part in ("uid", "labels", "ownerReferences")}}
 
 
 @pytest.fixture(scope="module")
 def others(namespace: Namespace) -> dict[str, Document]:
     """Creates the other installation's objects, and returns them as created."""
-    for which, document in OTHERS.items():
-        meta = {"name": which.partition("/")[2], "labels": {"app.kubernetes.io/managed-by": "somebody"}}
-        namespace.kubectl("create", "-f", "-", text=json.dumps({**document, "metadata": meta}))
+    wait_for("the account that pods need", lambda: namespace.kubectl("get", "serviceaccount", "default"), 60)
+    labels = {"app.kubernetes.io/managed-by": "somebody"}
+    named = [{**each, "metadata": {"name": which.split("/")[1], "labels": labels}} for which, each in OTHERS.items()]
+    namespace.kubectl("create", "-f", "-", text="\n".join(map(json.dumps, named)))
     return {which: found(namespace, which) for which in OTHERS}
 
 
+@pytest.mark.promise("Another PostgreSQL's objects with the lakebase's names are left alone")
 def test_lakebase_leaves_foreign_objects_alone_and_starts_when_the_names_are_free(
     simulation: Simulation, operator: OperatorProcess, namespace: Namespace, others: dict[str, Document]
 ) -> None:
@@ -69,7 +70,7 @@ def test_lakebase_leaves_foreign_objects_alone_and_starts_when_the_names_are_fre
     """
     del operator  # Requested only so that the operator runs.
     lakebase = Lakebase(
-        namespace, objectStorage={"url": simulation.object_storage}, compute={"replicas": 0}, pageServers={"shards": 1}
+        namespace, objectStorage={"url": simulation.object_storage}, compute={"replicas": 1}, pageServers={"shards": 1}
     )
     left = dict(others)
 
@@ -82,12 +83,13 @@ def test_lakebase_leaves_foreign_objects_alone_and_starts_when_the_names_are_fre
     while left:
         which = wait_for("the status names one that is there", named, 60, tell=lambda: json.dumps(lakebase.status()))
         assert {each: found(namespace, each) for each in left} == left
-        namespace.kubectl("delete", which, "--now")
+        namespace.kubectl("delete", which, "--now", "--wait=false")
         del left[which]
 
     lakebase.wait_ready()
 
 
+@pytest.mark.promise("Another PostgreSQL's objects with the lakebase's names are left alone")
 def test_service_handed_to_another_owner_outlives_the_lakebase(lakebase: Lakebase) -> None:
     """A user who migrates away from Lakebase keeps the Service that clients know."""
     labels = {"app.kubernetes.io/managed-by": "somebody", "lakebase.dev/cluster": None}

@@ -16,6 +16,7 @@ from lakebase_testing.examples import example_manifest
 from lakebase_testing.kubernetes import CommandFailed, Lakebase, Namespace
 
 
+@pytest.mark.promise("A role's password is read only from a Secret with the lakebase's label")
 def test_only_a_secret_with_the_lakebases_label_is_read_and_followed(namespace: Namespace) -> None:
     """A manifest must not get at other passwords, nor learn which Secrets exist."""
     spec = LakebaseCluster.model_validate(example_manifest("roles.yaml")).spec
@@ -49,6 +50,7 @@ def test_only_a_secret_with_the_lakebases_label_is_read_and_followed(namespace: 
     asyncio.run(whole())
 
 
+@pytest.mark.promise("`kubectl apply` refuses a mistaken manifest, and says what to write")
 def test_the_api_server_refuses_mistaken_entries(namespace: Namespace) -> None:
     """The error appears at `kubectl apply`."""
     lakebase = Lakebase(namespace, roles=[{"name": "a", "passwordSecret": {"name": "a"}}])

@@ -5,10 +5,13 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
 
+import pytest
+
 from lakebase_testing.documents import TOP, commands
 from lakebase_testing.kubernetes import Lakebase, sql
 
 
+@pytest.mark.promise("On Kubernetes, a second lakebase has the rows of an earlier moment")
 def test_point_in_time_recovery_restores_deleted_rows(
     lakebase: Lakebase, typed: Callable[..., str], tmp_path: Path
 ) -> None:

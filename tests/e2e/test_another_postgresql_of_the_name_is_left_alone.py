@@ -3,6 +3,7 @@
 import json
 from typing import cast
 
+import pytest
 import yaml
 
 from lakebase_testing.kubernetes import Document, Lakebase, Namespace, client_pod, wait_for
@@ -34,6 +35,7 @@ def run_old(namespace: Namespace) -> None:
     namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump_all([pod, service]))
 
 
+@pytest.mark.promise("Another PostgreSQL's objects with the lakebase's names are left alone")
 def test_all_connections_reach_the_other_postgresql_until_its_service_is_removed(namespace: Namespace) -> None:
     """Regression: the operator took over the Service, so only 11 of 20 connections reached the existing server, and
     deleting the lakebase deleted the Service.

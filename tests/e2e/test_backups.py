@@ -42,6 +42,7 @@ def wait_condition(lakebase: Lakebase, kind: str, text: str) -> None:
     wait_for(f"{kind}: {text}", lambda: text in lakebase.condition(kind), 240, lambda: lakebase.condition(kind))
 
 
+@pytest.mark.promise("On Kubernetes, backups are made and proven without a restart")
 def test_backup_is_made_and_proven_without_restarting_a_member(second_store: Document, lakebase: Lakebase) -> None:
     """The first manifest names a Secret that does not exist. The status says so, and the correction takes effect at once."""
     sql(lakebase, "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS id")
@@ -58,6 +59,7 @@ def test_backup_is_made_and_proven_without_restarting_a_member(second_store: Doc
     assert lakebase.pods() == members
 
 
+@pytest.mark.promise("A failed proof says why, and leaves the lakebase ready")
 def test_failed_proof_says_why_and_leaves_the_lakebase_ready(lakebase: Lakebase) -> None:
     """The proof's pod is deleted, so the reason must reach the command and the status."""
     lakebase.change(backup={"verify": {"sql": "SELECT count(*) FROM missing_table"}})
@@ -69,6 +71,7 @@ def test_failed_proof_says_why_and_leaves_the_lakebase_ready(lakebase: Lakebase)
     assert lakebase.condition("Ready").startswith("Ready")
 
 
+@pytest.mark.promise("On Kubernetes, a backup restores a lakebase whose own objects are gone")
 def test_restore_needs_only_the_second_store_and_then_outlives_it(second_store: Document, lakebase: Lakebase) -> None:
     """`deletionPolicy: Delete` empties the first bucket, and must leave the backups."""
     namespace = lakebase.namespace

@@ -16,6 +16,7 @@ def cordoned() -> Iterator[list[str]]:
     kubectl("uncordon", *others)
 
 
+@pytest.mark.promise("Members of one role run on different nodes")
 def test_a_lakebase_born_on_one_node_warns_and_then_spreads_under_load(
     namespace: Namespace, cordoned: list[str]
 ) -> None:

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from itertools import pairwise
 
+import pytest
 import yaml
 
 from lakebase_testing.examples import example_manifest
@@ -58,6 +59,7 @@ def stored_branches(lakebase: Lakebase) -> set[str]:
     return {path.removeprefix(f"{top}/").partition("/")[0] for path in found.split()}
 
 
+@pytest.mark.promise("An expired Branch loses its members and its data")
 def test_branches_have_what_was_acknowledged_and_go_when_they_expire_or_are_deleted(lakebase: Lakebase) -> None:
     """One branch is made by the command, one by examples/branch-anonymous.yaml. Neither changes the lakebase."""
     sql(lakebase, _PEOPLE)
@@ -95,6 +97,7 @@ def test_branches_have_what_was_acknowledged_and_go_when_they_expire_or_are_dele
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("On Kubernetes, a restore and its undo under load keep every acknowledged row")
 def test_after_a_restore_and_its_undo_every_acknowledged_row_is_where_the_record_says(lakebase: Lakebase) -> None:
     """The client keeps its address and its password throughout."""
     sql(lakebase, _PEOPLE)

@@ -1,5 +1,7 @@
 """Certificates are replaced while the lakebase takes writes."""
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, sql, wait_for
 from lakebase_testing.kubernetes_operator import restart_operator
 
@@ -14,6 +16,7 @@ def renew(lakebase: Lakebase, secret: str) -> None:
     lakebase.namespace.kubectl("annotate", "secret", secret, "lakebase.dev/renew-after=0", "--overwrite")
 
 
+@pytest.mark.promise("On Kubernetes, certificates and their authority are renewed without a restart")
 def test_renewed_certificates_reach_members_without_a_restart(lakebase: Lakebase) -> None:
     """All certificates are renewed at once. A switchover then checks them, because a new primary connects to every member."""
     writer, before = Writer(lakebase), lakebase.pods()
@@ -37,6 +40,7 @@ def test_renewed_certificates_reach_members_without_a_restart(lakebase: Lakebase
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("On Kubernetes, certificates and their authority are renewed without a restart")
 def test_certificate_authority_is_rotated_without_a_restart(lakebase: Lakebase) -> None:
     """Members reload their certificates at different times, and must trust each other throughout the rotation.
 

@@ -130,6 +130,7 @@ def test_the_chart_can_be_a_dependency_with_a_condition(tmp_path: Path) -> None:
     assert template(f"{switch}=false", chart=tmp_path).strip() == ""
 
 
+@pytest.mark.promise("The chart refuses misspelt and invalid values")
 @pytest.mark.parametrize(
     ("setting", "expected"),
     [

@@ -4,6 +4,8 @@ import base64
 import zipfile
 from pathlib import Path
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, sql
 from lakebase_testing.terminal import on_terminal
 from lakebase_testing.waiting import hold, wait_for
@@ -11,6 +13,7 @@ from lakebase_testing.waiting import hold, wait_for
 FENCED_SECONDS = 5.0
 
 
+@pytest.mark.promise("`kubectl lakebase` fences, fails over, queries and reports as it says")
 def test_status_psql_and_logs_work(lakebase: Lakebase) -> None:
     """The commands need neither a pod name nor a password."""
     assert lakebase.command("status").startswith("lakebase demo  Ready")
@@ -19,6 +22,7 @@ def test_status_psql_and_logs_work(lakebase: Lakebase) -> None:
     assert {line.partition("  ")[0] for line in lines} >= lakebase.pods().keys()
 
 
+@pytest.mark.promise("`kubectl lakebase` fences, fails over, queries and reports as it says")
 def test_status_watch_redraws_until_ctrl_c(lakebase: Lakebase) -> None:
     """Runs on a terminal, where each frame replaces the previous frame."""
     with on_terminal(lambda theirs: lakebase.spawn("status", "--watch", output=theirs)) as watching:
@@ -26,6 +30,7 @@ def test_status_watch_redraws_until_ctrl_c(lakebase: Lakebase) -> None:
         assert watching.interrupt() == 130
 
 
+@pytest.mark.promise("`kubectl lakebase` fences, fails over, queries and reports as it says")
 def test_a_report_has_the_members_and_no_password(lakebase: Lakebase, tmp_path: Path) -> None:
     """A report is meant to be sent to third parties."""
     path = "jsonpath={.data.password}"
@@ -39,6 +44,7 @@ def test_a_report_has_the_members_and_no_password(lakebase: Lakebase, tmp_path: 
     assert [name for name, content in files.items() if password in content] == []
 
 
+@pytest.mark.promise("`kubectl lakebase` fences, fails over, queries and reports as it says")
 def test_a_fenced_lakebase_takes_no_write_until_it_is_released(lakebase: Lakebase) -> None:
     """Fencing also stops a client that keeps retrying. Replicas still answer queries."""
     writer, replica = Writer(lakebase), lakebase.replicas()[0]
@@ -57,6 +63,7 @@ def test_a_fenced_lakebase_takes_no_write_until_it_is_released(lakebase: Lakebas
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("`kubectl lakebase` fences, fails over, queries and reports as it says")
 def test_forced_failover_replaces_a_healthy_primary(lakebase: Lakebase) -> None:
     """`failover --force` does not wait for the old primary to stop."""
     writer, old = Writer(lakebase), lakebase.primary()

@@ -3,6 +3,8 @@
 from collections.abc import Generator
 from contextlib import contextmanager
 
+import pytest
+
 from lakebase_testing.kubernetes import CommandFailed, Lakebase, Writer, control_plane, kubectl, run, wait_for
 from lakebase_testing.waiting import hold
 
@@ -34,6 +36,7 @@ def without_api_server() -> Generator[None]:
         wait_for("the API server is back", is_there, 180)
 
 
+@pytest.mark.promise("A failing or absent API server causes no failover and no restart")
 def test_api_server_outage_costs_neither_a_commit_nor_a_restart(lakebase: Lakebase) -> None:
     """Probes, kubelets and the returning operator must not mistake a healthy primary for a lost primary."""
     writer, before, term = Writer(lakebase), lakebase.pods(), lakebase.status()["term"]

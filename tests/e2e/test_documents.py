@@ -38,6 +38,7 @@ def without_us() -> Iterator[None]:
     install(USUAL)
 
 
+@pytest.mark.promise("Two files make a lakebase on Kubernetes that takes connections")
 def test_from_an_empty_cluster_to_a_lakebase_and_back(namespace: Namespace, typed: Typed, tmp_path: Path) -> None:
     """Installs as README.md and docs/start/getting-started.md describe, runs the other documents' commands, and uninstalls."""
     # The fixture's object store has a volume on the control plane's node, where the documented pod cannot be scheduled.

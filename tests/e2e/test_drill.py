@@ -3,6 +3,8 @@
 import json
 import subprocess
 
+import pytest
+
 from lakebase_testing.kubernetes import READY_SECONDS, Lakebase, run, sql
 from lakebase_testing.kubernetes_branch import Branch, typed_status
 
@@ -12,6 +14,7 @@ def branches(lakebase: Lakebase) -> str:
     return lakebase.namespace.kubectl("get", Branch.resource, "-o", "name")
 
 
+@pytest.mark.promise("On Kubernetes, a drill stops no pod of the lakebase, and notices a lost commit")
 def test_drill_passes_and_stops_no_pod_of_the_lakebase(lakebase: Lakebase) -> None:
     """The bucket is checked from the branch's page server, and the disks are read through the API server."""
     before = lakebase.pods(), typed_status(lakebase).term
@@ -27,6 +30,7 @@ def test_drill_passes_and_stops_no_pod_of_the_lakebase(lakebase: Lakebase) -> No
     assert branches(lakebase) == ""
 
 
+@pytest.mark.promise("On Kubernetes, a drill stops no pod of the lakebase, and notices a lost commit")
 def test_drill_fails_on_a_lost_commit(lakebase: Lakebase) -> None:
     """The test deletes the first row, well before the kill."""
     with lakebase.spawn("drill", "--seconds=8", output=subprocess.PIPE) as drill:

@@ -1,8 +1,11 @@
 """The status is only a cache: the operator can rebuild it from the members and object storage."""
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, wait_for
 
 
+@pytest.mark.promise("An emptied status is rebuilt, and no member restarts")
 def test_emptied_status_is_rebuilt_while_writes_go_on(lakebase: Lakebase) -> None:
     """Backups of custom resources lack the status, so a restore empties it. No member may restart."""
     writer, pods, before = Writer(lakebase), lakebase.pods(), lakebase.status()

@@ -16,6 +16,7 @@ def lakebase(namespace: Namespace) -> Lakebase:
     return found
 
 
+@pytest.mark.promise("When the operator's leader hangs or dies, another replica finishes the failover")
 def test_a_failover_is_carried_on_by_the_next_leader(lakebase: Lakebase) -> None:
     """The leader records the new term in the status before acting on it, so the next leader can resume."""
     writer, old, term = Writer(lakebase), lakebase.primary(), int(str(lakebase.status()["term"]))
@@ -34,6 +35,7 @@ def test_a_failover_is_carried_on_by_the_next_leader(lakebase: Lakebase) -> None
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("When the operator's leader hangs or dies, another replica finishes the failover")
 def test_a_failover_begins_although_the_leader_dies_with_the_primary(lakebase: Lakebase) -> None:
     """The operator's leader and the primary may run on the same node."""
     writer, old = Writer(lakebase), lakebase.primary()

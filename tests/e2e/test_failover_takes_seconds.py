@@ -26,6 +26,7 @@ def pause_ms(lakebase: Lakebase, writer: Writer, old: str, since: int) -> int:
     return writer.longest_pause_ms(since)
 
 
+@pytest.mark.promise("On Kubernetes, a failover takes seconds, also when a node loses its power")
 @pytest.mark.timeout(1800)
 def test_half_of_the_killed_primaries_are_replaced_within_five_seconds(lakebase: Lakebase) -> None:
     """Kills ten primaries, one after the other."""
@@ -43,6 +44,7 @@ def test_half_of_the_killed_primaries_are_replaced_within_five_seconds(lakebase:
     assert median(pauses) <= MEDIAN_MS_MAX
 
 
+@pytest.mark.promise("On Kubernetes, a failover takes seconds, also when a node loses its power")
 @pytest.mark.parametrize("is_with_leader", [False, True])
 def test_a_primary_whose_node_has_no_power_is_replaced(lakebase: Lakebase, is_with_leader: bool) -> None:
     """The failover waits neither for the node's kubelet, nor for a page server on it, nor for the lease of a leader on it."""

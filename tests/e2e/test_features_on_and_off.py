@@ -59,6 +59,8 @@ def wait_true(lakebase: Lakebase, condition: str) -> None:
     lakebase.namespace.kubectl("wait", "lakebase/demo", f"--for=condition={condition}", "--timeout=180s", seconds=200)
 
 
+@pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
+@pytest.mark.promise("A Branch has its own members, login and certificates, which go with it")
 def test_branch_takes_writes_at_once_and_leaves_nothing(lakebase: Lakebase, client: Client) -> None:
     """The operator's log tells the branch from its lakebase."""
     namespace, branch = lakebase.namespace, Branch(lakebase, "trial")
@@ -77,6 +79,7 @@ def test_branch_takes_writes_at_once_and_leaves_nothing(lakebase: Lakebase, clie
     wait_for("the branch's objects are gone", lambda: not branch.objects(), 120, lambda: str(branch.objects()))
 
 
+@pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, client: Client) -> None:
     """Regression: the Service still refused them. The undo also restarted its new primary, and recorded that as a failure."""
     state = uuid_of(lakebase)
@@ -95,10 +98,12 @@ def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, cli
 
         assert client(f"{_WORK} && {_READ}").split() == ["0", "0"]
     assert uuid_of(lakebase) == state
-    assert [change.cause for change in typed_status(lakebase).failovers] == [FailoverCause.FENCE_RELEASED]
+    assert [change.cause for change in lakebase.settled().failovers] == [FailoverCause.FENCE_RELEASED]
     wait_for("the restored state has expired", lambda: not typed_status(lakebase).kept, 60)
 
 
+@pytest.mark.promise("On Kubernetes, backups are made and proven without a restart")
+@pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_backup_has_the_rows_of_a_client(lakebase: Lakebase, client: Client) -> None:
     """The proof queries a PostgreSQL that is started from the backup."""
     to = cast("Document", example_field("backup.yaml", "backup"))["to"]
@@ -113,6 +118,7 @@ def test_backup_has_the_rows_of_a_client(lakebase: Lakebase, client: Client) -> 
     assert client(_WORK) == _ROWS
 
 
+@pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_pooler_admits_clients_as_soon_as_it_says_so(lakebase: Lakebase, client: Client) -> None:
     """Regression: a pooler that was added later refused every login for a minute."""
     with declared(lakebase, "pooler", {"instances": 1}):
@@ -123,13 +129,14 @@ def test_pooler_admits_clients_as_soon_as_it_says_so(lakebase: Lakebase, client:
     assert client(_WORK) == _ROWS
 
 
+@pytest.mark.promise("On Kubernetes, clients wake a sleeping lakebase, and scaling does not")
+@pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_client_wakes_a_lakebase_that_was_told_to_sleep(lakebase: Lakebase, client: Client) -> None:
     """Without the field, the door goes and the replicas return."""
     with declared(lakebase, "compute.sleepAfter", "5s"):
         wait_true(lakebase, "Asleep")
         assert client(_WORK) == _ROWS
-    lakebase.wait_recorded()
-    assert typed_status(lakebase).failovers[0].cause is FailoverCause.WAKE
+    assert lakebase.settled().failovers[0].cause is FailoverCause.WAKE
 
     lakebase.wait_ready()
     assert client(f"{_WORK} && {_READ}").split() == [_ROWS, _ROWS]

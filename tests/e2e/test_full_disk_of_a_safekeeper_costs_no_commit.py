@@ -51,6 +51,7 @@ def small() -> Iterator[str]:
         run("docker", "exec", node, "umount", "--lazy", PLACE)
 
 
+@pytest.mark.promise("On Kubernetes, a safekeeper with a full disk costs no commit, and recovers by itself")
 def test_safekeeper_with_a_full_disk_is_reported_and_recovers(namespace: Namespace, small: str) -> None:
     """The safekeeper recovers by itself as soon as space is freed."""
     lakebase = Lakebase(namespace, safekeepers={"storage": {"size": SIZE, "storageClass": small}})

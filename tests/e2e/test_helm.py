@@ -136,6 +136,7 @@ def test_a_removed_release_can_be_installed_in_another_namespace() -> None:
     assert "kubectl apply --filename crds/" in said
 
 
+@pytest.mark.promise("Commits go on while the chart is removed and installed again")
 def test_a_release_that_is_removed_leaves_lakebases_as_they_are(lakebase: Lakebase) -> None:
     """Commits continue without an operator, and a reinstalled operator adopts the running members."""
     before, writer = pods(lakebase), Writer(lakebase)

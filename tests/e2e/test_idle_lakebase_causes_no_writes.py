@@ -2,6 +2,8 @@
 
 from collections import Counter
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, kubectl, wait_for
 from lakebase_testing.metrics import writes
 from lakebase_testing.waiting import hold
@@ -15,6 +17,7 @@ def written() -> Counter[str]:
     return writes(kubectl("get", "--raw", "/metrics"))
 
 
+@pytest.mark.promise("An idle lakebase causes no writes to the API server")
 def test_nothing_is_written_while_nothing_happens(lakebase: Lakebase) -> None:
     """Lease renewals are the only exception."""
     assert any("lakebaseclusters" in what for what in written()), "the API server counts something else"

@@ -2,6 +2,7 @@
 
 from typing import cast
 
+import pytest
 import yaml
 
 from lakebase_testing.examples import example_field
@@ -66,6 +67,7 @@ def _phase(namespace: Namespace, pod: str) -> str:
     return namespace.kubectl("get", "pod", pod, "-o", "jsonpath={.status.phase}")
 
 
+@pytest.mark.promise("A database on a volume is imported with its roles, and the volume is only read")
 def test_import_keeps_data_and_roles(namespace: Namespace) -> None:
     """The import works whichever user ID owns the files, and the old server can still start afterwards."""
     claim: Document = {

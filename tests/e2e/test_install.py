@@ -22,6 +22,7 @@ def said_by(lakebase: Lakebase, pod: Document) -> str:
     return lakebase.namespace.kubectl("logs", name).strip()
 
 
+@pytest.mark.promise("Two files make a lakebase on Kubernetes that takes connections")
 def test_two_files_make_a_lakebase_that_takes_connections(lakebase: Lakebase) -> None:
     """Connects like an application: through the Service, with the login Secret that the operator created."""
     script = "psql -qAtX -c 'CREATE TABLE t AS SELECT 7 AS seven' && psql -qAtX -c 'SELECT seven FROM t'"
@@ -41,6 +42,7 @@ def test_client_can_verify_the_server_certificate(lakebase: Lakebase) -> None:
     assert said_by(lakebase, pod) == "t"
 
 
+@pytest.mark.promise("A password that is written into a login's Secret takes effect")
 def test_password_written_into_the_secret_takes_effect(lakebase: Lakebase) -> None:
     """The Secret's `uri` changes only after PostgreSQL has the new password."""
     written = {"stringData": {"password": "an/other: one"}}
@@ -62,6 +64,7 @@ def test_members_are_listed_as_custom_resources(lakebase: Lakebase) -> None:
     assert len(text.splitlines()) == 1 + 3 + 2 + 3
 
 
+@pytest.mark.promise("Members and operator export metrics on the ports that the chart names")
 def test_members_and_operator_export_metrics(lakebase: Lakebase) -> None:
     """Metrics are served on the ports of the chart's PodMonitors. The operator labels its metrics with the lakebase's name."""
 
@@ -76,6 +79,7 @@ def test_members_and_operator_export_metrics(lakebase: Lakebase) -> None:
     assert {"namespace": where, "cluster": lakebase.name} in [sample.labels for sample in of_operator]
 
 
+@pytest.mark.promise("Members of one role run on different nodes")
 @pytest.mark.parametrize("role", ["safekeeper", "pageserver", "compute"])
 def test_members_of_a_role_are_on_different_nodes(lakebase: Lakebase, role: str) -> None:
     """Losing one node must not take down two members of the same role."""

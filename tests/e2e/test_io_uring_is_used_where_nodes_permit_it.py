@@ -11,6 +11,7 @@ MISSING = {"type": "Localhost", "localhostProfile": "lakebase/none-such.json"}
 ALL_RESTARTED_SECONDS = 600.0
 
 
+@pytest.mark.promise("Members use io_uring where the chart's profile permits it")
 def test_missing_seccomp_profile_stops_the_rollout_at_one_safekeeper(lakebase: Lakebase) -> None:
     """The status names the missing profile. The remaining safekeepers keep their old pods and keep committing."""
     writer = Writer(lakebase)
@@ -24,6 +25,7 @@ def test_missing_seccomp_profile_stops_the_rollout_at_one_safekeeper(lakebase: L
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("Members use io_uring where the chart's profile permits it")
 def test_members_use_io_uring_with_the_profile_of_the_chart(lakebase: Lakebase) -> None:
     """Enabling the profile causes a rolling restart of all members."""
     writer, before = Writer(lakebase), lakebase.pods()

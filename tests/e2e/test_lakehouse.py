@@ -7,6 +7,8 @@ from base64 import b64decode
 from collections.abc import Generator
 from contextlib import contextmanager
 
+import pytest
+
 from lakebase_testing.examples import example_field
 from lakebase_testing.kubernetes import Lakebase, Namespace, Writer, run, sql, wait_for
 from lakebase_testing.lake import allow_s3, reader
@@ -27,6 +29,7 @@ def _object_store(namespace: Namespace) -> Generator[None]:
             forward.terminate()
 
 
+@pytest.mark.promise("On Kubernetes, rows reach the lake once while pods are deleted")
 def test_rows_reach_the_lake_once_while_pods_are_deleted(namespace: Namespace) -> None:
     """The mirror, its replica and the primary go in turn, under load. Without the field, both pods go."""
     lakebase = Lakebase(namespace, compute={"replicas": 1, "cache": {"size": "1Gi"}}, pageServers={"shards": 1})

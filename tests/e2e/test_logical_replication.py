@@ -1,11 +1,13 @@
 """A logical slot on Kubernetes, declared as `docs/guides/logical-replication.md` shows."""
 
+import pytest
 import yaml
 
 from lakebase_testing.documents import TOP, blocks
 from lakebase_testing.kubernetes import Lakebase, wait_for
 
 
+@pytest.mark.promise("On Kubernetes, a logical slot outlives the primary's pod")
 def test_a_slot_has_its_changes_after_the_primarys_pod_is_gone(lakebase: Lakebase) -> None:
     """The changes were written by two primaries, whose disks are both gone."""
     (declared,) = blocks(TOP / "docs/guides/logical-replication.md", "yaml", below="Publish changes")

@@ -1,8 +1,11 @@
 """Safekeepers and page servers lose their pods and disks under load: writes continue, and the members are replaced."""
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, control_plane, wait_for, without_power
 
 
+@pytest.mark.promise("A member whose pod is deleted comes back with its volume")
 def test_a_safekeeper_that_is_deleted_comes_back_with_its_disk(lakebase: Lakebase) -> None:
     """Two of three safekeepers keep committing, and the third returns with its log intact."""
     writer, before = Writer(lakebase), lakebase.status()["safekeepers"]
@@ -15,6 +18,7 @@ def test_a_safekeeper_that_is_deleted_comes_back_with_its_disk(lakebase: Lakebas
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("A page server that loses its volume is replaced by the next generation")
 def test_page_server_that_loses_its_volume_gets_a_new_generation(lakebase: Lakebase) -> None:
     """The volume is only a cache of object storage and the log, so a new owner of the shard can start empty."""
     writer = Writer(lakebase)
@@ -32,6 +36,7 @@ def test_page_server_that_loses_its_volume_gets_a_new_generation(lakebase: Lakeb
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("On Kubernetes, a safekeeper that has lost its volume or its node is replaced")
 def test_a_safekeeper_that_loses_its_volume_is_replaced_by_another_member(lakebase: Lakebase) -> None:
     """A safekeeper with an empty disk must not vote under its old ID: a new member joins, then the lost member leaves."""
     writer = Writer(lakebase)
@@ -45,6 +50,7 @@ def test_a_safekeeper_that_loses_its_volume_is_replaced_by_another_member(lakeba
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("On Kubernetes, a safekeeper that has lost its volume or its node is replaced")
 def test_safekeeper_on_a_lost_node_is_replaced_on_another_node(lakebase: Lakebase) -> None:
     """Neither the replacement nor the clean-up after the node returns needs manual action."""
     # Every worker already runs a safekeeper, so the replacement has to go to the control plane's node.

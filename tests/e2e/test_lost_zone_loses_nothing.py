@@ -30,6 +30,7 @@ def doomed() -> Iterator[list[str]]:
         yield lost
 
 
+@pytest.mark.promise("Writes go on within eight seconds when the primary's zone is lost")
 def test_writes_go_on_within_eight_seconds_when_the_zone_of_the_primary_is_lost(
     namespace: Namespace, doomed: list[str]
 ) -> None:

@@ -4,6 +4,8 @@ import os
 import shutil
 from pathlib import Path
 
+import pytest
+
 from lakebase_testing.kubernetes import ENGINE_IMAGE, Lakebase, Namespace, Writer, run, sql, wait_for
 from lakebase_testing.majors import is_known_to_fail, upgradable
 
@@ -28,6 +30,7 @@ def upgradable_image(context: Path) -> str:
     return image
 
 
+@pytest.mark.promise("On Kubernetes, a major upgrade loses no write")
 def test_an_upgrade_loses_no_write_and_outlasts_the_old_manifest(namespace: Namespace, tmp_path: Path) -> None:
     """The manifest goes on naming 17, as it does until a change has passed through git."""
     lakebase = Lakebase(namespace, postgres={"majorVersion": 17, "image": upgradable_image(tmp_path)})

@@ -1,5 +1,6 @@
 """`kubectl lakebase migrate` from a stock PostgreSQL in a pod, and back."""
 
+import pytest
 import yaml
 
 from lakebase_testing.kubernetes import Lakebase, Namespace, client_pod, run, sql, wait_for
@@ -22,6 +23,7 @@ _ORDER = "insert into orders default values; insert into notes values ('')"
 _COUNTS = "select max(id), count(*), (select count(*) from notes) from orders"
 
 
+@pytest.mark.promise("On Kubernetes, a database moves in over a failover, and back")
 def test_a_database_moves_in_over_a_failover_and_back(namespace: Namespace) -> None:
     """The password comes from a Secret, and the source reaches the lakebase by its Service."""
     old = dict.fromkeys(("PGUSER", "PGPASSWORD", "PGDATABASE"), "postgres") | {"PGHOST": "/tmp", "PGPORT": "5432"}

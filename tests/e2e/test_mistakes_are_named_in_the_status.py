@@ -30,6 +30,7 @@ def wait_told(lakebase: Lakebase, kind: str, word: str) -> None:
     )
 
 
+@pytest.mark.promise("A mistake that the API server does not see is named in the status")
 @pytest.mark.parametrize(
     ("spec", "kind", "word"),
     [
@@ -68,6 +69,7 @@ def test_status_names_the_mistake(namespace: Namespace, spec: Document, kind: st
     lakebase.delete()
 
 
+@pytest.mark.promise("A pod that the API server would refuse stops no member, and the status says why")
 def test_invalid_overlay_does_not_stop_the_only_primary(namespace: Namespace) -> None:
     """Regression: an unquoted `true` made the operator delete the primary, and the API server then refused the new pod."""
     lakebase = Lakebase(namespace, compute={"replicas": 0}, deletionPolicy="Delete")
@@ -85,6 +87,7 @@ def test_invalid_overlay_does_not_stop_the_only_primary(namespace: Namespace) ->
     lakebase.delete()
 
 
+@pytest.mark.promise("A mistake that the API server does not see is named in the status")
 def test_lakebase_starts_once_its_missing_secret_exists(namespace: Namespace) -> None:
     """The manifest need not be applied again."""
     lakebase = Lakebase(namespace, objectStorage=stored("late"))

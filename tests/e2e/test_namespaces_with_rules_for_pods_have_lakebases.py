@@ -68,6 +68,7 @@ def ruled(usual_release: None) -> Iterator[Lakebase]:
         namespace.delete(wait=False)
 
 
+@pytest.mark.promise("A lakebase works in a namespace that demands resources and a range of users")
 def test_lakebase_starts_fails_over_exports_and_is_deleted_under_the_policy(ruled: Lakebase) -> None:
     """Every pod of the life cycle must satisfy the policy and work without a passwd entry.
 

@@ -3,6 +3,7 @@
 import os
 import re
 
+import pytest
 import yaml
 
 from lakebase_testing.kubernetes import Lakebase, Writer, client_pod, connect, cut_off, kubectl, sql, wait_for, workers
@@ -17,6 +18,7 @@ while :; do id=$((id + 1)); echo "INSERT INTO session VALUES ($id) RETURNING 'ac
 """Inserts rows in a single session on the primary's node, and prints the arrival time of each acknowledgement."""
 
 
+@pytest.mark.promise("Every node can be drained while writes go on")
 def test_every_node_can_be_drained_while_writes_go_on(lakebase: Lakebase) -> None:
     """Routine maintenance: `kubectl drain` on one node after another. `make e2e-ci` drains only the primary's."""
     writer = Writer(lakebase)
@@ -42,6 +44,7 @@ def test_every_node_can_be_drained_while_writes_go_on(lakebase: Lakebase) -> Non
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("A primary whose pod is deleted or whose node is cordoned hands over by a switchover")
 def test_a_primary_leaves_a_cordoned_node_by_a_switchover(lakebase: Lakebase) -> None:
     """A later drain of the node then evicts only replicas."""
     old = lakebase.pod(lakebase.primary())
@@ -76,6 +79,7 @@ def test_a_primary_leaves_a_cordoned_node_by_a_switchover(lakebase: Lakebase) ->
     wait_for("the computes' statuses follow", shows_both, 60, computes)
 
 
+@pytest.mark.promise("A primary on a node that is cut off acknowledges nothing after the failover")
 def test_partitioned_primary_acknowledges_nothing_after_the_failover(lakebase: Lakebase) -> None:
     """A client on the partitioned node keeps its session, and every commit acknowledged to that client must survive.
 

@@ -2,6 +2,8 @@
 
 from typing import cast
 
+import pytest
+
 from lakebase_testing.examples import example_field
 from lakebase_testing.kubernetes import Lakebase, wait_for
 
@@ -14,6 +16,7 @@ def stored(lakebase: Lakebase) -> list[str]:
     return found.split()
 
 
+@pytest.mark.promise("With `deletionPolicy: Delete`, a lakebase's objects go with it")
 def test_deletion_policy_delete_removes_stored_objects(lakebase: Lakebase) -> None:
     """A Job in the lakebase's namespace removes the objects with the lakebase's credentials, and logs the result."""
     identity = cast("dict[str, str]", lakebase.status()["identity"])["cluster"]

@@ -1,5 +1,7 @@
 """With `paused: true`, the operator changes nothing, so that an administrator can work on the lakebase."""
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, wait_for
 from lakebase_testing.waiting import hold
 
@@ -7,6 +9,7 @@ PAUSE_SECONDS = 20.0
 """Several times as long as a failover takes."""
 
 
+@pytest.mark.promise("A paused lakebase is left alone until the pause ends")
 def test_a_primary_that_is_lost_during_a_pause_is_replaced_after_it(lakebase: Lakebase) -> None:
     """No failover happens during the pause, and no acknowledged commit is lost afterwards."""
     writer, old = Writer(lakebase), lakebase.primary()

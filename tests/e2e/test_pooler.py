@@ -94,6 +94,7 @@ def test_proxies_copy_no_queries(lakebase: Lakebase, client: Client) -> None:
     assert 0 < sum(map(int, copied)) < 100_000
 
 
+@pytest.mark.promise("On Kubernetes, switchovers, drains and updates fail no client of the pooler")
 def test_switchovers_fail_no_client(lakebase: Lakebase, client: Client) -> None:
     """Each old primary comes back as a replica at another address."""
     term = int(str(lakebase.status()["term"]))
@@ -106,6 +107,7 @@ def test_switchovers_fail_no_client(lakebase: Lakebase, client: Client) -> None:
     assert lakebase.status()["term"] == term + SWITCHOVERS
 
 
+@pytest.mark.promise("On Kubernetes, switchovers, drains and updates fail no client of the pooler")
 def test_drain_of_the_primarys_node_fails_no_client(lakebase: Lakebase, client: Client) -> None:
     """The evicted primary serves until the poolers are paused."""
     old = lakebase.pod(lakebase.primary())
@@ -121,6 +123,7 @@ def test_drain_of_the_primarys_node_fails_no_client(lakebase: Lakebase, client: 
     assert lakebase.succession(old.name)["cause"] == "Switchover"
 
 
+@pytest.mark.promise("On Kubernetes, switchovers, drains and updates fail no client of the pooler")
 def test_eviction_of_primary_and_page_server_together_fails_no_client(lakebase: Lakebase, client: Client) -> None:
     """Regression: the page server stopped at once, and an open transaction waited for a page until the pause broke it."""
     old, page_servers = lakebase.primary(), lakebase.pods("pageserver")
@@ -132,6 +135,7 @@ def test_eviction_of_primary_and_page_server_together_fails_no_client(lakebase: 
     assert lakebase.succession(old)["cause"] == "Switchover"
 
 
+@pytest.mark.promise("More processors and memory restart nothing")
 def test_more_processors_and_memory_restart_nothing(lakebase: Lakebase, client: Client) -> None:
     """Needs Kubernetes 1.33. The container's status has what the node has applied."""
     before = lakebase.pods()
@@ -147,6 +151,7 @@ def test_more_processors_and_memory_restart_nothing(lakebase: Lakebase, client: 
         assert (applied["requests"]["cpu"], applied["limits"]["memory"]) == ("200m", "1536Mi")
 
 
+@pytest.mark.promise("On Kubernetes, switchovers, drains and updates fail no client of the pooler")
 def test_resize_that_kubernetes_refuses_fails_no_client(lakebase: Lakebase, client: Client) -> None:
     """A running pod cannot lose a limit, so the primary changes by a switchover."""
     before = lakebase.pods("compute")
@@ -156,6 +161,7 @@ def test_resize_that_kubernetes_refuses_fails_no_client(lakebase: Lakebase, clie
         lakebase.wait_replaced("compute", before)
 
 
+@pytest.mark.promise("Poolers admit only the new password when a role's Secret changes")
 def test_declared_role_follows_its_secret(lakebase: Lakebase, client: Client) -> None:
     """The poolers look passwords up in the database, so they need no reload."""
     namespace = lakebase.namespace
@@ -174,6 +180,7 @@ def test_declared_role_follows_its_secret(lakebase: Lakebase, client: Client) ->
     assert "authentication failed" in log_in("first")
 
 
+@pytest.mark.promise("On Kubernetes, switchovers, drains and updates fail no client of the pooler")
 @pytest.mark.usefixtures("usual_release")
 def test_update_of_engine_and_operator_fails_no_client(lakebase: Lakebase, client: Client) -> None:
     """The images get their fully qualified names, which count as other images. Network policies begin to apply, too."""
@@ -186,6 +193,7 @@ def test_update_of_engine_and_operator_fails_no_client(lakebase: Lakebase, clien
         lakebase.wait_replaced("", before)
 
 
+@pytest.mark.promise("On Kubernetes, switchovers, drains and updates fail no client of the pooler")
 def test_restart_of_the_only_compute_fails_no_client(lakebase: Lakebase, client: Client) -> None:
     """Without a replica, clients wait for a new pod."""
     lakebase.change(compute={"replicas": 0})

@@ -110,6 +110,7 @@ def direct(lakebase: Lakebase) -> Iterator[Connection]:
         yield connection
 
 
+@pytest.mark.promise("Common drivers work through two poolers: schemas, cancel requests and migrations")
 def test_rows_land_in_the_schema_of_the_login(driver: Driver, direct: Connection) -> None:
     """Each row has the address of its pooler."""
     for number in range(TRIES):
@@ -123,6 +124,7 @@ def test_rows_land_in_the_schema_of_the_login(driver: Driver, direct: Connection
     assert direct.execute('SELECT count(*), count(DISTINCT a) FROM "tenant-1".t').fetchone() == (3 * TRIES, 2)
 
 
+@pytest.mark.promise("Common drivers work through two poolers: schemas, cancel requests and migrations")
 def test_cancelled_delete_deletes_nothing(driver: Driver, direct: Connection) -> None:
     """Regression: a cancel request that reached the other pooler was lost."""
     direct.execute("INSERT INTO t VALUES ('kept')")
@@ -135,6 +137,7 @@ def test_cancelled_delete_deletes_nothing(driver: Driver, direct: Connection) ->
         assert driver("run SELECT a FROM t") == "kept"
 
 
+@pytest.mark.promise("Common drivers work through two poolers: schemas, cancel requests and migrations")
 def test_migration_fails_no_later_client(driver: Driver, direct: Connection) -> None:
     """Regression: later clients got the migration's `search_path`, and statements that were prepared before it."""
     direct.execute("INSERT INTO t VALUES ('old')")
@@ -150,6 +153,7 @@ def test_migration_fails_no_later_client(driver: Driver, direct: Connection) -> 
         assert driver("run SELECT * FROM t") == "old,new"
 
 
+@pytest.mark.promise("Common drivers work through two poolers: schemas, cancel requests and migrations")
 @pytest.mark.parametrize("service", ["demo-ro", "demo-r"])
 def test_cancel_reaches_the_replica(lakebase: Lakebase, service: str) -> None:
     """Regression: half of the requests went to the other replica."""

@@ -1,9 +1,12 @@
 """A lakebase keeps working without an operator. Members lost meanwhile are replaced when the operator returns."""
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, wait_for
 from lakebase_testing.kubernetes_operator import without_operator
 
 
+@pytest.mark.promise("A primary that is lost without an operator is replaced when one is back")
 def test_an_operator_that_comes_back_replaces_the_primary(lakebase: Lakebase) -> None:
     """The returning operator must fail over without having seen how the primary stopped."""
     writer, old = Writer(lakebase), lakebase.primary()

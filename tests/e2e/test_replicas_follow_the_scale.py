@@ -1,8 +1,11 @@
 """`kubectl scale` adds and removes read replicas without changing the primary."""
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, sql, wait_for
 
 
+@pytest.mark.promise("On Kubernetes, replicas and safekeepers come and go while writes go on")
 def test_replicas_come_and_go_while_writes_go_on(lakebase: Lakebase) -> None:
     """Scales to zero, up, to zero again and back, as an autoscaler might."""
     writer, primary = Writer(lakebase), lakebase.primary()

@@ -169,6 +169,7 @@ def assert_a_new_replica_is_sound(lakebase: Lakebase) -> None:
     lakebase.namespace.kubectl("exec", replica, "--", *check)
 
 
+@pytest.mark.promise("On Kubernetes, page servers split and merge under load while a node is lost")
 @pytest.mark.timeout(1800)
 def test_page_servers_split_and_merge_under_load_while_a_node_is_lost(namespace: Namespace) -> None:
     """No acknowledged row is lost, every block is that of a stock standby, and nothing is left of old shards."""

@@ -8,6 +8,7 @@ PAUSE_MS_MAX = 15_000
 """Longest allowed pause in writes during a switchover on two busy cores. `docs/reference/benchmarks.md` has the usual times."""
 
 
+@pytest.mark.promise("A new image, setting or size rolls out member by member, and loses no write")
 def test_new_image_rolls_out_to_the_computes(lakebase: Lakebase) -> None:
     """Uses the same image by its fully qualified name, which the operator treats as a different image."""
     writer, before = Writer(lakebase), lakebase.pods("compute")
@@ -24,6 +25,7 @@ def test_new_image_rolls_out_to_the_computes(lakebase: Lakebase) -> None:
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("A new image, setting or size rolls out member by member, and loses no write")
 def test_setting_that_needs_a_restart_rolls_out_to_the_computes(lakebase: Lakebase) -> None:
     """`max_connections` sizes shared memory, so PostgreSQL has to restart."""
     writer, before = Writer(lakebase), lakebase.pods("compute")
@@ -38,6 +40,7 @@ def test_setting_that_needs_a_restart_rolls_out_to_the_computes(lakebase: Lakeba
     writer.stop_and_judge()
 
 
+@pytest.mark.promise("On Kubernetes, a setting that PostgreSQL can reload restarts no pod")
 def test_reloadable_setting_restarts_no_pod(lakebase: Lakebase) -> None:
     """The setting arrives through a ConfigMap, which the kubelet may refresh only once a minute."""
     before = lakebase.pods()
@@ -49,6 +52,7 @@ def test_reloadable_setting_restarts_no_pod(lakebase: Lakebase) -> None:
     assert lakebase.pods() == before
 
 
+@pytest.mark.promise("A new image, setting or size rolls out member by member, and loses no write")
 @pytest.mark.parametrize(("field", "role"), [("safekeepers", "safekeeper"), ("pageServers", "pageserver")])
 def test_new_resources_roll_out_to_storage_members(lakebase: Lakebase, field: str, role: str) -> None:
     """A majority of safekeepers stays up throughout, and page requests wait for a restarting page server."""

@@ -2,9 +2,12 @@
 
 from typing import cast
 
+import pytest
+
 from lakebase_testing.kubernetes import Document, Lakebase, Writer, wait_for
 
 
+@pytest.mark.promise("On Kubernetes, replicas and safekeepers come and go while writes go on")
 def test_safekeepers_become_five_and_three_again(lakebase: Lakebase) -> None:
     """One safekeeper joins or leaves at a time. Afterwards the disruption budget protects the new majority."""
     writer = Writer(lakebase)

@@ -58,6 +58,7 @@ def refusal(client: Client) -> str:
     return said
 
 
+@pytest.mark.promise("On Kubernetes, clients wake a sleeping lakebase, and scaling does not")
 def test_a_hundred_connections_wake_one_compute(lakebase: Lakebase, client: Client) -> None:
     """Every client gets its row, from the writer of the next term."""
     wait_asleep(lakebase)
@@ -71,6 +72,7 @@ def test_a_hundred_connections_wake_one_compute(lakebase: Lakebase, client: Clie
     assert cast("Document", lakebase.failovers()[0]["to"])["term"] == term + 1
 
 
+@pytest.mark.promise("On Kubernetes, clients wake a sleeping lakebase, and scaling does not")
 def test_scaling_does_not_wake_and_a_reader_does(lakebase: Lakebase, client: Client) -> None:
     """`kubectl scale` means read replicas, which follow once the primary serves."""
     wait_asleep(lakebase)
@@ -89,6 +91,7 @@ def test_scaling_does_not_wake_and_a_reader_does(lakebase: Lakebase, client: Cli
     lakebase.namespace.kubectl("scale", "lakebase/demo", "--replicas=0")
 
 
+@pytest.mark.promise("A client that cannot wake a lakebase on Kubernetes is told why")
 def test_client_is_told_that_no_operator_answers(lakebase: Lakebase, client: Client) -> None:
     """The next operator takes over the sleeping lakebase, and the plugin's psql wakes it."""
     wait_asleep(lakebase)
@@ -99,6 +102,7 @@ def test_client_is_told_that_no_operator_answers(lakebase: Lakebase, client: Cli
     assert lakebase.command("psql", "--", "-Atc", "SELECT id FROM kept", text="").strip() == "7"
 
 
+@pytest.mark.promise("A client that cannot wake a lakebase on Kubernetes is told why")
 @pytest.mark.parametrize(
     ("container", "word"),
     [
@@ -121,6 +125,7 @@ def test_client_is_told_why_no_compute_starts(
     assert client(_READ) == "7"
 
 
+@pytest.mark.promise("On Kubernetes, sleeping storage leaves one pod, and every row comes back")
 def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Client) -> None:
     """A branch from Python sleeps in the same way, and its connection string outlives a reset."""
     kubectl = lakebase.namespace.kubectl
@@ -160,6 +165,7 @@ def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Clien
     assert row == "7"
 
 
+@pytest.mark.promise("Sleeping safekeepers start when a node is cordoned, so that their budget holds")
 def test_a_cordon_starts_sleeping_safekeepers(lakebase: Lakebase) -> None:
     """Their volumes are local here. Only with pods does the disruption budget hold up the drain of a second node."""
     lakebase.change(compute={"storageSleepAfter": "5s"})

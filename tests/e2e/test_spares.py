@@ -2,9 +2,12 @@
 
 from typing import cast
 
+import pytest
+
 from lakebase_testing.kubernetes import Lakebase, Writer, wait_for
 
 
+@pytest.mark.promise("On Kubernetes, a spare takes over without a restart")
 def test_a_spare_takes_over_without_a_restart(lakebase: Lakebase) -> None:
     """There is no replica that the failover could prefer. Afterwards another spare waits."""
     lakebase.change(compute={"replicas": 0, "spares": 1})

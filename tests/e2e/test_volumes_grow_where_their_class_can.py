@@ -26,6 +26,7 @@ def growing() -> Iterator[str]:
     kubectl("delete", "storageclass", CLASS)
 
 
+@pytest.mark.promise("Volumes grow where their class can, and the status names a refusal")
 def test_volume_grows_or_the_refusal_is_reported(namespace: Namespace, growing: str) -> None:
     """A refused resize appears in the status and is not retried. No safekeeper restarts."""
     lakebase = Lakebase(

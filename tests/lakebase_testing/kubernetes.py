@@ -8,7 +8,6 @@ import json
 import os
 import re
 import subprocess
-import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -18,7 +17,10 @@ from typing import TypeVar, cast
 
 import yaml
 
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_testing import waiting
 from lakebase_testing.environment import TESTED_MAJOR
+from lakebase_testing.settled import unsettled
 
 TOP = Path(__file__).parents[2]
 ENGINE_IMAGE = os.environ.get("LAKEBASE_E2E_ENGINE_IMAGE", "lakebase/engine:dev")
@@ -34,6 +36,8 @@ _CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 _WRITER = "writer"
 
 Document = dict[str, object]
+Found = dict[str, Document]
+"""An object as the API server has it, by its parts: `metadata`, `spec`, `status`."""
 T = TypeVar("T")
 
 _SHARE: Document = {"requests": {"cpu": "100m"}}
@@ -62,22 +66,29 @@ def kubectl(*arguments: str, text: str | None = None, seconds: float = _COMMAND_
     return run("kubectl", *arguments, text=text, seconds=seconds)
 
 
-def wait_for(what: str, condition: Callable[[], T], seconds: float, tell: Callable[[], str] = str) -> T:
-    """Returns the first true value of the condition. A failed command counts as false, since nodes and pods may be down.
+def wait_for(what: str, condition: Callable[[], T | None], seconds: float, tell: Callable[[], str] = str) -> T:
+    """`waiting.wait_for` at the pace of kubectl. A failed command counts as false, since nodes and pods may be down.
 
     Raises: AssertionError after the timeout, with `what` and the text that `tell` returns.
     """
-    deadline = time.monotonic() + seconds
-    while True:
+    failure = ""
+
+    def look() -> T | None:
+        nonlocal failure
         failure = ""
         try:
-            if found := condition():
-                return found
+            return condition()
         except CommandFailed as error:
             failure = str(error)
-        if time.monotonic() > deadline:
-            raise AssertionError(f"waited {seconds:g} s for: {what} {failure or tell()}")
-        time.sleep(_LOOK_SECONDS)
+            return None
+
+    try:
+        return waiting.wait_for(
+            what, look, seconds, interval_seconds_min=_LOOK_SECONDS, interval_seconds_max=_LOOK_SECONDS
+        )
+    except AssertionError as error:
+        error.add_note(failure or tell())
+        raise
 
 
 @dataclass(frozen=True)
@@ -107,6 +118,27 @@ class Namespace:
     def kubectl(self, *arguments: str, text: str | None = None, seconds: float = _COMMAND_SECONDS) -> str:
         """Runs kubectl in this namespace. Raises: CommandFailed."""
         return kubectl("--namespace", self.name, *arguments, text=text, seconds=seconds)
+
+    def find(self, resource: str, name: str) -> Found | None:
+        """Returns an object, None where there is none. Raises: CommandFailed."""
+        text = self.kubectl("get", resource, name, "--ignore-not-found", "-o", "json")
+        return cast("Found", json.loads(text)) if text else None
+
+    def get(self, resource: str, name: str) -> Found:
+        """Returns an object. Raises: CommandFailed, also where there is none."""
+        found = self.find(resource, name)
+        if found is None:
+            raise CommandFailed(f"{resource} {name} was not found in the namespace {self.name}")
+        return found
+
+    def listed(self, resource: str, selector: str = "") -> list[Found]:
+        """Returns the objects of a kind that have these labels. Raises: CommandFailed."""
+        listed = json.loads(self.kubectl("get", resource, f"--selector={selector}", "-o", "json"))
+        return cast("list[Found]", listed["items"])
+
+    def patch(self, resource: str, name: str, changes: object) -> None:
+        """Merges changes into an object. Raises: CommandFailed."""
+        self.kubectl("patch", resource, name, "--type=merge", "--patch", json.dumps(changes))
 
     def delete(self, *, wait: bool = True, seconds: float = _DELETE_SECONDS) -> None:
         """Deletes the namespace with its contents; with `wait`, returns when it is gone, after at most `seconds`. Raises:
@@ -162,24 +194,30 @@ class Lakebase:
             document["spec"][role] = {"resources": _SHARE, **cast("Document", document["spec"][role])}
         namespace.kubectl("apply", "-f", "-", text=yaml.safe_dump(document))
 
+    def settled(self, seconds: float = READY_SECONDS) -> ClusterStatus:
+        """Waits until the status has caught up with the manifest and with all operations (`settled.py`); returns it."""
+
+        def look() -> ClusterStatus | None:
+            found = self._find()
+            return None if _unsettled(found) else ClusterStatus.model_validate(found["status"])
+
+        return wait_for(f"{self.name} has settled", look, seconds, self._describe)
+
     def wait_ready(self, seconds: float = READY_SECONDS) -> None:
-        """Waits until everything that was declared is ready. Raises: AssertionError."""
+        """Waits until the lakebase has settled, awake and with everything that was declared. Raises: AssertionError."""
 
         def is_ready() -> bool:
             found = self._find()
             status = found.get("status", {})
             is_current = status.get("observedGeneration") == found["metadata"]["generation"]
             is_well = status.get("phase") == "Ready" and not status.get("waiting")
-            return is_current and is_well and self._is_complete(status) and self._are_running(status)
+            return is_current and is_well and not _unsettled(found) and self._are_running(status)
 
-        wait_for(
-            "the lakebase is ready and complete", is_ready, seconds, tell=lambda: json.dumps(self.status(), indent=1)
-        )
+        wait_for(f"{self.name} is ready and complete", is_ready, seconds, self._describe)
 
-    @staticmethod
-    def _is_complete(status: Document) -> bool:
-        counts = [re.fullmatch(r"(\d+)/(\d+)", count) for count in cast("dict[str, str]", status["members"]).values()]
-        return all(count is not None and count[1] == count[2] for count in counts)
+    def _describe(self) -> str:
+        found = self._find()
+        return f"{_unsettled(found)} {json.dumps(found.get('status'), indent=1)}"
 
     def _are_running(self, status: Document) -> bool:
         """Whether every member's pod runs. The status still counts a member as ready that has been silent for only a moment, and
@@ -194,15 +232,12 @@ class Lakebase:
         """Returns the status of the lakebase, empty where there is none."""
         return self._find().get("status", {})
 
-    def _find(self) -> dict[str, Document]:
-        return cast(
-            "dict[str, Document]", json.loads(self.namespace.kubectl("get", self.resource, self.name, "-o", "json"))
-        )
+    def _find(self) -> Found:
+        return self.namespace.get(self.resource, self.name)
 
     def change(self, **spec: object) -> None:
         """Changes these parts of the spec, and leaves the others as they are."""
-        patch = json.dumps({"spec": spec})
-        self.namespace.kubectl("patch", self.resource, self.name, "--type=merge", "--patch", patch)
+        self.namespace.patch(self.resource, self.name, {"spec": spec})
 
     def command(self, verb: str, *arguments: str, text: str | None = None) -> str:
         """Runs `kubectl lakebase VERB`; returns its output. Raises: CommandFailed."""
@@ -236,10 +271,9 @@ class Lakebase:
 
     def pod(self, name: str) -> Pod | None:
         """Returns a pod, None where there is none."""
-        text = self.namespace.kubectl("get", "pod", name, "--ignore-not-found", "-o", "json")
-        if not text:
+        found = cast("dict[str, dict[str, str]] | None", self.namespace.find("pod", name))
+        if found is None:
             return None
-        found = cast("dict[str, dict[str, str]]", json.loads(text))
         return Pod(name, found["metadata"]["uid"], found["spec"].get("nodeName", ""), found["status"].get("podIP", ""))
 
     def pods(self, role: str = "") -> dict[str, str]:
@@ -248,12 +282,11 @@ class Lakebase:
         """
         return {str(pod["metadata"]["name"]): _life(pod) for pod in self._listed(role)}
 
-    def _listed(self, role: str = "") -> list[dict[str, dict[str, object]]]:
+    def _listed(self, role: str = "") -> list[Found]:
         labels = f"{self.label}={self.name},lakebase.dev/member"
         if role:
             labels += f",app.kubernetes.io/component={role}"
-        listed = json.loads(self.namespace.kubectl("get", "pods", "--selector", labels, "-o", "json"))
-        return cast("list[dict[str, dict[str, object]]]", listed["items"])
+        return self.namespace.listed("pods", labels)
 
     def wait_replaced(self, role: str, before: Mapping[str, str], seconds: float = READY_SECONDS) -> None:
         """Waits until each of these pods has restarted or was replaced, and the lakebase is ready."""
@@ -266,7 +299,7 @@ class Lakebase:
         return cast("list[Document]", self.status().get("failovers", []))
 
     def wait_recorded(self) -> None:
-        """Waits until a change of the writer that has begun is in `failovers`. Its primary serves clients a round earlier."""
+        """Waits until a change of the writer that has begun is in `failovers`. Unlike `settled`, it waits for no replica."""
         wait_for("the record of the change", lambda: not self.status().get("failover"), 60, lambda: str(self.status()))
 
     def succession(self, primary: str) -> Document:
@@ -274,13 +307,19 @@ class Lakebase:
         return next(each for each in self.failovers() if cast("dict[str, str]", each["from"])["primary"] == primary)
 
 
-def _life(pod: dict[str, dict[str, object]]) -> str:
+def _unsettled(found: Found) -> list[str]:
+    return unsettled(
+        ClusterStatus.model_validate(found.get("status", {})), cast("int", found["metadata"]["generation"])
+    )
+
+
+def _life(pod: Found) -> str:
     """Returns a text that changes with each start of a process in the pod."""
     containers = cast("list[dict[str, object]]", pod["status"].get("containerStatuses", []))
     return f"{pod['metadata']['uid']} {[container['restartCount'] for container in containers]}"
 
 
-def _is_running(pod: dict[str, dict[str, object]]) -> bool:
+def _is_running(pod: Found) -> bool:
     containers = cast("list[dict[str, dict[str, object]]]", pod["status"].get("containerStatuses", []))
     runs = bool(containers) and all("running" in container["state"] for container in containers)
     return runs and "deletionTimestamp" not in pod["metadata"]

@@ -6,6 +6,7 @@ so the chart's RBAC rules apply.
 
 import asyncio
 import json
+import time
 from collections import deque
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
@@ -48,7 +49,9 @@ class ApiProxy:
         self._flowing.set()
         self._fault: Fault | None = None
         self.writes: deque[str] = deque(maxlen=_KEPT_MAX)
-        """The most recent write requests, for the messages of failed assertions."""
+        """The most recent write requests, except those for the lease, which a leader renews all the time."""
+        self.written_at = 0.0
+        """The time of the last of them, by `time.monotonic`."""
 
     async def __aenter__(self) -> "ApiProxy":
         self._session = self._access.connect()
@@ -81,8 +84,9 @@ class ApiProxy:
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
         """Handles one request."""
         body = await request.read()
-        if request.method not in _READS:
+        if request.method not in _READS and "/leases" not in request.path:
             self.writes.append(f"{request.method} {request.path}")
+            self.written_at = time.monotonic()
         status = self._fault(request.method, request.path_qs, body) if self._fault is not None else None
         transport = request.transport
         if transport is None:

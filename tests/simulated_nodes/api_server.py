@@ -4,13 +4,17 @@
 lifecycle and volume binder controllers are off.
 """
 
+import json
 import os
 import secrets
 import shutil
+import ssl
 import subprocess
+import urllib.error
 import urllib.request
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import cached_property
 from types import TracebackType
 from typing import Self, cast
 from unittest.mock import patch
@@ -18,9 +22,10 @@ from unittest.mock import patch
 import yaml
 
 from lakebase_operator.addresses import IpFamily
+from lakebase_operator.resources.kubernetes.meta import KINDS
 from lakebase_testing.environment import Unavailable, is_root, scratch
-from lakebase_testing.kubernetes import TOP, CommandFailed, kubectl, wait_for
-from lakebase_testing.kubernetes_operator import NAMESPACE
+from lakebase_testing.kubernetes import TOP, CommandFailed, Document, kubectl, wait_for
+from lakebase_testing.kubernetes_operator import NAME, NAMESPACE
 from lakebase_testing.ports import free_port
 from lakebase_testing.process import Process
 from simulated_nodes.kubeconfig import write_kubeconfig
@@ -34,6 +39,11 @@ _SERVICES = {IpFamily.IPV4: "10.96.0.0/16", IpFamily.IPV6: "fd00:10:96::/112"}
 _CHART = TOP / "tests" / "e2e" / "golden" / "chart-default.yaml"
 _RIGHTS = ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding", "FlowSchema")
 _LOG_LINES = 20
+_REQUEST_SECONDS = 120
+
+
+class NotFound(CommandFailed):
+    """The API server has no such object."""
 
 
 class ApiServer:
@@ -41,7 +51,7 @@ class ApiServer:
 
     def __init__(self, families: Sequence[IpFamily] = (IpFamily.IPV4,)) -> None:
         """Downloads the programs if they are missing. families: those of Services, the default first. Raises: Unavailable."""
-        self._families = families
+        self.families = families
         self._programs = _programs()
         self._directory = scratch("api-server")
         self._port = free_port()
@@ -61,8 +71,9 @@ class ApiServer:
             try:
                 store = self._start_store(stack)
                 self._start_server(stack, store)
-                self._start_controllers(stack)
                 _install()
+                # Last, because the garbage collector looks for new definitions only twice a minute.
+                self._start_controllers(stack)
             except BaseException:
                 print(self.report())
                 raise
@@ -73,6 +84,38 @@ class ApiServer:
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
         self._inside.close()
+
+    def request(self, method: str, path: str, body: object = None) -> Document:
+        """Sends a request as the administrator; returns the answer. A PATCH is a merge patch. Raises: CommandFailed."""
+        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(f"https://127.0.0.1:{self._port}{path}", data, headers, method=method)
+        try:
+            with self._opener.open(request, timeout=_REQUEST_SECONDS) as answer:
+                return cast("Document", json.load(answer))
+        except urllib.error.HTTPError as error:
+            with error:
+                text = error.read().decode()
+            is_status = error.headers.get_content_type() == "application/json"
+            failure = NotFound if error.code == 404 else CommandFailed
+            raise failure(f"{method} {path}: {json.loads(text)['message'] if is_status else text}") from None
+
+    @cached_property
+    def _opener(self) -> urllib.request.OpenerDirector:
+        context = ssl.create_default_context(cafile=self._directory / "certificates" / "apiserver.crt")
+        return urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
+        )
+
+    def leader(self) -> str:
+        """Returns the replica of the operator that holds the lease; empty if none does. Raises: CommandFailed."""
+        lease = self.request("GET", KINDS["Lease"].path(NAMESPACE, NAME))
+        return cast("dict[str, str]", lease["spec"]).get("holderIdentity", "")
+
+    def wait_leader(self, name: str) -> None:
+        """Waits until the replica of the operator that has this name holds the lease. Raises: AssertionError."""
+        wait_for(f"{name} leads", lambda: self.leader() == name, _START_SECONDS)
 
     def report(self) -> str:
         """Returns the last lines of each program's log."""
@@ -117,7 +160,7 @@ class ApiServer:
             f"--etcd-servers={store}",
             "--bind-address=127.0.0.1",
             # It must be of the Services' first family.
-            f"--advertise-address={'::1' if self._families[0] is IpFamily.IPV6 else '127.0.0.1'}",
+            f"--advertise-address={'::1' if self.families[0] is IpFamily.IPV6 else '127.0.0.1'}",
             f"--secure-port={self._port}",
             # The API server generates a self-signed certificate in this directory.
             f"--cert-dir={self._directory / 'certificates'}",
@@ -128,7 +171,7 @@ class ApiServer:
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
             "--service-account-issuer=https://kubernetes.default.svc",
-            f"--service-cluster-ip-range={','.join(_SERVICES[family] for family in self._families)}",
+            f"--service-cluster-ip-range={','.join(_SERVICES[family] for family in self.families)}",
             # The API server advertises a loopback address, which is not valid in an endpoint.
             "--endpoint-reconciler-type=none",
         )

@@ -2,7 +2,6 @@
 
 import json
 from collections.abc import Callable
-from typing import cast
 
 from lakebase_testing.kubernetes import Document, Namespace, wait_for
 
@@ -30,8 +29,7 @@ class Fleet:
 
     def statuses(self) -> dict[str, Document]:
         """Returns each lakebase's status by name; empty if the lakebase has no status yet."""
-        listed = json.loads(self._namespace.kubectl("get", "lakebase", "-o", "json"))
-        return {item["metadata"]["name"]: cast("Document", item.get("status", {})) for item in listed["items"]}
+        return {str(item["metadata"]["name"]): item.get("status", {}) for item in self._namespace.listed("lakebase")}
 
     def wait_ready(self, seconds: float, check: Callable[[], None] = lambda: None) -> None:
         """Waits until all lakebases are Ready. Raises: AssertionError with those that are not, or whatever `check` raises."""

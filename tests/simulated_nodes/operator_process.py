@@ -10,12 +10,15 @@ from typing import Self
 
 from lakebase_operator.addresses import join_address
 from lakebase_testing.environment import environment
+from lakebase_testing.kubernetes import wait_for
 from lakebase_testing.kubernetes_operator import NAMESPACE
+from lakebase_testing.metrics import total
 from lakebase_testing.process import Process
 from simulated_nodes.kubeconfig import write_kubeconfig
 
 _LOG_LINES = 60
 _SCRAPE_SECONDS = 60
+_ROUNDS = 4
 # The line that `handlers.py` logs when a bug in the operator crashed a lakebase's reconciler.
 _MISTAKE = re.compile(r"^.*the reconciler crashed, .*$", re.MULTILINE)
 
@@ -92,6 +95,15 @@ class OperatorProcess:
     def last_lines(self) -> str:
         """Returns the last lines of the operator's log."""
         return "\n".join(self.process.log_text().splitlines()[-_LOG_LINES:])
+
+    def wait_rounds(self) -> None:
+        """Waits until the operator has made several more rounds, in which it could do harm. Raises: AssertionError."""
+
+        def rounds() -> float:
+            return total(self.metrics(), "lakebase_operator_round_seconds_count")
+
+        wanted = rounds() + _ROUNDS
+        wait_for(f"{_ROUNDS} rounds of {self.name}", lambda: rounds() >= wanted, _SCRAPE_SECONDS)
 
     def metrics(self) -> str:
         """Returns the operator's metrics in Prometheus's text format."""

@@ -26,6 +26,7 @@ from lakebase_operator.platform.kubernetes.kubeconfig import find_access
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE, PORTS
 from lakebase_operator.resources.site import Port
 from lakebase_testing.environment import scratch
+from lakebase_testing.kubernetes import wait_for
 from lakebase_testing.postgres import StockServer, base_backup
 from simulated_nodes.api_proxy import ApiProxy
 from simulated_nodes.network import BACKLOG, Network, destination
@@ -38,6 +39,7 @@ _METRICS_PORT = 8080
 _CALL_SECONDS = 30.0
 _SHUTDOWN_SECONDS = 1.0
 _FAREWELL_SECONDS = 0.25
+_QUIET_PATIENCE_SECONDS = 90.0
 _STATUS = {"not_found": 404, "unavailable": 503}
 """HTTP status by the engine's error code. All other codes map to 409."""
 
@@ -107,6 +109,16 @@ class Simulation:
     def kill(self, compute: str) -> None:
         """Stops a compute as SIGKILL would."""
         asyncio.run_coroutine_threadsafe(self._nodes.kill(compute), self._loop).result(_CALL_SECONDS)
+
+    def wait_quiet(self, seconds: float) -> None:
+        """Waits until no operator has written for so long, counted from now at the earliest. Raises: AssertionError."""
+        began_at = time.monotonic()
+        wait_for(
+            f"{seconds:g} s without a write",
+            lambda: time.monotonic() - max(began_at, self.proxy.written_at) >= seconds,
+            _QUIET_PATIENCE_SECONDS,
+            lambda: f"the last were {list(self.proxy.writes)[-10:]}",
+        )
 
     def stored_branches(self, status: Mapping[str, object]) -> set[str]:
         """Returns the UUIDs in the newest branch list of the lakebase that has this status."""

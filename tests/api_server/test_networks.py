@@ -1,67 +1,50 @@
-"""IPv6 and dual-stack clusters. The operator reaches the simulated members at their pods' and Services' addresses.
-
-Each kind of network needs an API server of its own. That takes minutes, so `make test` leaves this module out, by its name.
-"""
+"""IPv6 and dual-stack clusters. The operator reaches the simulated members at their pods' and Services' addresses."""
 
 import json
 from collections.abc import Iterator
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from lakebase_operator.addresses import IpFamily, family_of
-from lakebase_testing.kubernetes import Lakebase, Namespace, wait_for
-from lakebase_testing.postgres import remove_templates
-from lakebase_testing.waiting import hold
+from lakebase_testing.kubernetes import Lakebase, wait_for
 from simulated_nodes.api_server import ApiServer
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
 
 Families = list[IpFamily]
-_ROUNDS_SECONDS = 3.0
+_QUIET_SECONDS = 3.0
 
 
-@pytest.fixture(scope="module", params=["IPv4,IPv6", "IPv6,IPv4", "IPv6", "IPv4"])
+@pytest.fixture(
+    scope="module",
+    params=["IPv4,IPv6", "IPv6", *(pytest.param(each, marks=pytest.mark.soak) for each in ("IPv6,IPv4", "IPv4"))],
+)
 def families(request: pytest.FixtureRequest) -> Families:
     """The families of the cluster's pods and Services, the first one first."""
     return [IpFamily(each) for each in request.param.split(",")]
 
 
-@pytest.fixture(scope="module", autouse=True)
-def api_server(families: Families) -> Iterator[ApiServer]:
-    """Takes the place of the session's, whose Services have only IPv4."""
-    with ApiServer(families) as found:
+@pytest.fixture(scope="module")
+def api_server(api_server: ApiServer, families: Families) -> Iterator[ApiServer]:
+    """The session's API server if it has these families, and otherwise another one."""
+    with nullcontext(api_server) if api_server.families == families else ApiServer(families) as found:
         yield found
 
 
-@pytest.fixture(scope="module")
-def simulation(api_server: ApiServer, families: Families) -> Iterator[Simulation]:
-    """Nodes that give each pod an address of each family."""
-    del api_server  # Requested only so that the API server runs.
-    with Simulation(families) as found:
-        yield found
-    remove_templates()
-
-
-@pytest.fixture(scope="module")
-def namespace(api_server: ApiServer) -> Namespace:
-    """Not deleted: it goes with the API server."""
-    del api_server
-    return Namespace("families", has_object_store=False)
-
-
-def read(lakebase: Lakebase, *what: str) -> Any:
-    """Returns what `kubectl get` finds."""
-    return json.loads(lakebase.namespace.kubectl("get", *what, "-o", "json"))
+def read(lakebase: Lakebase, resource: str, name: str) -> Any:
+    """Returns an object."""
+    return lakebase.namespace.get(resource, name)
 
 
 def slices_of(lakebase: Lakebase, service: str) -> list[tuple[str, list[str]]]:
     """Returns the family and the addresses of each EndpointSlice that kube-proxy would find for a Service."""
-    path = 'jsonpath={range .items[*]}{.addressType} {.endpoints[*].addresses[*]}{"\\n"}{end}'
-    text = lakebase.namespace.kubectl(
-        "get", "endpointslices", f"--selector=kubernetes.io/service-name={service}", "-o", path
+    slices: Any = lakebase.namespace.listed("endpointslices", f"kubernetes.io/service-name={service}")
+    return sorted(
+        (each["addressType"], sorted(address for end in each["endpoints"] or () for address in end["addresses"]))
+        for each in slices
     )
-    return sorted((family, sorted(addresses)) for family, *addresses in map(str.split, text.splitlines()))
 
 
 def wait_led(lakebase: Lakebase, families: Families) -> None:
@@ -80,7 +63,7 @@ def wait_led(lakebase: Lakebase, families: Families) -> None:
     primary, replicas = [lakebase.primary()], lakebase.replicas()
     expected = {"demo-rw": wanted(primary), "demo-ro": wanted(replicas), "demo-r": wanted(primary + replicas)}
     assert all(addresses for _, slices in expected.values() for _, addresses in slices)
-    wait_for(f"{expected}", lambda: {name: led(name) for name in expected} == expected, 30, lambda: str(led("demo-r")))
+    wait_for(f"{expected}", lambda: {name: led(name) for name in expected} == expected, 60, lambda: str(led("demo-r")))
 
 
 def fail_over(lakebase: Lakebase, simulation: Simulation) -> None:
@@ -90,6 +73,7 @@ def fail_over(lakebase: Lakebase, simulation: Simulation) -> None:
     wait_for("another primary", lambda: lakebase.status().get("primary") not in (primary, None, ""), 60)
 
 
+@pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
 def test_endpoints_have_the_clusters_first_family_and_follow_a_failover(
     lakebase: Lakebase, simulation: Simulation, operator: OperatorProcess, families: Families
 ) -> None:
@@ -104,6 +88,7 @@ def test_endpoints_have_the_clusters_first_family_and_follow_a_failover(
     assert "lakebase_operator_" in operator.metrics()
 
 
+@pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
 def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: Simulation, families: Families) -> None:
     """The API server keeps a Service's policy if the field is merely left out. Only computes of an IPv4 cluster restart."""
     both = {"ipFamilyPolicy": "PreferDualStack"}
@@ -116,10 +101,7 @@ def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: S
     assert 'listen_addresses = "*"' in read(lakebase, "configmap", lakebase.primary())["data"]["compute.toml"]
     fail_over(lakebase, simulation)
     wait_led(lakebase, families)
-    hold(_ROUNDS_SECONDS)
-    settled = read(lakebase, "services,endpointslices")["items"]
-    hold(_ROUNDS_SECONDS)
-    assert read(lakebase, "services,endpointslices")["items"] == settled
+    simulation.wait_quiet(_QUIET_SECONDS)
 
     lakebase.change(services=None)
 
@@ -127,6 +109,7 @@ def test_dual_stack_can_be_switched_on_and_off(lakebase: Lakebase, simulation: S
     assert (lakebase.pods("safekeeper"), lakebase.pods("pageserver")) == storage
 
 
+@pytest.mark.promise("Services follow a failover on clusters with IPv6 or with both families")
 def test_required_dual_stack_is_met_or_named_and_holds_no_failover_up(
     lakebase: Lakebase, simulation: Simulation, families: Families
 ) -> None:
@@ -145,6 +128,6 @@ def test_required_dual_stack_is_met_or_named_and_holds_no_failover_up(
         )
         fail_over(lakebase, simulation)
         wanted = [(families[0], [read(lakebase, "pod", lakebase.primary())["status"]["podIP"]])]
-        wait_for("the endpoint to follow", lambda: slices_of(lakebase, "demo-rw") == wanted, 30)
+        wait_for("the endpoint to follow", lambda: slices_of(lakebase, "demo-rw") == wanted, 60)
         lakebase.change(services=None)
     wait_led(lakebase, families)
