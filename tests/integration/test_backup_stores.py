@@ -131,6 +131,7 @@ def to_format_1(backups: Path) -> None:
     (backups / f"backups/{1:016x}").write_text(f"{line}{crc ^ 0xFFFFFFFF:08x}\n")
 
 
+@pytest.mark.promise("A backup has the present data also after object storage was set back")
 @pytest.mark.parametrize("first", ["whole", "format 1", "killed"])
 def test_layer_of_another_history_is_not_taken_for_its_namesake(site: Site, first: str) -> None:
     """Regression: after the store was set back, a backup copied nothing, passed its proof, and had the former rows."""
@@ -173,7 +174,6 @@ def test_lost_layer_keeps_its_copy_unless_that_may_be_a_namesake(site: Site, dou
     assert site.back_up()["copied_bytes"] == 0
 
 
-@pytest.mark.soak
 def test_restore_takes_no_namesake_of_a_layer(site: Site) -> None:
     """Neither from an interrupted restore of another backup, nor from a copy that was replaced."""
     site.back_up()
@@ -189,6 +189,7 @@ def test_restore_takes_no_namesake_of_a_layer(site: Site) -> None:
     assert "another layer of the same name" in site.restore("--copy-first", status=1)
 
 
+@pytest.mark.promise("A backup that is made with --keep outlasts the retention rules")
 def test_kept_backup_outlasts_the_policy_until_it_is_given_up(site: Site) -> None:
     """It gets a number of its own although nothing has changed."""
     site.back_up("--keep-daily=1")
@@ -231,6 +232,7 @@ def test_lookups_of_both_platforms_find_only_a_backup_that_is_there(
         assert finds(1) == {False}
 
 
+@pytest.mark.promise("A full store is named, and a failed backup pushes out no good one")
 def test_full_store_is_named_and_gets_room_from_a_lower_keep(site: Site) -> None:
     """Regression: the write was repeated for minutes, and old backups went only after a success."""
     with SmallDisk(site.directory / "backups", 64) as disk:
@@ -252,7 +254,6 @@ def test_full_store_is_named_and_gets_room_from_a_lower_keep(site: Site) -> None
         assert missing_and_unnamed(backups) == (set(), set())
 
 
-@pytest.mark.soak
 def test_kept_backup_keeps_its_number_when_a_full_store_gets_room(site: Site) -> None:
     """The leftovers of a failed attempt go when the newest backup is written again under that attempt's number."""
     with SmallDisk(site.directory / "backups", 64) as disk:
@@ -281,6 +282,7 @@ def test_damaged_record_hides_no_other_backup(site: Site) -> None:
     assert f"{2:016x}: checksum mismatch" in result.stderr
 
 
+@pytest.mark.promise("A backup copies archived or vanished layers again, and warns")
 def test_archived_copies_are_named_and_made_again(site: Site, bucket: CloudBucket) -> None:
     """Regression: backups went on using them, proofs blamed the keys, and a restore waited without end."""
     site.back_up()
@@ -298,7 +300,7 @@ def test_archived_copies_are_named_and_made_again(site: Site, bucket: CloudBucke
     assert "is archived: exempt backups from the lifecycle rule" in said.splitlines()[-1]
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A backup copies archived or vanished layers again, and warns")
 def test_vanished_copies_are_named_and_made_again(site: Site, bucket: CloudBucket) -> None:
     """Regression: a lifecycle rule could expire the layers of older backups for months, and no backup said so."""
     site.back_up()

@@ -88,15 +88,15 @@ def assert_no_job_ran(copy: LocalLakebase | LocalBranch) -> None:
         assert value(connection, "select bool_and(system <> system_identifier) from runs, pg_control_system()")
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("indexed", [VECTOR, POSTGIS], ids=["vector", "postgis"])
+@pytest.mark.promise("Extensions' indexes and jobs survive failovers, and copies have the indexes but run no job")
+@pytest.mark.parametrize("indexed", [VECTOR, pytest.param(POSTGIS, marks=pytest.mark.soak)], ids=["vector", "postgis"])
 def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
     indexed: Indexed, tmp_path: Path
 ) -> None:
     """Copies give the same answers, but must not run the original's jobs. A soak run also proves the backup."""
     require(indexed.extension, "pg_cron", "pgaudit")
     databases = app_with(indexed.extension, "pg_cron", "pgaudit")
-    with LocalLakebase(up=False, replicas=1, shards=1) as first:
+    with LocalLakebase(up=False, replicas=1) as first:
         backup = {"to": {"url": f"file://{tmp_path}"}, "schedule": "0 0 29 2 *", "prove": "never"}
         first.change(databases=databases, backup=backup)
         first.up()
@@ -117,7 +117,7 @@ def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
         expected = nearest(first, indexed)
         wait_for_a_job(first)
 
-        before = first.wait_ready()
+        before = first.settled()
         assert [it.cause for it in before.failovers] == ["Bootstrap"], "the first start has the libraries"
         first.command("kill", "primary")
         assert first.wait_failover(before.term).to.primary != before.primary
@@ -132,9 +132,10 @@ def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
         branch = first.branch("copy")
         assert nearest(branch, indexed) == expected
         assert_no_job_ran(branch)
+        branch.delete()
         first.command("backup", *(["--prove"] if IS_SOAK else []), timeout_seconds=600)
 
-    with LocalLakebase(up=False, shards=1) as second:
+    with LocalLakebase(up=False) as second:
         # A manifest that forgets pg_cron must not keep the jobs for the day when it is added.
         second.change(databases=databases if IS_SOAK else app_with(indexed.extension, "pgaudit"))
         second.change(bootstrap={"restore": {"from": f"file://{tmp_path}"}})
@@ -143,6 +144,7 @@ def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
         assert_no_job_ran(second)
 
 
+@pytest.mark.promise("A running lakebase gets declared extensions, and a wrong name stops no other")
 def test_a_running_lakebase_gets_extensions_as_documented() -> None:
     """Neither a wrong name nor a missing library may stop the other extensions, or PostgreSQL."""
     require("vector", "pg_cron", "pgaudit")
@@ -151,9 +153,7 @@ def test_a_running_lakebase_gets_extensions_as_documented() -> None:
     spec = yaml.safe_load(declared)["spec"]
     spec["databases"][0]["extensions"].insert(0, {"name": "pgvector"})
     # The agent looks for libraries beside `bin`, which set-up has made a link.
-    with LocalLakebase(
-        shards=1, environment={"LAKEBASE_TEST_PG": str(environment().postgres_bin.resolve())}
-    ) as lakebase:
+    with LocalLakebase(environment={"LAKEBASE_TEST_PG": str(environment().postgres_bin.resolve())}) as lakebase:
         (lakebase.root / ".lakebase").symlink_to(lakebase.directory.root)
         subprocess.run(["bash", "-ec", command], cwd=lakebase.root, check=True)
         with lakebase.connect() as connection:

@@ -21,7 +21,7 @@ CLIENTS = 100
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase for all tests, with a replica, a pooler, and a row that has to outlive every sleep."""
-    made = LocalLakebase(replicas=1, shards=1, detection="10s", parameters={"max_connections": str(CLIENTS + 20)})
+    made = LocalLakebase(replicas=1, parameters={"max_connections": str(CLIENTS + 20)})
     made.change_compute(sleepAfter=f"{SLEEP_SECONDS}s")
     made.change(pooler={})
     with made:
@@ -36,6 +36,7 @@ def has_the_row(dsn: str) -> bool:
         return connection.execute("select note from kept").fetchall() == [("before sleep",)]
 
 
+@pytest.mark.promise("Health checks, status, down and up leave a lakebase asleep")
 def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None:
     """Asleep is healthy, also after `down` and `up`."""
     before = lakebase.wait_asleep()
@@ -55,6 +56,7 @@ def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None
     assert (after.term, after.phase, lakebase.computes()) == (before.term, "Asleep", [])
 
 
+@pytest.mark.promise("A client that cannot wake its lakebase is told why")
 def test_frozen_operator_gives_the_client_a_sentence(lakebase: LocalLakebase) -> None:
     """Only the operator starts a compute, so the client must not wait for ever."""
     lakebase.wait_asleep()
@@ -68,6 +70,7 @@ def test_frozen_operator_gives_the_client_a_sentence(lakebase: LocalLakebase) ->
         procfs.send(operator, signal.SIGCONT)
 
 
+@pytest.mark.promise("A branch sleeps and wakes on its own, and leaves its lakebase asleep")
 def test_branch_of_a_sleeping_lakebase_sleeps_and_wakes(lakebase: LocalLakebase) -> None:
     """Regression: the branch could not inherit `sleepAfter`, and never started."""
     before = lakebase.wait_asleep()
@@ -80,7 +83,7 @@ def test_branch_of_a_sleeping_lakebase_sleeps_and_wakes(lakebase: LocalLakebase)
     branch.delete()
 
 
-@pytest.mark.soak
+@pytest.mark.promise("Many connections at once wake one compute")
 def test_hundred_connections_wake_one_compute(lakebase: LocalLakebase) -> None:
     """All get their row from the same PostgreSQL, after one election. The replica follows."""
     dsn, before = lakebase.dsn(), lakebase.wait_asleep()
@@ -98,6 +101,7 @@ def test_hundred_connections_wake_one_compute(lakebase: LocalLakebase) -> None:
         lakebase.wait_status("the replica", lambda status: status.members.replicas == "1/1")
 
 
+@pytest.mark.promise("A lakebase that is in use does not fall asleep")
 def test_short_sessions_keep_it_awake(lakebase: LocalLakebase) -> None:
     """They begin and end between two polls, as those of a web application without a pool do."""
     dsn = lakebase.dsn()
@@ -120,6 +124,7 @@ def test_short_sessions_keep_it_awake(lakebase: LocalLakebase) -> None:
     assert "app" in next(each.message for each in status.conditions if each.type == "Asleep")
 
 
+@pytest.mark.promise("Idle clients of the pooler keep their connections through sleep")
 def test_client_of_the_pooler_keeps_its_connection_through_sleep(lakebase: LocalLakebase) -> None:
     """An application's idle pool neither prevents sleep nor notices it."""
     with psycopg.connect(lakebase.dsn(pooler=True), autocommit=True) as connection:
@@ -129,6 +134,7 @@ def test_client_of_the_pooler_keeps_its_connection_through_sleep(lakebase: Local
         assert connection.execute("select note from kept").fetchall() == [("before sleep",)]
 
 
+@pytest.mark.promise("Sessions of monitoring roles do not keep a lakebase awake")
 def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None:
     """Its session ends with the compute, and a reader wakes the lakebase again."""
     with psycopg.connect(lakebase.dsn(), autocommit=True) as connection:
@@ -144,6 +150,7 @@ def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None
     assert lakebase.command("psql", "--read-only", "-Atc", "table kept").stdout == "before sleep\n"
 
 
+@pytest.mark.promise("Page servers sleep, too, and every row comes back from object storage")
 def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase: LocalLakebase) -> None:
     """They go with their disks, so every row then comes from object storage. Only a client starts a compute."""
     lakebase.change_compute(storageSleepAfter=f"{SLEEP_SECONDS}s")
