@@ -10,7 +10,9 @@ from pathlib import Path
 
 IS_SOAK = bool(os.environ.get("LAKEBASE_SOAK"))
 """Whether tests run in their long form, with all repetitions."""
-SAVES_CPU = "PYTEST_VERSION" in os.environ and not IS_SOAK
+IS_PYTEST = "PYTEST_VERSION" in os.environ
+"""False in benchmarks, chaos runs and the demo."""
+SAVES_CPU = IS_PYTEST and not IS_SOAK
 """Whether background load and polls are slower, and commands are forked. Never in benchmarks, chaos runs or long forms."""
 TESTED_MAJOR = int(os.environ.get("LAKEBASE_TEST_MAJOR", "17"))
 """The major version of PostgreSQL in `Environment`."""

@@ -15,8 +15,10 @@ from tempfile import TemporaryDirectory
 _PROGRAM = "lakebase_operator.__main__"
 _CONTEXT = multiprocessing.get_context("forkserver")
 _VERBS = [
-    f"lakebase_operator.cli.{name}"
-    for name in ("commands_and_options", "values", "errors", "local.target", "local.status")
+    *(f"lakebase_operator.cli.{name}" for name in ("commands_and_options", "values", "errors")),
+    *(f"lakebase_operator.cli.local.{name}" for name in ("target", "status", "up", "down", "dsn", "faults")),
+    *(f"lakebase_operator.cli.verbs.{name}" for name in ("branch", "restore", "backup", "failover")),
+    "lakebase_operator.platform.local.local_platform",
 ]
 # Each fork runs pytest's script again, up to its `if __name__`.
 _CONTEXT.set_forkserver_preload([_PROGRAM, *_VERBS, "pytest"])

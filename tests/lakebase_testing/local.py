@@ -35,13 +35,14 @@ from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.interrupts import held
 from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.running import left_behind
-from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.platform.local.state_files import present_status, read_manifest
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port
 from lakebase_testing.admin import AdminClient
 from lakebase_testing.certificates import Credentials
 from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.environment import (
+    IS_PYTEST,
     SAVES_CPU,
     TESTED_MAJOR,
     as_ordinary_user,
@@ -58,7 +59,7 @@ NAME = "demo"
 LONG_DETECTION = "10s"
 """Overloaded cores can stall a healthy member for seconds. The end of a process is noticed at once all the same."""
 SHORT_DETECTION = "1500ms"
-"""The product's default, for tests about time, and about members that are frozen or cut off."""
+"""The product's default: for benchmarks, and for tests about time or about members that are frozen or cut off."""
 _LOG_LINES = 40
 # PostgreSQL gets a minute for its checkpoint, every other process 20 s.
 _DOWN_SECONDS = 200
@@ -77,7 +78,7 @@ class LocalLakebase:
         replicas: int = 0,
         shards: int = 1,
         safekeepers: int = 3,
-        detection: str = LONG_DETECTION,
+        detection: str = LONG_DETECTION if IS_PYTEST else SHORT_DETECTION,
         parameters: Mapping[str, str] | None = None,
         environment: Mapping[str, str] | None = None,
         places: Mapping[str, object] | None = None,
@@ -96,7 +97,7 @@ class LocalLakebase:
             "metadata": {"name": NAME},
             "spec": {
                 "postgres": {"parameters": dict(parameters or {})},
-                "compute": {"replicas": replicas, "cache": {"size": "1Gi"}},
+                "compute": compute_spec(replicas),
                 "safekeepers": {"count": safekeepers},
                 "pageServers": {"shards": shards},
                 "objectStorage": {"url": "s3://bucket/prefix"},
@@ -199,6 +200,17 @@ class LocalLakebase:
         """Sets keys of `spec.compute`, and keeps the others."""
         spec = cast("dict[str, dict[str, object]]", self.manifest["spec"])
         self.change(compute=spec["compute"] | keys)
+
+    def declare(self, **sections: object) -> ClusterStatus:
+        """Replaces sections of the spec, and runs `up` if that has changed it; returns the settled status.
+
+        Tests that share a lakebase each declare what they need, so none depends on the one before.
+        """
+        spec = cast("dict[str, object]", self.manifest["spec"])
+        if any(spec.get(name) != section for name, section in sections.items()):
+            self.change(**sections)
+            self.up()
+        return self.settled()
 
     def spawn(
         self, *arguments: str, output: int | None = subprocess.PIPE, stdin: int = subprocess.DEVNULL
@@ -358,7 +370,7 @@ class LocalLakebase:
 
     def status(self) -> ClusterStatus:
         """The stored status, as `status --json` prints it."""
-        return ClusterStatus.model_validate(self.directory.status.read().status)
+        return present_status(self.directory)
 
     def condition(self, kind: str) -> str:
         """Status and reason of a condition, such as `True/PrimaryServes`."""
@@ -525,7 +537,7 @@ class LocalBranch:
 
     def status(self) -> ClusterStatus:
         """The branch's own stored status."""
-        return ClusterStatus.model_validate(self.directory.status.read().status)
+        return present_status(self.directory)
 
     def settled(self, timeout_seconds: float = PATIENCE_SECONDS) -> ClusterStatus:
         """Waits until the branch's status has caught up with its manifest and with what clients see; returns it."""
@@ -565,6 +577,11 @@ def _is_primary(lakebase: LocalLakebase, status: ClusterStatus) -> bool:
         return False  # The compute has been removed with its ports, or has ended.
     wanted = {"role": "primary", "state": "running", "term": status.term}
     return reply.status == 200 and all(reply.body[key] == value for key, value in wanted.items())
+
+
+def compute_spec(replicas: int, **keys: object) -> dict[str, object]:
+    """Returns `spec.compute` for `LocalLakebase.declare`."""
+    return {"replicas": replicas, "cache": {"size": "1Gi"}, **keys}
 
 
 def superuser_dsn(directory: Directory, compute: str, database: str = "app") -> str:

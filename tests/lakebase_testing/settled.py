@@ -16,8 +16,8 @@ def unsettled(status: ClusterStatus, generation: int) -> list[str]:
     """Returns what the status has yet to catch up with; empty if it is settled.
 
     Settled: the status is about this generation of the manifest, no operation is open, and the lakebase is fenced, or is ready
-    (awake or asleep) with all its members. Backups and the lakehouse work in the background, and do not count. A test that expects
-    a lasting fault waits for that condition instead.
+    (awake or asleep) with all its members. Backups and the lakehouse work in the background, and do not count. A test that
+    expects a lasting fault waits for that condition instead.
     """
     if max(status.observed_generation, status.refused_generation) < generation:
         return [f"the status is of generation {status.observed_generation}, the manifest of {generation}"]
