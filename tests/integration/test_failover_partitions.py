@@ -11,7 +11,7 @@ import pytest
 
 from lakebase_operator.api.status import ClusterStatus, FailoverCause, Signal
 from lakebase_testing.clients import create_table
-from lakebase_testing.local import LocalLakebase, load, time_of_first_write
+from lakebase_testing.local import SHORT_DETECTION, LocalLakebase, load, time_of_first_write
 from lakebase_testing.networks import MACHINE, Networks
 from lakebase_testing.waiting import hold, wait_for
 
@@ -27,7 +27,7 @@ def shared() -> Iterator[tuple[Networks, LocalLakebase]]:
         pytest.skip(reason)
     with (
         Networks(MEMBERS) as networks,
-        LocalLakebase(replicas=2, shards=2, detection="1500ms", places=networks.places()) as lakebase,
+        LocalLakebase(replicas=2, shards=2, detection=SHORT_DETECTION, places=networks.places()) as lakebase,
     ):
         with lakebase.connect() as connection:
             create_table(connection)
@@ -38,8 +38,8 @@ def shared() -> Iterator[tuple[Networks, LocalLakebase]]:
 def scene(shared: tuple[Networks, LocalLakebase]) -> Iterator[tuple[Networks, LocalLakebase]]:
     """The shared lakebase with all members healthy; the fixture ends all cuts after the test."""
     networks, lakebase = shared
-    well = "everything to be well"
-    lakebase.wait_status(well, lambda s: s.phase == "Ready" and s.members.replicas == "2/2" and s.failover is None)
+    lakebase.settled()
+    lakebase.wait_ready()
     yield networks, lakebase
     networks.heal()
 
@@ -59,6 +59,7 @@ def others(lakebase: LocalLakebase) -> list[str]:
     return [name for name in MEMBERS if name != lakebase.status().primary]
 
 
+@pytest.mark.promise("A primary that is cut off from the safekeepers is replaced, and no commit is lost")
 def test_a_primary_without_safekeepers_is_replaced(scene: tuple[Networks, LocalLakebase]) -> None:
     """Clients still reach the old primary. It acknowledges no commit, and answers no query after its lease has ended; a replica
     takes over.
@@ -76,7 +77,7 @@ def test_a_primary_without_safekeepers_is_replaced(scene: tuple[Networks, LocalL
     assert record.acknowledged_commits_lost == 0
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A replica that cannot reach the safekeepers during its promotion is replaced by another one")
 def test_a_target_without_safekeepers_is_replaced(scene: tuple[Networks, LocalLakebase]) -> None:
     """The target is a replica with little lag, and answers the operator all the time. But without safekeepers it is never
     elected, so writes would fail for ever.
@@ -87,7 +88,7 @@ def test_a_target_without_safekeepers_is_replaced(scene: tuple[Networks, LocalLa
     with load(lakebase):
         networks.cut(target, SAFEKEEPERS)
         lakebase.command("switchover", "--to", target, timeout_seconds=130)
-        record = lakebase.status().failovers[0]
+        record = lakebase.wait_failover(before.term)
     networks.heal()
 
     assert (record.cause, record.signals) == (FailoverCause.TARGET_UNREACHABLE, (Signal.NO_QUORUM,))
@@ -95,6 +96,7 @@ def test_a_target_without_safekeepers_is_replaced(scene: tuple[Networks, LocalLa
     assert record.acknowledged_commits_lost == 0
 
 
+@pytest.mark.promise("A primary that only its clients cannot reach stays, and the status says so")
 def test_a_primary_that_only_its_clients_do_not_reach_stays(scene: tuple[Networks, LocalLakebase]) -> None:
     """Clients would not reach another primary either. `Available=False` names the endpoint until they get through again."""
     _, lakebase = scene
@@ -112,6 +114,7 @@ def test_a_primary_that_only_its_clients_do_not_reach_stays(scene: tuple[Network
     assert unchanged(before, lakebase.status())
 
 
+@pytest.mark.promise("A primary that only the operator cannot reach stays, and serves its clients")
 def test_a_primary_that_only_the_operator_does_not_reach_stays(scene: tuple[Networks, LocalLakebase]) -> None:
     """Clients can write all the time, and the status reports both facts."""
     networks, lakebase = scene
@@ -129,7 +132,7 @@ def test_a_primary_that_only_the_operator_does_not_reach_stays(scene: tuple[Netw
     assert unchanged(before, during)
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A primary that only the safekeepers and other members still reach is not replaced")
 def test_a_primary_that_only_operator_and_clients_do_not_reach_stays(scene: tuple[Networks, LocalLakebase]) -> None:
     """The agent's silence towards the operator is only one signal, and a failover needs two. A condition says that clients do not
     reach the primary.
@@ -149,6 +152,7 @@ def test_a_primary_that_only_operator_and_clients_do_not_reach_stays(scene: tupl
     assert unchanged(before, during)
 
 
+@pytest.mark.promise("An operator that was frozen or cut off replaces no member")
 def test_an_operator_that_reaches_nobody_does_nothing(scene: tuple[Networks, LocalLakebase]) -> None:
     """If all members are silent at once, the operator's own network is the likely cause."""
     networks, lakebase = scene
@@ -164,6 +168,7 @@ def test_an_operator_that_reaches_nobody_does_nothing(scene: tuple[Networks, Loc
     assert [s.generation for s in during.shards] == [s.generation for s in before.shards]
 
 
+@pytest.mark.promise("A primary that is cut off from everything is replaced, and comes back as a replica")
 def test_a_primary_that_nobody_reaches_is_replaced_and_comes_back_as_a_replica(
     scene: tuple[Networks, LocalLakebase],
 ) -> None:
@@ -184,6 +189,7 @@ def test_a_primary_that_nobody_reaches_is_replaced_and_comes_back_as_a_replica(
         assert old.execute("select pg_is_in_recovery()").fetchone() == (True,)
 
 
+@pytest.mark.promise("A page server that is cut off from everything is replaced")
 def test_a_page_server_that_nobody_reaches_is_replaced(scene: tuple[Networks, LocalLakebase]) -> None:
     """As after the loss of its machine. TCP connections to the page server last for a quarter of an hour, so they are no sign of
     life.
