@@ -1,7 +1,7 @@
 """Declared settings take effect, or the status says which do not and why; a mistake in the manifest can be corrected."""
 
 import json
-import time
+from collections.abc import Iterator
 
 import psycopg
 import pytest
@@ -32,63 +32,64 @@ def shown(lakebase: LocalLakebase, compute: str, *names: str) -> dict[str, str]:
     return {name: str(row[0]) for name, row in zip(names, rows, strict=True) if row is not None}
 
 
-def test_a_lowered_setting_is_in_force_on_all_servers_when_up_returns() -> None:
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """One lakebase with a replica and high limits."""
+    with LocalLakebase(replicas=1, parameters=_HIGH) as made:
+        made.settled()
+        yield made
+
+
+@pytest.mark.promise("A lowered setting is in force on all servers when `up` returns")
+def test_a_lowered_setting_is_in_force_on_all_servers_when_up_returns(lakebase: LocalLakebase) -> None:
     """Once, `up` succeeded and the status was Ready, but both servers kept the old limit of 200 connections for ever."""
-    with LocalLakebase(replicas=1, shards=1, parameters=_HIGH) as lakebase:
-        lakebase.wait_status("a replica", lambda status: status.members.replicas == "1/1")
+    lakebase.declare(postgres={"parameters": _HIGH})
 
-        lakebase.change(postgres={"parameters": _LOW})
-        lakebase.up()
+    lakebase.change(postgres={"parameters": _LOW})
+    lakebase.up()
 
-        assert lakebase.status().not_in_force == ()
-        lakebase.wait_status("a replica", lambda status: status.members.replicas == "1/1")
-        assert {name: shown(lakebase, name, *_LOW) for name in ("demo-0", "demo-1")} == {"demo-0": _LOW, "demo-1": _LOW}
-
-        lakebase.command("down")
-        stopped = lakebase.command("status", check=False)
-        assert (stopped.returncode, stopped.stdout.split()[:3]) == (1, ["lakebase", "demo", "Down"])
+    assert lakebase.status().not_in_force == ()
+    lakebase.settled()
+    assert {name: shown(lakebase, name, *_LOW) for name in ("demo-0", "demo-1")} == {"demo-0": _LOW, "demo-1": _LOW}
 
 
-def test_a_server_that_does_not_start_says_why_and_the_manifest_has_the_last_word() -> None:
+@pytest.mark.promise("A setting from ALTER SYSTEM that stops PostgreSQL is named, and the manifest overrides it")
+def test_a_server_that_does_not_start_says_why_and_the_manifest_has_the_last_word(lakebase: LocalLakebase) -> None:
     """`ALTER SYSTEM` had set a library that does not exist. The status only said "ended with status 1". The change of the writer
     waited for a compute that never started, and blocked every correction.
     """
-    with LocalLakebase(replicas=1, shards=1) as lakebase:
-        lakebase.wait_status("a replica", lambda status: status.members.replicas == "1/1")
-        first = lakebase.status().primary
-        statement = "alter system set shared_preload_libraries = 'no_such_library'"
-        lakebase.administer(first, "psql", "--no-psqlrc", f"--command={statement}", "postgres")
-        log = lakebase.directory.log(first)
-        wait_for("the page service to keep the setting", lambda: "keeps a file that changed" in log.read_text())
-        for term in range(1, 3):
-            lakebase.kill(lakebase.status().primary)
-            if term == 1:
-                lakebase.wait_failover(after_term=term)
+    before = lakebase.declare(postgres={"parameters": _LOW})
+    first = before.primary
+    statement = "alter system set shared_preload_libraries = 'no_such_library'"
+    lakebase.administer(first, "psql", "--no-psqlrc", f"--command={statement}", "postgres")
+    log = lakebase.directory.log(first)
+    wait_for("the page service to keep the setting", lambda: "keeps a file that changed" in log.read_text())
+    lakebase.kill(first)
+    lakebase.kill(lakebase.wait_failover(before.term).to.primary)
 
-        status = lakebase.wait_status(
-            "the reason", lambda status: any(known.reason == "StartFails" for known in status.conditions)
-        )
+    status = lakebase.wait_status(
+        "the reason", lambda status: any(known.reason == "StartFails" for known in status.conditions)
+    )
 
-        message = next(known.message for known in status.conditions if known.reason == "StartFails")
-        assert 'could not access file "no_such_library": No such file or directory' in message
-        assert "shared_preload_libraries = 'no_such_library' is from ALTER SYSTEM" in message
-        lakebase.change(postgres={"parameters": {"shared_preload_libraries": ""}})
-        lakebase.up()
-        asked = ["psql", "--no-psqlrc", "--tuples-only", "--command=show shared_preload_libraries", "postgres"]
-        assert lakebase.administer(lakebase.status().primary, *asked).stdout.strip() == ""
+    message = next(known.message for known in status.conditions if known.reason == "StartFails")
+    assert 'could not access file "no_such_library": No such file or directory' in message
+    assert "shared_preload_libraries = 'no_such_library' is from ALTER SYSTEM" in message
+    lakebase.change(postgres={"parameters": _LOW | {"shared_preload_libraries": ""}})
+    lakebase.up()
+    asked = ["psql", "--no-psqlrc", "--tuples-only", "--command=show shared_preload_libraries", "postgres"]
+    assert lakebase.administer(lakebase.status().primary, *asked).stdout.strip() == ""
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A mistake in a setting or in `postInitSQL` is named, and can be corrected")
 def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
     """`up` once waited for minutes although PostgreSQL could not start with a declared setting. The declared SQL statements could
     not be changed although none of them had run, and `CREATE DATABASE` was refused among them.
     """
-    with LocalLakebase(shards=1, up=False) as lakebase:
+    with LocalLakebase(up=False) as lakebase:
         lakebase.change(postgres={"parameters": {"shared_buffers": "cheap"}})
-        started = time.monotonic()
         refused = lakebase.up(check=False)
-        assert time.monotonic() - started < 100
         assert refused.returncode == 1
+        assert "not available within" not in refused.stderr
         assert "shared_buffers = 'cheap' is from spec.postgres.parameters of the manifest" in refused.stderr
 
         lakebase.change(postgres={})
@@ -116,3 +117,7 @@ def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
         lakebase.change(bootstrap={"initdb": {"postInitSQL": []}})
         late = lakebase.up(check=False)
         assert "spec.bootstrap.initdb.postInitSQL: it was carried out when the lakebase was made" in late.stderr
+
+        lakebase.command("down")
+        stopped = lakebase.command("status", check=False)
+        assert (stopped.returncode, stopped.stdout.split()[:3]) == (1, ["lakebase", "demo", "Down"])

@@ -76,6 +76,7 @@ def hostile_settings(server: StockServer) -> dict[str, str]:
     return found
 
 
+@pytest.mark.promise("No setting of PostgreSQL keeps the operator's sessions from their work")
 def test_no_setting_of_a_session_keeps_the_operator_from_its_work(server: StockServer) -> None:
     """A manifest with `default_transaction_read_only` once gave a lakebase that was never ready. This test sets all settings."""
     forget(server)
@@ -146,6 +147,7 @@ def test_statements_that_want_no_transaction_are_carried_out_between_the_others(
         assert number(connection, "SELECT count(*) FROM pg_database WHERE datname = 'second'") == 1
 
 
+@pytest.mark.promise("Each statement of `postInitSQL` runs once, even if the operator dies")
 def test_a_statement_whose_operator_died_is_not_carried_out_again(server: StockServer) -> None:
     """The operator dies between `CREATE DATABASE` and the record of it: its successor finds that the database exists."""
     forget(server)
@@ -228,6 +230,7 @@ def test_a_declared_set_role_also_applies_to_corrected_statements(server: StockS
         assert value(connection, "SELECT tableowner FROM pg_tables WHERE tablename = 'u'") == "app"
 
 
+@pytest.mark.promise("No password in a declared statement reaches a log")
 def test_no_password_of_a_declared_statement_reaches_a_log(server: StockServer) -> None:
     """PostgreSQL's error quotes the wrong line, and its log would have the whole statement."""
     forget(server)

@@ -41,6 +41,7 @@ def test_without_statements_they_stay_and_are_named(server: StockServer, kind: S
     assert said.warning.endswith("'caf\ufffd' in the database 'other'.")
 
 
+@pytest.mark.promise("No prepared transaction of the parent blocks or escapes `onCreateSQL`")
 def test_inherited_ones_are_rolled_back_before_the_statements_and_later_ones_stay(server: StockServer) -> None:
     """Regression: a prepared UPDATE blocked `onCreateSQL`, and a prepared INSERT escaped it. A lost status repeats the step."""
     start = FirstStart(StartKind.BRANCH, str(uuid.uuid4()))
