@@ -4,11 +4,13 @@ Needs `scripts/released`.
 """
 
 import hashlib
+import json
 import re
 import shutil
 import subprocess
 import sys
 import time
+import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,13 +21,18 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import OPERATOR
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.documents import TOP
-from lakebase_testing.environment import environment
+from lakebase_testing.environment import environment, give_to_postgres, is_root
 from lakebase_testing.local import NAME, LocalLakebase, load
-from lakebase_testing.postgres import value
+from lakebase_testing.majors import programs
+from lakebase_testing.metrics import total
+from lakebase_testing.postgres import parse_lsn, value
 from lakebase_testing.waiting import wait_for
 
 ROWS = 100_000
+SEGMENT_BYTES = 16 << 20
 REFUSAL = "manifest format 2 is not known"
+
+pytestmark = pytest.mark.soak(tool="the engines of earlier releases")
 
 
 @dataclass(frozen=True)
@@ -37,6 +44,7 @@ class Version:
     operator_source: Path
 
 
+@pytest.mark.promise("What an earlier release has stored still opens")
 def test_a_released_lakebase_opens_and_can_go_back_until_it_splits() -> None:
     """Fixtures show that each old format is read. Only a whole lakebase shows that no file or step was forgotten."""
     today = checkout()
@@ -87,6 +95,7 @@ def test_a_released_lakebase_opens_and_can_go_back_until_it_splits() -> None:
             assert inserters.ids() <= stored_ids(connection)
 
 
+@pytest.mark.promise("What an earlier release has stored still opens")
 def test_released_branches_kept_states_and_backups_open_and_can_go_back(tmp_path: Path) -> None:
     """85773778 added manifest 3, shard maps, branch lists and backup records. Its programs write all of them here."""
     backups = f"file://{tmp_path}/backups"
@@ -133,6 +142,56 @@ def test_released_branches_kept_states_and_backups_open_and_can_go_back(tmp_path
         assert_whole(lakebase, tables=2)
 
 
+@pytest.mark.promise("What an earlier release has stored still opens")
+def test_a_released_lakebase_of_18_opens_after_a_crash_and_can_go_back(tmp_path: Path) -> None:
+    """7c589dac added manifest 4, control file 3, branch list 2, backup record 2, compressed archives, slots and hot blocks.
+
+    Its programs write all of them here. They are killed, so that the last row is only in the log and in the archive.
+    """
+    backups = f"file://{tmp_path}/backups"
+    with LocalLakebase(major=18, parameters={"wal_level": "logical"}, up=False) as lakebase:
+        lakebase.change(backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
+        released = install_released("7c589dac", lakebase.root / "released")
+        start(lakebase, released)
+        sql(lakebase, "alter system set work_mem = '7MB'")
+        write_table(lakebase, 0)
+        sql(lakebase, "grant select on t0 to app")
+        branch = lakebase.branch("dev")
+        lakebase.command("backup")
+        wait_hot_blocks(lakebase)
+        write_table(lakebase, 1)
+        sql(lakebase, "select pg_create_logical_replication_slot('kept', 'test_decoding')")
+        sql(lakebase, "create table last as select 'before the upgrade' as words")
+        wait_archived(lakebase)
+        lakebase.kill_everything()
+        assert manifest_formats(lakebase) == {4}
+        branch_list = max(path for path in objects(lakebase) if path.parent.name == "branch-lists")
+        assert json.loads(branch_list.read_text())["format"] == 2
+
+        assert "before the upgrade" in ask_export(lakebase, "select words from last")
+        with LocalLakebase(major=18, up=False) as restored:
+            restored.change(bootstrap={"restore": {"from": backups}})
+            restored.up()
+            assert_whole(restored, tables=1)
+
+        start(lakebase, checkout())
+        log = lakebase.directory.log(lakebase.status().primary)
+        wait_for("a hundred hot blocks", lambda: re.search(r"hot blocks are fetched.*wanted\W+\d{3}", log.read_text()))
+        assert "before the upgrade" in sql(lakebase, "select data from pg_logical_slot_get_changes('kept', null, null)")
+        assert_whole(lakebase, tables=2)
+        branch.settled()
+        with branch.connect() as connection:
+            assert value(connection, "select count(*) from t0") == ROWS
+        write_table(lakebase, 2)
+        lakebase.command("backup", "--prove")
+        lakebase.command("down")
+
+        prepare_going_back(lakebase)
+        start(lakebase, released)
+        assert_whole(lakebase, tables=3)
+
+
+@pytest.mark.promise("What an earlier release has stored still opens")
 def test_a_released_lakebase_keeps_its_slots_once_it_is_updated() -> None:
     """The update and the slot's creation happen under load. It has every acknowledged commit after a failover and a restart."""
     with LocalLakebase(replicas=1, shards=1, parameters={"wal_level": "logical"}, up=False) as lakebase:
@@ -277,6 +336,44 @@ def write_table(lakebase: LocalLakebase, number: int) -> None:
     assert lakebase.admin(page_server(NAME, 0)).call("POST", "/v1/freeze").status == 200
     wait_for("a new layer", lambda: any(path.parent.name == "layers" for path in objects(lakebase) - before))
     sql(lakebase, f"insert into t{number} values (1, md5('1'))")
+
+
+def wait_hot_blocks(lakebase: LocalLakebase) -> None:
+    """Reads a table until the page servers have a list of hot blocks."""
+    url = f"http://127.0.0.1:{lakebase.metrics_port(lakebase.status().primary)}/metrics"
+
+    def is_listed() -> bool:
+        sql(
+            lakebase,
+            "select count(*) from generate_series(1, 1000) n, lateral (select from t0 where i = n * 100 offset 0) r",
+        )
+        with urllib.request.urlopen(url, timeout=30) as answer:
+            return total(answer.read().decode(), "lakebase_compute_hot_blocks_listed") > 0
+
+    wait_for("the list of hot blocks", is_listed, interval_seconds_min=1, interval_seconds_max=1)
+
+
+def wait_archived(lakebase: LocalLakebase) -> None:
+    """Ends the present segment of WAL, and waits for its compressed copy in object storage."""
+    start_lsn = parse_lsn(sql(lakebase, "select pg_switch_wal()")) // SEGMENT_BYTES * SEGMENT_BYTES
+    sql(lakebase, "create table next_segment ()")
+    identity = lakebase.status().identity
+    assert identity is not None
+    archive = lakebase.directory.root / "objects" / identity.cluster / identity.branch / "wal"
+    wait_for("the archived segment", (archive / f"{start_lsn:016x}.lz4").exists)
+
+
+def ask_export(lakebase: LocalLakebase, statement: str) -> str:
+    """Exports a lakebase of 18 from object storage alone with today's engine; returns stock PostgreSQL's answer there."""
+    identity, target = lakebase.status().identity, lakebase.root / "exported"
+    assert identity is not None
+    line = [checkout().engine, "export", "--to", target, "--cluster", identity.cluster, "--branch", identity.branch]
+    subprocess.run([*line, "--object-storage", lakebase.directory.settings().object_storage_url], check=True)
+    for path in (target, *target.rglob("*")):
+        give_to_postgres(path)
+    user = environment().postgres_user if is_root() else None
+    single = [programs(18) / "postgres", "--single", "-D", target, "app"]
+    return subprocess.check_output(single, input=statement, text=True, user=user, cwd=target)
 
 
 def assert_whole(lakebase: LocalLakebase, tables: int) -> None:
