@@ -3,6 +3,8 @@
 `test_cold_start.py` checks both strategies after a cold start; the page server's own tests have crashes in the middle of a copy.
 """
 
+import pytest
+
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import amcheck, number
@@ -21,6 +23,7 @@ def _rows(writer: Writer, database: str) -> tuple[int, int]:
         return number(connection, "select count(*) from t"), number(connection, "select sum(i) from t")
 
 
+@pytest.mark.promise("A database larger than a page server's memory can be copied, also without object storage")
 def test_a_database_copy_may_exceed_the_memory_of_a_page_server() -> None:
     """All pages of a copy once had to fit into the memory of a page server, which otherwise stopped its ingest.
 
@@ -28,13 +31,15 @@ def test_a_database_copy_may_exceed_the_memory_of_a_page_server() -> None:
     the new databases, one of them a copy of a copy whose source was dropped.
     """
     settings = PageServiceSettings(shards=2, freeze_bytes="1MiB", freeze_interval="1s", layer_bytes_target="256KiB")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("object storage does not take", "compaction", "no connection to the page server")
         writer = cluster.start_writer({"autovacuum": "off"})
         with writer.connect() as connection:
             connection.execute("create database source")
         with writer.connect("source") as connection:
-            connection.execute("create table t as select i, repeat('x', 500) note from generate_series(1, 80000) i")
+            # One row per page: many pages for little WAL.
+            connection.execute("create table t (i int, note text) with (fillfactor = 10)")
+            connection.execute("insert into t select i, repeat('x', 700) from generate_series(1, 4400) i")
             connection.execute("create index on t (i)")
             assert number(connection, "select pg_database_size('source')") > 40 * _MIB
         for page_server in cluster.page_servers:
@@ -46,14 +51,14 @@ def test_a_database_copy_may_exceed_the_memory_of_a_page_server() -> None:
                 with writer.connect("source") as source:
                     source.execute("truncate t")
                 with writer.connect("first") as first:
-                    first.execute("delete from t where i > 60000")
+                    first.execute("delete from t where i > 3300")
                 connection.execute("create database second template first strategy file_copy")
                 connection.execute("drop database first")
                 connection.execute("drop database source")
             with writer.connect("second") as second:
                 second.execute("update t set i = -i where i <= 100")
             expected = _rows(writer, "second")
-            assert expected[0] == 60000
+            assert expected[0] == 3300
             cluster.wait_ingested(max(cluster.positions("commit_lsn")))
             waiting = _copied_blocks(cluster)
             assert waiting * 8192 > 2 * 40 * _MIB, "the copies were written without object storage"

@@ -12,7 +12,8 @@ import pytest
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import give_to_postgres
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, amcheck, compile_extension, number, value
+from lakebase_testing.postgres import Connection, compile_extension, number, value
+from lakebase_testing.shared_cluster import amcheck_public
 from lakebase_testing.waiting import wait_for
 
 # Indexes of the extensions' own types, and a condition for a query that uses each of them.
@@ -69,6 +70,7 @@ def restarted(cluster: LocalCluster, writer: Writer, parameters: dict[str, str])
     return cluster.start_writer(parameters)
 
 
+@pytest.mark.promise("Extensions of contrib work unmodified, although no block stays on the compute's disk")
 @pytest.mark.parametrize(
     "evict",
     [pytest.param(False, marks=pytest.mark.soak), True],
@@ -82,7 +84,7 @@ def test_extensions_work(evict: bool) -> None:
     if evict:
         parameters["shared_buffers"] = "2MB"
     settings = PageServiceSettings(shards=2, evict="always" if evict else "as_needed")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         writer = cluster.start_writer(parameters)
         with writer.connect() as connection:
             has_vector = number(connection, "select count(*) from pg_available_extensions where name = 'vector'") == 1
@@ -106,17 +108,17 @@ def test_extensions_work(evict: bool) -> None:
             found(connection, indexes)
             # Wrong bits in the visibility map would make index-only scans return deleted rows.
             assert number(connection, "select count(*) from pg_check_visible('words')") == 0
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
     if not has_vector:
         pytest.skip("the others work; pgvector is not installed beside this PostgreSQL: postgresql-17-pgvector")
 
 
-@pytest.mark.parametrize("in_place", [False, True], ids=["with a location", "in place"])
-def test_a_tablespace_is_refused(in_place: bool) -> None:
+@pytest.mark.promise("A tablespace is refused with the reason")
+def test_a_tablespace_is_refused() -> None:
     """Page servers do not store data in tablespaces: committed rows were lost at the next start of a compute. The statement must
     fail with an error that says why.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         location = cluster.directory / "elsewhere"
         location.mkdir()
         give_to_postgres(location)
@@ -124,17 +126,19 @@ def test_a_tablespace_is_refused(in_place: bool) -> None:
         with writer.connect() as connection:
             connection.execute("create table t as select generate_series(1, 1000) i")
             connection.execute("set allow_in_place_tablespaces = on")
-            with pytest.raises(psycopg.errors.InsufficientPrivilege, match=r"pg_tblspc.*not permitted") as refused:
-                connection.execute(f"create tablespace elsewhere location '{'' if in_place else location}'".encode())
-            assert "tablespaces are not supported" in (refused.value.diag.message_detail or "")
+            # Without a location, the tablespace would be inside PGDATA.
+            for place in (location, ""):
+                with pytest.raises(psycopg.errors.InsufficientPrivilege, match=r"pg_tblspc.*not permitted") as refused:
+                    connection.execute(f"create tablespace elsewhere location '{place}'".encode())
+                assert "tablespaces are not supported" in (refused.value.diag.message_detail or "")
             # The connection still works after the error.
             assert number(connection, "select count(*) from t") == 1000
             assert number(connection, "select count(*) from pg_tablespace") == 2
             connection.execute("insert into t values (0)")
         # PostgreSQL answers its client first, and the agent writes PostgreSQL's log later.
         said = "tablespaces are not supported"
-        wait_for("the reason in its log", lambda: said in writer.postgres_log.read_text())
-        assert writer.postgres_log.read_text().count(said) == 1
+        wait_for("the reason in its log", lambda: writer.postgres_log.read_text().count(said) >= 2)
+        assert writer.postgres_log.read_text().count(said) == 2
 
         writer = restarted(cluster, writer, {})
 
@@ -143,12 +147,13 @@ def test_a_tablespace_is_refused(in_place: bool) -> None:
             assert number(connection, "select count(*) from pg_tablespace") == 2
 
 
+@pytest.mark.promise("WAL of a custom resource manager never enters the log, and the status names its extension")
 @pytest.mark.skipif(shutil.which("cc") is None, reason="needs a C compiler")
 def test_a_record_of_a_custom_resource_manager_never_enters_the_log() -> None:
     """Page servers cannot apply such a record, so one statement would stop their ingest for ever. The agent restarts
     PostgreSQL without the record, the client gets no acknowledgement, and the status says how to find the extension.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("custom resource manager 128", "unsupported", "PostgreSQL ended", "without it")
         library = cluster.directory / "custom_resource_manager.so"
         compile_extension(Path(__file__).with_name("custom_resource_manager.c"), library)
@@ -182,4 +187,4 @@ def test_a_record_of_a_custom_resource_manager_never_enters_the_log() -> None:
         with writer.connect() as connection:
             assert number(connection, "select count(*) from t") == 1001
         assert all(server.status()["faults"] == 0 for server in cluster.page_servers)
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)

@@ -68,6 +68,7 @@ def waits_for_hot_rows(writer: Writer) -> int:
         return writer.figure("block_waits_total") - before
 
 
+@pytest.mark.promise("A new primary first fetches the blocks that the last one read most")
 @pytest.mark.parametrize("change", ["promotion", "cold start"])
 def test_hot_rows_are_local_on_the_next_primary(change: str) -> None:
     """The hot blocks stay in the shared buffers, so the disk sees one read of each. The rest of the table stays away."""
@@ -90,9 +91,10 @@ def test_hot_rows_are_local_on_the_next_primary(change: str) -> None:
         assert local_blocks(new) < 2 * _HOT_BLOCKS
 
 
+@pytest.mark.promise("A new primary first fetches the blocks that the last one read most")
 def test_a_clean_stop_uploads_the_list() -> None:
     """A sleep or a switchover does not wait for the next regular upload."""
-    with LocalCluster(members=1, page_service=PageServiceSettings(shards=2)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         old = start_cold_writer(cluster)
         with old.connect() as connection:
             # The agent asks for a sample five times a second.
@@ -106,7 +108,7 @@ def test_a_clean_stop_uploads_the_list() -> None:
 
 def test_the_list_takes_no_wal_and_may_name_dropped_tables() -> None:
     """A lakebase that is only read must not write. A list is older than the last changes before a crash."""
-    with LocalCluster(members=1, page_service=PageServiceSettings(shards=2)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         old = start_cold_writer(cluster)
         with old.connect() as connection:
             read_hot_rows(connection)

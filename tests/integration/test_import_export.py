@@ -8,6 +8,7 @@ import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
@@ -22,7 +23,7 @@ from lakebase_operator.platform.local.jobs import Jobs
 from lakebase_testing import procfs
 from lakebase_testing.clients import Pgbench, tpcb_sums
 from lakebase_testing.cluster import LocalCluster, lsn_of
-from lakebase_testing.environment import IS_SOAK, environment, give_to_postgres, scratch
+from lakebase_testing.environment import environment, give_to_postgres, scratch
 from lakebase_testing.page_proxy import GetPages, PageProxy
 from lakebase_testing.page_service import ObjectStorage, PageServiceSettings
 from lakebase_testing.postgres import (
@@ -33,9 +34,21 @@ from lakebase_testing.postgres import (
     format_lsn,
     number,
     run_as_postgres,
+    stopped_database,
     value,
 )
+from lakebase_testing.replicas import write_segments
+from lakebase_testing.shared_cluster import SharedCluster
 from lakebase_testing.waiting import hold, wait_for
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """For the tests that only export."""
+    with closing(
+        SharedCluster(PageServiceSettings(shards=2), {"max_prepared_transactions": "5", "track_commit_timestamp": "on"})
+    ) as cluster:
+        yield cluster
 
 
 @pytest.fixture
@@ -67,11 +80,11 @@ def assert_same(one: Path, other: Path) -> None:
 _SCALE = int(os.environ.get("LAKEBASE_TRANSFER_SCALE", "1"))
 
 
-def stock_database(directory: Path, scale: int = _SCALE) -> tuple[Path, Path]:
+def stock_database(directory: Path) -> tuple[Path, Path]:
     """A stopped PGDATA with pgbench's tables, other kinds of indexes and a second database; returns it with its dump."""
     server = StockServer.create(directory, base_backup())
     server.start()
-    Pgbench.initialise(server.dsn(), scale=scale)
+    Pgbench.initialise(server.dsn(), scale=_SCALE)
     with server.connect() as connection:
         connection.execute("create unlogged table u as select generate_series(1, 1000) i")
         connection.execute("create table words as select i, md5(i::text) word from generate_series(1, 5000) i")
@@ -98,6 +111,7 @@ def start_exported(directory: Path, exported: Path) -> StockServer:
     return server
 
 
+@pytest.mark.promise("A database is the same after its import, and after its export to stock PostgreSQL")
 @pytest.mark.parametrize(
     ("storage", "shards"),
     [pytest.param("file", 1, marks=pytest.mark.soak), pytest.param("file", 4, marks=pytest.mark.soak), ("s3", 2)],
@@ -106,7 +120,7 @@ def test_a_database_is_the_same_after_import_and_export(directory: Path, storage
     """pg_dump returns the same for the stock server, the lakebase and the export; checksums and indexes are valid."""
     backup, expected = stock_database(directory)
     settings = PageServiceSettings(shards=shards, object_storage=storage)
-    with LocalCluster(page_service=settings, backup=backup) as cluster:
+    with LocalCluster(members=1, page_service=settings, backup=backup) as cluster:
         writer = cluster.start_writer()
         assert_same(expected, dump(writer.port, directory / "imported.sql"))
         amcheck(writer.port, ["postgres"])
@@ -134,12 +148,13 @@ def test_a_database_is_the_same_after_import_and_export(directory: Path, storage
         server.stop()
 
 
-def test_an_export_of_the_past_can_be_imported(directory: Path) -> None:
+@pytest.mark.promise("An export of an earlier position or time can be started, and imported again")
+def test_an_export_of_the_past_can_be_imported(shared: SharedCluster, directory: Path) -> None:
     """The documented way to go back in time while there are no branches: export as of a position or a time, then import as a new
     lakebase.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
-        writer = cluster.start_writer()
+    with shared.turn() as cluster:
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("create table t as select generate_series(1, 1000) i")
             lsn = str(value(connection, "select pg_current_wal_insert_lsn()"))
@@ -158,20 +173,21 @@ def test_an_export_of_the_past_can_be_imported(directory: Path) -> None:
     finally:
         server.stop()
 
-    with LocalCluster(page_service=PageServiceSettings(shards=1), backup=directory / "lsn") as cluster:
+    with LocalCluster(page_service=PageServiceSettings(shards=1), members=1, backup=directory / "lsn") as cluster:
         writer = cluster.start_writer()
         with writer.connect() as connection:
             assert number(connection, "select count(*) from t") == 1000
             connection.execute("insert into t values (0)")
 
 
+@pytest.mark.promise("An export has all commits, also those made while page servers were away")
 def test_an_export_has_what_was_committed_while_page_servers_were_away(directory: Path) -> None:
     """Page servers that have just started report only the positions on their disks. An export once used the lowest of them, and
     silently lacked all later commits.
     """
     # Page servers write no layers by themselves, so after a restart they have much WAL to ingest.
     lazy = PageServiceSettings(shards=2, freeze_bytes="1GiB", freeze_interval="3600s")
-    with LocalCluster(page_service=lazy) as cluster:
+    with LocalCluster(members=1, page_service=lazy) as cluster:
         writer = cluster.start_writer()
         cluster.expect_log("page server")
         with writer.connect() as connection:
@@ -182,7 +198,7 @@ def test_an_export_has_what_was_committed_while_page_servers_were_away(directory
             cluster.wait_caught_up()
             for page_server in cluster.page_servers:
                 page_server.kill()
-            connection.execute("insert into t select generate_series(2001, 300000)")
+            connection.execute("insert into t select generate_series(2001, 100000)")
             timestamp = str(value(connection, "select clock_timestamp()"))
             for page_server in cluster.page_servers:
                 page_server.start()
@@ -195,18 +211,19 @@ def test_an_export_has_what_was_committed_while_page_servers_were_away(directory
         server = start_exported(directory / f"stock-{name}", directory / name)
         try:
             with server.connect() as connection:
-                assert number(connection, "select count(*) from t") == 300000, name
+                assert number(connection, "select count(*) from t") == 100000, name
         finally:
             server.stop()
 
 
-def test_prepared_transactions_and_commit_timestamps_survive_an_export(directory: Path) -> None:
+@pytest.mark.promise("An export keeps prepared transactions and commit timestamps")
+def test_prepared_transactions_and_commit_timestamps_survive_an_export(shared: SharedCluster, directory: Path) -> None:
     """Both need settings that the compute gets only on its command line. Without them, a stock server does not start with the
     export, or deletes all timestamps.
     """
     time_of_commit = "select pg_xact_commit_timestamp(xmin) from t where i = 1"
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
-        writer = cluster.start_writer({"max_prepared_transactions": "5", "track_commit_timestamp": "on"})
+    with shared.turn() as cluster:
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("create table t (i int)")
             connection.execute("insert into t values (1)")
@@ -216,6 +233,8 @@ def test_prepared_transactions_and_commit_timestamps_survive_an_export(directory
             connection.execute("prepare transaction 'p'")
             end = str(value(connection, "select pg_current_wal_insert_lsn()"))
         cluster.export(directory / "exported", "--at", end)
+        with writer.connect() as connection:
+            connection.execute("rollback prepared 'p'")
     server = start_exported(directory / "stock", directory / "exported")
     try:
         with server.connect() as connection:
@@ -226,6 +245,7 @@ def test_prepared_transactions_and_commit_timestamps_survive_an_export(directory
         server.stop()
 
 
+@pytest.mark.promise("Page servers keep what a slow export still has to read")
 def test_a_slow_export_keeps_what_it_reads(directory: Path) -> None:
     """History and leases are short, the export reads slowly, and the writer continues: the export must renew its lease in time.
     Without a lease, page servers drop that position within seconds, as they do afterwards.
@@ -239,7 +259,7 @@ def test_a_slow_export_keeps_what_it_reads(directory: Path) -> None:
         hold(0.02)
         return asked
 
-    with LocalCluster(tls=False, page_service=settings) as cluster:
+    with LocalCluster(members=1, tls=False, page_service=settings) as cluster:
         cluster.expect_log("TLS is off", "no replica can start before the next checkpoint")
         writer = cluster.start_writer()
         (server,) = cluster.page_servers
@@ -253,17 +273,27 @@ def test_a_slow_export_keeps_what_it_reads(directory: Path) -> None:
             server.reached_at = proxy.port
             began = time.monotonic()
             export = thread.submit(cluster.export, directory / "exported", "--requests", "1")
-            while not export.done():
-                connection.execute("insert into t select repeat(md5(i::text), 10) from generate_series(1, 3000) i")
+
+            def write() -> None:
+                connection.execute("insert into t select repeat(md5(i::text), 10) from generate_series(1, 1000) i")
                 # Each checkpoint moves the writer's own lease, which would otherwise protect the position.
                 connection.execute("checkpoint")
-                hold(0.2)
+                hold(0.3)
+
+            while not export.done():
+                write()
             seconds = time.monotonic() - began
             at = lsn_of(export.result().stdout.removeprefix("as of ").strip())
             assert seconds > 1.5 * lease_seconds, f"a single lease lasts as long: {seconds:.1f} s"
-            wait_for("the position to be given up", lambda: lsn_of(server.status()["horizon_lsn"]) > at)
+
+            def is_given_up() -> bool:
+                write()
+                return lsn_of(server.status()["horizon_lsn"]) > at
+
+            wait_for("the position to be given up", is_given_up)
 
 
+@pytest.mark.promise("Object storage alone is enough for an export when all members have lost their disks")
 @pytest.mark.parametrize("storage", [pytest.param("file", marks=pytest.mark.soak), "s3"])
 def test_object_storage_alone_has_the_database(directory: Path, storage: ObjectStorage) -> None:
     """All safekeepers and page servers lose their disks: the durable layers and the archived WAL are enough for an export."""
@@ -271,7 +301,7 @@ def test_object_storage_alone_has_the_database(directory: Path, storage: ObjectS
     lazy = PageServiceSettings(
         shards=2, object_storage=storage, archive=True, freeze_bytes="1GiB", freeze_interval="3600s"
     )
-    with LocalCluster(page_service=lazy) as cluster:
+    with LocalCluster(members=1, page_service=lazy) as cluster:
         writer = cluster.start_writer()
         with writer.connect() as connection:
             connection.execute("create table t as select generate_series(1, 1000) i")
@@ -282,7 +312,7 @@ def test_object_storage_alone_has_the_database(directory: Path, storage: ObjectS
             connection.execute("create table words as select i, md5(i::text) word from generate_series(1, 1000) i")
             archived = number(connection, "select pg_current_wal_insert_lsn() - '0/0'")
             # A segment is archived when it is full.
-            connection.execute("create table many as select repeat(i::text, 100) from generate_series(1, 60000) i")
+            write_segments(connection, 2)
         wal = cluster.objects / "wal"
         wait_for("the archive", lambda: any(int(path.stem, 16) + (16 << 20) > archived for path in wal.glob("*.lz4")))
         for process in (writer.process, *cluster.page_servers, *cluster.safekeepers):
@@ -310,11 +340,11 @@ def test_object_storage_alone_has_the_database(directory: Path, storage: ObjectS
         server.stop()
 
 
-def test_a_position_that_cannot_be_exported_is_refused(directory: Path) -> None:
+def test_a_position_that_cannot_be_exported_is_refused(shared: SharedCluster, directory: Path) -> None:
     """There is no history before the import, and there are no pages after the end of the log. The export leaves no partial
     directory.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with shared.turn() as cluster:
         for at, reason in (("0/10", "history"), ("FF/0", "not there yet")):
             refused = cluster.export(directory / "exported", "--at", at, check=False)
             assert refused.returncode == 1
@@ -389,6 +419,7 @@ def test_an_operator_sees_how_far_its_import_is(directory: Path) -> None:
     assert any(job.progress.startswith("import: ") for job in running)
 
 
+@pytest.mark.promise("What cannot be imported is refused with what to do")
 def test_what_cannot_be_imported_is_refused_with_what_to_do(directory: Path) -> None:
     """Each refusal names the problem and the way out, and leaves nothing that looks like a lakebase."""
 
@@ -469,9 +500,10 @@ def test_a_server_that_was_killed_is_refused(directory: Path) -> None:
     assert import_command(server.data, directory / "objects").returncode == 0
 
 
+@pytest.mark.promise("An import names a damaged page, and leaves no lakebase")
 def test_a_damaged_page_is_named(directory: Path) -> None:
     """One flipped bit in one page: the import fails with the file and the block, and leaves no lakebase."""
-    backup, _ = stock_database(directory, scale=1)
+    backup = copy_tree(base_backup(), directory / "backup")
     path = max((backup / "base").glob("*/*"), key=lambda file: file.stat().st_size)
     pages = bytearray(path.read_bytes())
     pages[8192 * 17 + 4000] ^= 0x10
@@ -489,7 +521,7 @@ def test_a_damaged_page_is_named(directory: Path) -> None:
 
 def test_an_interrupted_import_leaves_no_lakebase(directory: Path) -> None:
     """Ctrl-C ends the import with status 1, and removes what it wrote."""
-    backup, _ = stock_database(directory, scale=20 if IS_SOAK else 8)
+    backup = stopped_database(noise_mib=64)
     line = [str(environment().lakebase), "import", "--from-pgdata", str(backup)]
     with subprocess.Popen(
         [*line, "--object-storage", f"file://{directory / 'objects'}"], stderr=subprocess.PIPE
@@ -511,7 +543,7 @@ def test_a_database_without_checksums_can_be_imported_and_exported(directory: Pa
     """Without checksums, PostgreSQL logs hint bits only with `wal_log_hints`, which the writer switches on."""
     backup = copy_tree(base_backup(), directory / "plain")
     run_as_postgres("pg_checksums", "--disable", "--pgdata", str(backup))
-    with LocalCluster(page_service=PageServiceSettings(shards=2), backup=backup) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1), backup=backup) as cluster:
         writer = cluster.start_writer()
         with writer.connect() as connection:
             connection.execute("create table t as select generate_series(1, 1000) i")

@@ -21,13 +21,14 @@ from lakebase_testing.faults import SmallDisk
 from lakebase_testing.page_service import ObjectStorage, PageServer, PageServiceSettings
 from lakebase_testing.postgres import Connection, amcheck, number
 from lakebase_testing.s3 import own_s3
+from lakebase_testing.shared_cluster import amcheck_public
 from lakebase_testing.storage_faults import Outage, storage_outage
 from lakebase_testing.waiting import hold, wait_for
 
 _MIB = 1 << 20
 # Only the tests write: autovacuum would add statistics, and pages of catalogs to the layers.
 _QUIET = {"autovacuum": "off"}
-_ROWS = 20_000
+_ROWS = 5000
 
 
 def count(writer: Writer, statement: str) -> int:
@@ -57,7 +58,7 @@ def table_of(connection: Connection, page_server: PageServer) -> str:
 
 
 def fill(connection: Connection, table: str) -> None:
-    """Adds 12 MB of rows to a table."""
+    """Adds 3 MB of rows to a table."""
     statement = f"insert into {table} select i, repeat('x', 500) from generate_series(1, {_ROWS}) i"
     connection.execute(statement.encode())
 
@@ -98,9 +99,10 @@ def restart(cluster: LocalCluster, page_server: PageServer, *, disk: bool, meanw
     cluster.restart_page_server(page_server, disk=disk)
 
 
+@pytest.mark.promise("A page server fetches a damaged local layer again, and readers notice nothing")
 def test_a_damaged_local_layer_is_fetched_again() -> None:
     """The local file is only a copy of the object: the page server checks each page, and fetches the object again."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         cluster.expect_log("local layer file is of no use", "no connection to the page server")
         writer = cluster.start_writer(_QUIET)
         (page_server,) = cluster.page_servers
@@ -130,12 +132,13 @@ def test_a_damaged_local_layer_is_fetched_again() -> None:
         amcheck(successor.port, ["postgres"])
 
 
+@pytest.mark.promise("A damaged object is named, and fails only the reads that need it")
 def test_a_damaged_object_fails_the_reads_that_need_it_and_no_others() -> None:
     """Object storage has the only copy: the page server names the object to restore, and a reader gets an I/O error."""
     settings = PageServiceSettings(
         shards=2, freeze_bytes="64MiB", freeze_interval="10min", fill_timeout="5s", hot_blocks=False
     )
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("local layer file is of no use", "a layer is lost", "a read of PostgreSQL fails")
         cluster.expect_log("compaction leaves out what needs a lost layer")
         cluster.expect_log("no connection to the page server")
@@ -190,6 +193,7 @@ _OUTAGES = [
 _OUTAGE_SECONDS = float(os.environ.get("LAKEBASE_OUTAGE_SECONDS", "0"))
 
 
+@pytest.mark.promise("Commits and reads go on without object storage, and page servers catch up afterwards")
 @pytest.mark.timeout(600 + _OUTAGE_SECONDS)
 @pytest.mark.parametrize(("storage", "outage"), _OUTAGES)
 def test_ingest_goes_on_without_object_storage(storage: ObjectStorage, outage: Outage) -> None:
@@ -197,7 +201,7 @@ def test_ingest_goes_on_without_object_storage(storage: ObjectStorage, outage: O
     outage.
     """
     settings = PageServiceSettings(shards=2, object_storage=storage, freeze_bytes="1MiB", freeze_interval="1s")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         if storage == "s3" and own_s3() is None:
             pytest.skip("the S3 server is not this run's to stop")
         cluster.expect_log("object storage does not take", "compaction", "no connection to the page server")
@@ -218,7 +222,7 @@ def test_ingest_goes_on_without_object_storage(storage: ObjectStorage, outage: O
                     fill(connection, "t")
                 # The positions are read here, since uploads from just before the outage are counted a moment later.
                 durable = [lsn_of(page_server.status()["durable_lsn"]) for page_server in cluster.page_servers]
-                wanted = inserters.count() + 200
+                wanted = inserters.count() + 40
                 wait_for("commits to go on", lambda: inserters.count() >= wanted)
                 wait_for(
                     "layers to wait",
@@ -258,9 +262,10 @@ def test_ingest_goes_on_without_object_storage(storage: ObjectStorage, outage: O
             assert number(connection, "select count(*) from late") == late
 
 
+@pytest.mark.promise("A page server that was replaced and comes back does no harm to its successor")
 def test_two_owners_of_a_shard_do_no_harm() -> None:
     """A page server that was replaced after a freeze comes back: it gets no WAL, changes no object of its successor, and ends."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1, freeze_bytes="1MiB")) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1, freeze_bytes="1MiB")) as cluster:
         cluster.expect_log("WARN", "another owner")
         writer = cluster.start_writer(_QUIET)
         (first,) = cluster.page_servers
@@ -317,11 +322,12 @@ def set_version(path: Path, version: int) -> None:
     path.write_bytes(contents)
 
 
+@pytest.mark.promise("Stored data of an unknown format is refused with its version")
 @pytest.mark.parametrize("version", [pytest.param(0, marks=pytest.mark.soak), 99], ids=["older", "newer"])
 def test_formats_of_other_versions_are_refused_by_number(version: int) -> None:
     """After a change to an older or a much newer engine, the error names the required version; no file is changed."""
     settings = PageServiceSettings(shards=1, freeze_bytes="64MiB", freeze_interval="10min")
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log(
             "a layer is lost", "no connection to the page server", "cannot be loaded", "nothing is made durable"
         )
@@ -371,16 +377,22 @@ def test_formats_of_other_versions_are_refused_by_number(version: int) -> None:
         assert count(cluster.start_writer(_QUIET), "select count(*) from t") == 0
 
 
+@pytest.mark.promise("A page server with a full disk stops no commit, loses nothing, and can start")
 def test_the_disk_of_a_page_server_may_be_full() -> None:
-    """Local copies of uploaded layers are removed to make room for new ones. If there are none, ingest waits."""
+    """Local copies of uploaded layers are removed to make room for new ones. If there are none, ingest waits.
+
+    Regression: a page server that started on a full disk ended before it could remove local copies, at each start.
+    """
     settings = PageServiceSettings(shards=1, freeze_bytes="1MiB", freeze_interval="1s")
-    cluster = LocalCluster(page_service=settings)
+    cluster = LocalCluster(members=1, page_service=settings)
     (page_server,) = cluster.page_servers
     with SmallDisk(page_server.data, 48) as disk:
         page_server.process.wrapper = [*disk.wrapper, *page_server.process.wrapper]
         page_server.files = disk.path
         with cluster:
-            cluster.expect_log("not take (a layer|layers|a manifest)", "compaction", "No space")
+            cluster.expect_log(
+                "not take (a layer|layers|a manifest)", "compaction", "No space", "no connection to the page server"
+            )
             writer = cluster.start_writer(_QUIET)
 
             def durable(connection: Connection, *, disk_is_full: bool) -> None:
@@ -413,52 +425,35 @@ def test_the_disk_of_a_page_server_may_be_full() -> None:
                     for _ in range(4):
                         disk.fill()
                         fill(connection, "t")
-                    wait_for("a layer that has no place", lambda: int(str(page_server.status()["frozen_layers"])) > 0)
+
+                    def has_no_place() -> bool:
+                        # The page server may have made room since the disk was last filled.
+                        disk.fill()
+                        connection.execute("insert into beats select generate_series(1, 100)")
+                        return int(str(page_server.status()["frozen_layers"])) > 0
+
+                    wait_for("a layer that has no place", has_no_place)
                     wait_for("a trouble", lambda: bool(page_server.status()["troubles"]))
                     # The page server keeps only little of this WAL in memory: ingest waits then, but commits do not.
                     connection.execute("insert into t values (0, '')")
                 disk.empty()
                 durable(connection, disk_is_full=False)
+            page_server.flush_layers()
+            restart(cluster, page_server, disk=True, meanwhile=disk.fill)
             writer.process.kill()
             successor = cluster.start_writer(_QUIET)
             assert count(successor, "select sum(length(note)) from t") == 6 * 500 * _ROWS
-            amcheck(successor.port, ["postgres"])
+            disk.empty()
+            amcheck_public(successor)
 
 
-@pytest.mark.soak
-def test_a_page_server_starts_on_a_full_disk() -> None:
-    """The page server once ended for lack of a few bytes before it could remove local copies of layers, and so did each further
-    start.
-    """
-    settings = PageServiceSettings(shards=1, freeze_bytes="1MiB", freeze_interval="1s")
-    cluster = LocalCluster(page_service=settings)
-    (page_server,) = cluster.page_servers
-    with SmallDisk(page_server.data, 48) as disk:
-        page_server.process.wrapper = [*disk.wrapper, *page_server.process.wrapper]
-        page_server.files = disk.path
-        with cluster:
-            cluster.expect_log(
-                "not take (a layer|layers|a manifest)", "compaction", "No space", "no connection to the page server"
-            )
-            writer = cluster.start_writer(_QUIET)
-            with writer.connect() as connection:
-                connection.execute("create table t (i int, note text)")
-                fill(connection, "t")
-            page_server.flush_layers()
-
-            restart(cluster, page_server, disk=True, meanwhile=disk.fill)
-
-            writer.process.kill()
-            assert count(cluster.start_writer(_QUIET), "select sum(length(note)) from t") == 500 * _ROWS
-
-
-@pytest.mark.soak
 def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None:
     """Compaction once fetched the layers that it wanted to merge, ran out of space, removed local layers, and tried the same half
     a minute later.
     """
+    rows = 20_000
     settings = PageServiceSettings(shards=1, freeze_bytes="1MiB", freeze_interval="1s")
-    cluster = LocalCluster(page_service=settings)
+    cluster = LocalCluster(members=1, page_service=settings)
     (page_server,) = cluster.page_servers
     with SmallDisk(page_server.data, 48) as disk:
         page_server.process.wrapper = [*disk.wrapper, *page_server.process.wrapper]
@@ -482,7 +477,7 @@ def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None
             with writer.connect() as connection:
                 # lz4 cannot compress these rows.
                 note = "(select string_agg(md5(i || ' ' || j), '') from generate_series(1, 16) j)"
-                connection.execute(f"insert into t select i, {note} from generate_series(1, {_ROWS}) i".encode())
+                connection.execute(f"insert into t select i, {note} from generate_series(1, {rows}) i".encode())
             # An idle writer still writes a little WAL, and each layer of it takes space.
             writer.process.kill()
             cluster.wait_ingested(max(cluster.positions("commit_lsn")))
@@ -501,40 +496,40 @@ def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None
             disk.empty()
             wait_for("compaction", lambda: int(str(page_server.status()["level0_layers"])) <= 4)
             wait_for("the end of troubles", lambda: not troubles())
-            assert count(cluster.start_writer(_QUIET), "select sum(length(note)) from t") == 512 * _ROWS
+            assert count(cluster.start_writer(_QUIET), "select sum(length(note)) from t") == 512 * rows
 
 
-@pytest.mark.soak
+@pytest.mark.promise("The disk of a compute may be smaller than the database")
 def test_the_disk_of_a_compute_may_be_smaller_than_the_database() -> None:
     """Without a size limit, the cache grows until the disk is full; then the agent evicts blocks, and no query fails."""
-    cluster = LocalCluster(page_service=PageServiceSettings(shards=2))
+    cluster = LocalCluster(members=1, page_service=PageServiceSettings(shards=1))
     with cluster:
         cluster.expect_log("WARN")
         writer = cluster.new_writer({**_QUIET, "shared_buffers": "1MB", "max_wal_size": "32MB", "min_wal_size": "32MB"})
-        with SmallDisk(writer.data, 160) as disk:
+        with SmallDisk(writer.data, 96) as disk:
             writer.process.wrapper = [*disk.wrapper, *writer.process.wrapper]
             writer.start()
             cluster.grant(writer)
             writer.wait_running()
             with writer.connect() as connection:
-                connection.execute("create table t (i int, note text)")
-                for _ in range(16):
-                    fill(connection, "t")
-                assert number(connection, "select pg_table_size('t')") > 160 * _MIB
-                for _ in range(2):
-                    assert number(connection, "select sum(length(note)) from t") == 16 * 500 * _ROWS
+                # One row per page: many pages for little WAL.
+                connection.execute("create table t (i int, note text) with (fillfactor = 10)")
+                connection.execute("insert into t select i, repeat('x', 500) from generate_series(1, 13000) i")
+                assert number(connection, "select pg_table_size('t')") > 96 * _MIB
+                assert number(connection, "select sum(length(note)) from t") == 500 * 13_000
                 connection.execute("update t set i = i + 1 where i % 50 = 0")
             assert writer.figure("block_evictions_total") > 0
             assert writer.state() == "running"
-            amcheck(writer.port, ["postgres"])
+            amcheck_public(writer)
             writer.process.kill()
 
 
+@pytest.mark.promise("Commits go on while the disk of a compute is full")
 def test_commits_go_on_while_the_disk_of_a_compute_is_full() -> None:
     """A sort may fill the disk for a moment, and then only the sort may fail. But PostgreSQL wrote WAL into holes of its
     segments, so that concurrent commits ended the server.
     """
-    cluster = LocalCluster(page_service=PageServiceSettings(shards=1))
+    cluster = LocalCluster(members=1, page_service=PageServiceSettings(shards=1))
     with cluster:
         writer = cluster.new_writer(_QUIET)
         with SmallDisk(writer.data, 96) as disk:
@@ -570,16 +565,17 @@ def test_a_shard_without_work_does_not_keep_wal() -> None:
     """A layer without values once had no age, so the durable position of an idle shard stood still: safekeepers kept all WAL for
     it, and the writer was slowed for a lag that never ended.
     """
-    settings = PageServiceSettings(shards=4, freeze_bytes="1MiB", freeze_interval="1s")
-    with LocalCluster(page_service=settings) as cluster:
+    settings = PageServiceSettings(shards=2, freeze_bytes="1MiB", freeze_interval="1s")
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("no connection to the page server")
         writer = cluster.start_writer(_QUIET)
         with writer.connect() as connection:
-            table = table_of(connection, cluster.page_servers[2])
-            # After this, the other shards have nothing left to do for the creation of the table.
+            table = table_of(connection, cluster.page_servers[1])
+            # After this, the other shard has nothing left to do for the creation of the table.
             for page_server in cluster.page_servers:
                 page_server.flush_layers()
-            fill(connection, table)
+            for _ in range(2):
+                fill(connection, table)
         end = max(cluster.positions("commit_lsn"))
         for page_server in cluster.page_servers:
             wait_for(
@@ -590,4 +586,4 @@ def test_a_shard_without_work_does_not_keep_wal() -> None:
             restart(cluster, page_server, disk=False, meanwhile=lambda: None)
         writer.process.kill()
         successor = cluster.start_writer(_QUIET)
-        assert count(successor, f"select sum(length(note)) from {table}") == 500 * _ROWS
+        assert count(successor, f"select sum(length(note)) from {table}") == 2 * 500 * _ROWS

@@ -5,8 +5,8 @@ For each remedy there is also a test without it, which proves that the fault wou
 """
 
 import threading
-from collections.abc import Callable, Generator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
 import psycopg
@@ -17,18 +17,26 @@ from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.page_proxy import NEWEST, GetPages, PageProxy
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, amcheck, number, value
+from lakebase_testing.postgres import Connection, number, value
+from lakebase_testing.shared_cluster import SharedCluster, amcheck_public
 from lakebase_testing.waiting import wait_for
 
 _QUIET = {"autovacuum": "off"}
 _MAIN = 0
 
 
+@pytest.fixture(scope="module")
+def shared() -> Iterator[SharedCluster]:
+    """The compute keeps no clean block on its disk, and page servers lag at random."""
+    with closing(SharedCluster(PageServiceSettings(shards=2, evict="always", ingest_delay_ms=3), _QUIET)) as cluster:
+        yield cluster
+
+
 @contextmanager
 def proxied(settings: PageServiceSettings, change: Callable[[GetPages], GetPages]) -> Generator[LocalCluster]:
     """A cluster with a proxy that changes the page versions that computes ask for."""
     with ExitStack() as stack:
-        cluster = stack.enter_context(LocalCluster(tls=False, page_service=settings))
+        cluster = stack.enter_context(LocalCluster(members=1, tls=False, page_service=settings))
         cluster.expect_log("TLS is off", "no connection to the page server")
         for page_server in cluster.page_servers:
             proxy = stack.enter_context(PageProxy(page_server.ports["pages"], change))
@@ -60,6 +68,7 @@ def rows_found_by_index(connection: Connection) -> int:
     return number(connection, "select count(id) from t where id = 7")
 
 
+@pytest.mark.promise("Deleted rows stay deleted for index-only scans, although their pages were evicted")
 @pytest.mark.parametrize("remedy", [True, False], ids=["by horizon", "by the page's own LSN"])
 def test_deleted_rows_stay_deleted_for_index_only_scans(remedy: bool) -> None:
     """VACUUM marks a page as all-visible, in the page and in the visibility map. The page is evicted and fetched
@@ -98,7 +107,7 @@ def test_deleted_rows_stay_deleted_for_index_only_scans(remedy: bool) -> None:
         if remedy:
             assert found == 0
             assert rows_of_successor(cluster, writer) == 0
-            amcheck(cluster.writers[-1].port, ["postgres"])
+            amcheck_public(cluster.writers[-1])
         else:
             assert found == 1, "the trap no longer catches anybody: this test looks at nothing"
 
@@ -110,6 +119,7 @@ def rows_of_successor(cluster: LocalCluster, writer: Writer) -> int:
         return rows_found_by_index(connection)
 
 
+@pytest.mark.promise("A page that is evicted and fetched again has all its changes")
 def test_the_oldest_page_version_of_a_request_has_all_changes() -> None:
     """During pgbench, VACUUM and index builds, no request allows a version that lacks a change of the page."""
     with proxied(PageServiceSettings(shards=2, evict="always"), oldest_allowed) as cluster:
@@ -124,21 +134,23 @@ def test_the_oldest_page_version_of_a_request_has_all_changes() -> None:
                 assert len(tpcb_sums(connection)) == 1
                 connection.execute("vacuum pgbench_tellers, pgbench_branches, pgbench_accounts")
                 connection.execute("reindex index concurrently pgbench_accounts_pkey")
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
 
 
-def test_no_transaction_id_is_given_twice() -> None:
+@pytest.mark.promise("Rows of a transaction that was open at a crash stay invisible")
+def test_no_transaction_id_is_given_twice(shared: SharedCluster) -> None:
     """The id of an unfinished transaction may be only in WAL records of pages. If a new transaction got the same id
     and committed, the unfinished transaction's rows would become visible.
 
     `postgresql_starts_from_a_plan_at_any_position` in engine/crates/backup/tests/all/stock_server.rs starts with
     the id of the last checkpoint instead, and finds such rows.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=4)) as cluster:
-        writer = cluster.start_writer(_QUIET)
+    with shared.turn() as cluster:
+        cluster.expect_log("WAL is delayed at random, for a test")
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("create table t (i int)")
-        for _ in range(2):
+        for _ in range(2 if IS_SOAK else 1):
             unfinished = writer.connect()
             unfinished.execute("begin")
             # The last ids belong to subtransactions, whose only WAL records are those of their rows.
@@ -154,7 +166,7 @@ def test_no_transaction_id_is_given_twice() -> None:
             writer.process.kill()
             unfinished.close()
 
-            writer = cluster.start_writer(_QUIET)
+            writer = shared.cold_start()
 
             with writer.connect() as connection:
                 assert lsn_of(writer.status()["x"]) > end
@@ -196,17 +208,16 @@ class Repeated:
             self._failure = failure
 
 
-def test_evictions_fills_and_truncations_race_without_loss() -> None:
+def test_evictions_fills_and_truncations_race_without_loss(shared: SharedCluster) -> None:
     """A reader that mistakes a hole for an empty page silently loses rows, and a late fill brings back truncated
     blocks.
 
     engine/crates/vfs-abi/tests/interleavings.rs leaves out each step of the block map's protocol in turn, and loom finds the
     interleaving that fails.
     """
-    settings = PageServiceSettings(shards=2, evict="always", ingest_delay_ms=3)
-    with LocalCluster(page_service=settings) as cluster:
+    with shared.turn() as cluster:
         cluster.expect_log("WAL is delayed at random, for a test")
-        writer = cluster.start_writer({**_QUIET, "shared_buffers": "1MB"})
+        writer = shared.primary({"shared_buffers": "1MB"})
         with writer.connect() as connection:
             connection.execute("create table kept (i int, note text)")
             connection.execute("insert into kept select i, repeat('x', 700) from generate_series(1, 2000) i")
@@ -242,7 +253,7 @@ def test_evictions_fills_and_truncations_race_without_loss() -> None:
         with writer.connect() as connection:
             read(connection)
         assert writer.figure("block_evictions_total") > 1000
-        amcheck(writer.port, ["postgres"])
+        amcheck_public(writer)
 
 
 _UNLOGGED_INDEXES = {
@@ -255,21 +266,25 @@ _UNLOGGED_INDEXES = {
 }
 
 
-def test_unlogged_tables_are_usable_and_empty() -> None:
+@pytest.mark.promise("After a cold start unlogged tables are empty and usable, and logged ones are complete")
+def test_unlogged_tables_are_usable_and_empty(shared: SharedCluster) -> None:
     """PostgreSQL resets unlogged relations only during recovery, and a cold start has none. Without their main forks,
     every access would fail.
 
     `postgresql_starts_from_a_plan_at_any_position` in engine/crates/backup/tests/all/stock_server.rs leaves out
     the main forks, and gets that error.
     """
-    with LocalCluster(page_service=PageServiceSettings(shards=2, evict="always")) as cluster:
-        writer = cluster.start_writer(_QUIET)
+    with shared.turn() as cluster:
+        cluster.expect_log("WAL is delayed at random, for a test")
+        writer = shared.primary()
         with writer.connect() as connection:
             connection.execute("create unlogged table u (i int primary key, words text[], place point, note text)")
+            connection.execute("create unlogged sequence s")
+            assert number(connection, "select nextval('s')") == 1
             for statement in _UNLOGGED_INDEXES.values():
                 connection.execute(statement.encode())
 
-        for _ in range(2):
+        for _ in range(2 if IS_SOAK else 1):
             with writer.connect() as connection:
                 # PostgreSQL stores the last column in a TOAST table.
                 connection.execute("alter table u alter note set storage external")
@@ -284,21 +299,21 @@ def test_unlogged_tables_are_usable_and_empty() -> None:
                     )
                     assert number(connection, "select count(*) from u where i = 7") == 1
                     assert number(connection, "select count(*) from u where place <@ box '((0,0),(9,9))'") == 9
-            amcheck(writer.port, ["postgres"])
-            writer.process.kill()
+            amcheck_public(writer)
 
-            writer = cluster.start_writer(_QUIET)
+            writer = shared.cold_start()
 
             with writer.connect() as connection:
                 for scan in ("on", "off"):
                     connection.execute(f"set enable_seqscan = {scan}".encode())
                     assert number(connection, "select count(*) from u where words @> array['all']") == 0
                     assert number(connection, "select count(*) from u where i = 7") == 0
+                assert number(connection, "select nextval('s')") == 1
         with writer.connect() as connection:
             connection.execute("insert into u values (1, '{a}', point(1, 1), 'kept from here on')")
             connection.execute("alter table u set logged")
         writer.process.kill()
-        assert rows(cluster.start_writer(_QUIET)) == [(1, "kept from here on")]
+        assert rows(shared.cold_start()) == [(1, "kept from here on")]
 
 
 def rows(writer: Writer) -> list[tuple[object, ...]]:
