@@ -153,8 +153,9 @@ class Acceptor:
         The model skips the catch-up from a peer: missing entries come with the call.
         """
         self._takes_part()
-        self.learn(configuration)
-        self._takes_part()
+        if configuration is not self.configuration:
+            self.learn(configuration)
+            self._takes_part()
         if ballot != self.ballot:
             raise Refused("fenced")
         self.entries, self.elected, self.heard_ms = list(entries), ballot, now

@@ -1,7 +1,10 @@
 """Starting points for tests: a cluster that is ready, the observation of one operator, and the planner's steps for it."""
 
+import pickle
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import wraps
+from typing import ParamSpec, TypeVar
 
 from control_plane.clusters import demo
 from control_plane.world import Planner, World
@@ -12,8 +15,28 @@ from lakebase_operator.plan.model import Observed, Plan, Step, WriteStatus
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ComputeReport, LastReport, LogReport
 
+_Arguments = ParamSpec("_Arguments")
+_Scene = TypeVar("_Scene")
 
-def ready(**spec: object) -> World:
+
+def made_once(make: Callable[_Arguments, _Scene]) -> Callable[_Arguments, _Scene]:
+    """Runs a scene's rounds once for the same arguments. Each call returns a copy of its own, in a fiftieth of the time.
+
+    A test that patches the planner or the world must do so after the call, or its patch would get into later copies.
+    """
+    pickled: dict[str, bytes] = {}
+
+    @wraps(make)
+    def copy(*arguments: _Arguments.args, **keywords: _Arguments.kwargs) -> _Scene:
+        key = repr((arguments, keywords))
+        if key not in pickled:
+            pickled[key] = pickle.dumps(make(*arguments, **keywords))
+        return pickle.loads(pickled[key])
+
+    return copy
+
+
+def bring_up(**spec: object) -> World:
     """A ready cluster whose replicas have replayed the whole log."""
     world = World(demo(**spec))
     world.settle()
@@ -22,11 +45,21 @@ def ready(**spec: object) -> World:
     return world
 
 
+ready = made_once(bring_up)
+
+
 def serving(planner: Planner = plan, *, has_forwarder: bool = False, **spec: object) -> World:
-    """A lakebase that has just begun to serve, by default with one replica."""
+    """A lakebase that has just begun to serve, by default with one replica. With the real planner, it is `made_once`."""
+    return (_copy_of_serving if planner is plan else _begin_to_serve)(planner, has_forwarder, spec)
+
+
+def _begin_to_serve(planner: Planner, has_forwarder: bool, spec: Mapping[str, object]) -> World:
     world = World(demo(**{"compute": {"replicas": 1}, **spec}), planner, has_forwarder=has_forwarder)
     world.converge()
     return world
+
+
+_copy_of_serving = made_once(_begin_to_serve)
 
 
 def until(world: World, holds: Callable[[], bool]) -> None:

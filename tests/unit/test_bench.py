@@ -2,11 +2,12 @@
 
 import tempfile
 from collections.abc import Generator
+from importlib import import_module
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
-from bench import __main__ as bench
 from bench import flames, report, reshard, scale
 from bench.report import Row, fact
 from bench.servers import ending
@@ -21,8 +22,14 @@ def fails() -> list[Row]:
     raise AssertionError("no server within 90 s\nand its log")
 
 
+@pytest.fixture
+def bench() -> ModuleType:
+    """The program, imported late: it loads the libraries of the lakehouse, which take longer than the collection of all tests."""
+    return import_module("bench.__main__")
+
+
 @pytest.fixture(autouse=True)
-def parts(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def parts(bench: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Replaces the benchmark parts with three instant fakes, and redirects their output to a temporary directory."""
     monkeypatch.setattr(report, "RESULTS", tmp_path / "bench")
     monkeypatch.setattr(bench, "TIMES", tmp_path / "times")
@@ -43,7 +50,9 @@ def measured(tmp_path: Path) -> set[str]:
     return {path.stem for path in (tmp_path / "bench").glob("*.json")}
 
 
-def test_a_part_that_fails_costs_its_own_rows_only(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_part_that_fails_costs_its_own_rows_only(
+    bench: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """A full run takes most of an hour, so one server that fails to start must not cost the whole table."""
     assert bench.main([]) == 1
 
@@ -52,7 +61,7 @@ def test_a_part_that_fails_costs_its_own_rows_only(tmp_path: Path, capsys: pytes
 
 
 def test_a_part_that_fails_at_its_end_keeps_what_it_has_measured(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    bench: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A failure in a part's last row must not discard the rows that took ten minutes to measure before it."""
 
@@ -68,7 +77,7 @@ def test_a_part_that_fails_at_its_end_keeps_what_it_has_measured(
     assert "failed: P1-last: no server within 90 s\n" in capsys.readouterr().out
 
 
-def test_a_part_that_fails_leaves_no_figures_of_an_earlier_run(tmp_path: Path) -> None:
+def test_a_part_that_fails_leaves_no_figures_of_an_earlier_run(bench: ModuleType, tmp_path: Path) -> None:
     """Stale results would be mistaken for new results. Rows that this run does not measure are kept."""
     for row in ("P1", "P1-tls", "P12-1GB-grant", "P12-5GB", "P12-5GB-grant"):
         fact(row, "measured yesterday", "s", 0.1).save()
@@ -80,7 +89,9 @@ def test_a_part_that_fails_leaves_no_figures_of_an_earlier_run(tmp_path: Path) -
     assert measured(tmp_path) == {"P12-1GB", "P12-5GB", "P12-5GB-grant"}
 
 
-def test_a_row_goes_with_the_part_that_measures_it(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_row_goes_with_the_part_that_measures_it(
+    bench: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """Otherwise a failover run would delete the row `P13-page-server` by its prefix, without measuring that row again."""
     monkeypatch.setitem(bench.PARTS, "changes", (("P13", "P13-max"), lambda: [fact("P13", "a failover", "s", 0.4)]))
     monkeypatch.setitem(bench.PARTS, "lost", (("P13-page-server",), fails))
@@ -91,7 +102,7 @@ def test_a_row_goes_with_the_part_that_measures_it(monkeypatch: pytest.MonkeyPat
     assert measured(tmp_path) == {"P13", "P13-page-server"}
 
 
-def test_a_whole_run_names_what_it_leaves_out(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_whole_run_names_what_it_leaves_out(bench: ModuleType, capsys: pytest.CaptureFixture[str]) -> None:
     """A row that is silently left out would go unnoticed."""
     bench.main([])
     assert 'make bench ONLY="P12-5GB"' in capsys.readouterr().out
@@ -100,7 +111,9 @@ def test_a_whole_run_names_what_it_leaves_out(capsys: pytest.CaptureFixture[str]
     assert "ONLY=" not in capsys.readouterr().out
 
 
-def test_a_part_that_has_counted_nothing_has_failed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_part_that_has_counted_nothing_has_failed(
+    bench: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     """The rows of the other parts are still saved."""
     counted: dict[float, int] = {}
     monkeypatch.setitem(bench.PARTS, "broken", (("P1",), lambda: [fact("P1", "rounds", "s", quantile(counted, 0.99))]))
@@ -127,14 +140,16 @@ def test_a_part_that_fails_leaves_no_server_behind(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("named", "rows"), [(["P12-5GB"], {"P12-5GB"}), (["P12"], {"P12-1GB", "P12-5GB"}), (["P12-1GB"], {"P12-1GB"})]
 )
-def test_long_part_runs_when_it_is_named(tmp_path: Path, named: list[str], rows: set[str]) -> None:
+def test_long_part_runs_when_it_is_named(bench: ModuleType, tmp_path: Path, named: list[str], rows: set[str]) -> None:
     """Regression: `make bench ONLY=P12-5GB` succeeded with an empty table."""
     assert bench.main(named) == 0
 
     assert measured(tmp_path) == rows
 
 
-def test_figures_of_a_run_that_draws_flame_graphs_are_not_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_figures_of_a_run_that_draws_flame_graphs_are_not_kept(
+    bench: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Profiling slows the run down, and the next `scripts/figures build/bench` would publish those results."""
     monkeypatch.setattr(flames, "WANTED", True)
     monkeypatch.setattr(flames, "prepare", lambda: None)
@@ -144,7 +159,7 @@ def test_figures_of_a_run_that_draws_flame_graphs_are_not_kept(tmp_path: Path, m
     assert measured(tmp_path) == set()
 
 
-def test_benchmarks_avoid_a_temporary_directory_in_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_benchmarks_avoid_a_temporary_directory_in_memory(bench: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian 13 mounts /tmp as tmpfs, where fsync is free for Lakebase and for the reference alike."""
     monkeypatch.setenv("TMPDIR", "/dev/shm")  # A tmpfs on every Linux system.
     monkeypatch.setattr(tempfile, "tempdir", None)

@@ -83,12 +83,13 @@ def test_readme_lists_every_example() -> None:
     assert sorted(re.findall(r"^\| \[(.+?)\]", (EXAMPLES / "README.md").read_text(), re.MULTILINE)) == FILES
 
 
-@pytest.mark.parametrize("file", FILES)
-def test_example_is_used_by_a_test(file: str) -> None:
+def test_each_example_is_used_by_a_test() -> None:
     """A valid manifest may still fail to do what its comment promises."""
-    use = re.compile(rf'(?:\bexample_manifest\(|\bexample_field\(|\bread\(|"examples" / )"{re.escape(file)}"')
+    use = re.compile(r'(?:example_manifest\(|example_field\(|\bread\(|"examples" / )"([^"]+)"')
 
-    assert any(use.search(path.read_text()) for path in (TOP / "tests").rglob("*.py"))
+    used = {file for path in (TOP / "tests").rglob("*.py") for file in use.findall(path.read_text())}
+
+    assert [file for file in FILES if file not in used] == []
 
 
 def test_fenced_example_fences_the_first_example_and_changes_nothing_else() -> None:

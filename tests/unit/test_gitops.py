@@ -13,7 +13,7 @@ from lakebase_operator.resources.kubernetes.meta import Object
 @pytest.mark.parametrize("plural", ["lakebaseclusters", "branches"])
 def test_a_new_resource_is_behind_its_generation_and_has_no_stored_status(plural: str) -> None:
     """Regression: Flux took a resource without a status for ready, and started its dependants."""
-    definition = yaml.safe_load((Path(__file__).parents[2] / "crds" / f"{plural}.yaml").read_text())
+    definition = yaml.load((Path(__file__).parents[2] / "crds" / f"{plural}.yaml").read_text(), yaml.CSafeLoader)
     default = definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"]["default"]
 
     assert default == {"observedGeneration": -1}

@@ -704,6 +704,7 @@ def test_disruption_budget_follows_safekeeper_membership(store: ApiInMemory) -> 
     asyncio.run(whole())
 
 
+@pytest.mark.promise("A lakebase in a restored namespace is left alone until a person says that the original is gone")
 def test_lakebase_restored_from_a_backup_is_stopped_until_the_user_accepts_it(
     store: ApiInMemory,
 ) -> None:

@@ -65,6 +65,7 @@ class Listener:
         return observed.store
 
 
+@pytest.mark.promise("The operator's rounds do not wait for object storage that is away")
 def test_no_observation_waits_for_object_storage_that_is_away() -> None:
     """A starting operator may have a failover to do. Regression: each round waited 10 s, so the failover took a minute."""
 

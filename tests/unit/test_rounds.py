@@ -123,6 +123,7 @@ def test_a_lakebase_that_is_well_gets_glances_between_its_rounds(well: Observed)
     assert registry.get_sample_value("lakebase_operator_glances_total", {"result": "same"}) == 4
 
 
+@pytest.mark.promise("The operator acts at once when a primary changes or hangs between two of its rounds")
 @pytest.mark.parametrize("is_silent", [True, False])
 def test_rounds_resume_at_once_when_a_glance_shows_a_change(
     well: Observed, is_silent: bool, clock: Clock, monkeypatch: pytest.MonkeyPatch

@@ -93,8 +93,9 @@ def test_every_warning_and_error_of_the_engine_is_explained(crate: str) -> None:
 
 def logged_by_the_operator() -> Iterator[str]:
     """Yields the operator's warnings and errors, with `…` for variable parts. Lines that only relay foreign text are skipped."""
-    for path in OPERATOR.rglob("*.py"):
-        for node in ast.walk(ast.parse(path.read_text())):
+    sources = (path.read_text() for path in OPERATOR.rglob("*.py"))
+    for source in (it for it in sources if "_log." in it):
+        for node in ast.walk(ast.parse(source)):
             match node:
                 case (
                     ast.Call(

@@ -67,6 +67,7 @@ def test_a_manifest_survives_being_written_and_read() -> None:
     assert parse_cluster(cluster.model_dump(mode="json", by_alias=True)) == cluster
 
 
+@pytest.mark.promise("A mistake in a manifest is refused with its path and with what to write")
 @pytest.mark.parametrize(
     ("path", "value", "expected"),
     [
@@ -238,6 +239,7 @@ def test_every_problem_is_told_at_once() -> None:
     assert [problem.split(":")[0] for problem in problems] == ["kind", "metadata.name", "spec.safekeepers.count"]
 
 
+@pytest.mark.promise("A manifest with one key twice, or with two lakebases, is refused")
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -387,6 +389,7 @@ def test_a_file_of_another_encoding_is_read() -> None:
     assert read_cluster(EXAMPLE.encode("utf-16")) == read_cluster(EXAMPLE)
 
 
+@pytest.mark.promise("A change that cannot be carried out, such as another place for pages, is refused")
 @pytest.mark.parametrize(
     ("path", "value", "expected"),
     [

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import pytest
 import yaml
@@ -14,29 +14,37 @@ from lakebase_operator.api.quantities import SELF_MS
 from lakebase_testing.grammar import cases
 
 CRDS = Path(__file__).parents[3] / "crds"
+NAMES = sorted(path.name for path in CRDS.glob("*.yaml"))
 FORBIDDEN = {"$ref", "$defs", "anyOf", "const", "title", "uniqueItems", "exclusiveMinimum", "exclusiveMaximum"}
 TYPES = {"string": str, "integer": int, "object": dict, "array": list, "boolean": bool}
 # Reserved words of CEL, which may still be names of fields.
 WORDS = "as|break|const|continue|else|false|for|function|if|import|in|let|loop|namespace|null|package|return|true|var|void|while"
 
 
+def schema_of(name: str) -> Any:
+    """The schema in a committed definition, which the first test compares with the models."""
+    definition = yaml.load((CRDS / name).read_text(), yaml.CSafeLoader)
+    return definition["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+
+
 def test_the_committed_crds_match_the_models() -> None:
     """Fails after a change of a model without `make generate`, and after a manual change of a file."""
+    generated = definitions()
     for directory in (CRDS, CRDS.parent / "charts" / "lakebase-operator" / "crds-of-the-models"):
         committed = {path.name: path.read_text() for path in directory.glob("*.yaml")}
-        assert committed == definitions(), "run `make generate`"
+        assert committed == generated, "run `make generate`"
 
 
-@pytest.mark.parametrize("name", definitions())
+@pytest.mark.parametrize("name", NAMES)
 def test_a_definition_fits_into_the_annotation_of_a_plain_apply(name: str) -> None:
     """Larger definitions make `kubectl apply` fail unless people use `--server-side`."""
-    assert len(definitions()[name].encode()) < SIZE_BYTES_MAX
+    assert (CRDS / name).stat().st_size < SIZE_BYTES_MAX
 
 
-@pytest.mark.parametrize("name", definitions())
+@pytest.mark.parametrize("name", NAMES)
 def test_schemas_are_structural(name: str) -> None:
     """The API server requires this: no references, no unions, a type for each field, and either properties or additional ones."""
-    schema = yaml.safe_load(definitions()[name])["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    schema = schema_of(name)
 
     def check(node: Schema, path: str) -> None:
         assert not FORBIDDEN & set(node), path
@@ -54,7 +62,7 @@ def test_schemas_are_structural(name: str) -> None:
 
 def test_an_emptied_status_is_valid() -> None:
     """The operator can restore a lost status, so no field in it may be required."""
-    schema = yaml.safe_load(definitions()["lakebaseclusters.yaml"])["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    schema = schema_of("lakebaseclusters.yaml")
     status = schema["properties"]["status"]
     del status["properties"]["conditions"]  # The conditions have the schema of `metav1.Condition`.
 
@@ -89,7 +97,7 @@ def test_durations_that_the_operator_refuses_are_refused_by_the_api_server(
     """The API server once accepted `100ms`. The operator then ignored all later changes, and after a restart it did not manage
     the lakebase at all.
     """
-    node = yaml.safe_load(definitions()["lakebaseclusters.yaml"])["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    node = schema_of("lakebaseclusters.yaml")
     for name in ("spec", *path.split(".")):
         node = node["properties"][name]
 
@@ -112,7 +120,7 @@ def test_only_disks_that_outlive_their_pods_cannot_shrink(path: str, is_kept: bo
     """A compute gets a new disk with each pod. For the other members, a size counts only once all their disks have it: otherwise
     a mistyped size that no disk ever had could not be corrected.
     """
-    node = yaml.safe_load(definitions()["lakebaseclusters.yaml"])["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    node = schema_of("lakebaseclusters.yaml")
     found = [rule["rule"] for rule in node["x-kubernetes-validations"]]
 
     assert (
@@ -137,7 +145,7 @@ def rules(node: object) -> Iterator[str]:
 
 def test_rules_write_fields_with_reserved_names_as_every_api_server_reads_them() -> None:
     """Kubernetes 1.30 and 1.31 once refused the whole definition: `undefined field 'import'`."""
-    found = [rule for text in definitions().values() for rule in rules(yaml.safe_load(text))]
+    found = [rule for name in NAMES for rule in rules(schema_of(name))]
 
     assert any("self.__import__" in rule for rule in found)
     assert [rule for rule in found if re.search(rf"\.({WORDS})\b", rule)] == []

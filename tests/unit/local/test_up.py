@@ -30,6 +30,7 @@ def ended(starts: int, incarnation: int = 1) -> MemberState:
     )  # fmt: skip
 
 
+@pytest.mark.promise("A directory with other files in it is refused, and they stay")
 def test_a_directory_with_something_else_in_it_is_refused_and_stays(tmp_path: Path) -> None:
     """A first `up` that fails removes its directory. When a user had named a directory with other files, a port in use was enough
     to delete them.

@@ -113,6 +113,7 @@ def test_a_pause_follows_each_change() -> None:
     assert len(lakebase.run(busy(1000), busy(1000), after_ms=MINUTE_MS)) == 4
 
 
+@pytest.mark.promise("With `autoscale`, one hot stripe causes one split, and the status says why no other follows")
 def test_one_hot_stripe_causes_one_split_until_the_load_spreads() -> None:
     """Each further split would add a page server that has nothing to do, until `max`."""
     lakebase = Scaled()

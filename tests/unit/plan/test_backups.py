@@ -234,6 +234,7 @@ def test_job_that_is_refused_or_does_not_begin_fails_with_the_reason() -> None:
     assert not scene.jobs
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("prove", "days"), [("daily", 1), ("weekly", 7), ("monthly", 28)])
 def test_every_table_is_checked_within_28_days(prove: str, days: int) -> None:
     """Then the turns begin again."""

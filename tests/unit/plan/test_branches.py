@@ -263,8 +263,8 @@ def test_a_branch_whose_manifest_allows_jobs_starts_sealed(parameters: dict[str,
 @pytest.mark.parametrize("parent", ["", "a"])
 def test_branches_that_are_declared_at_once_keep_to_the_limit(monkeypatch: pytest.MonkeyPatch, parent: str) -> None:
     """Regression: those that got their positions in one round did not count each other."""
-    monkeypatch.setattr("lakebase_operator.plan.cluster.branch_lifecycle.BRANCHES_MAX", 3)
     world = serving()
+    monkeypatch.setattr("lakebase_operator.plan.cluster.branch_lifecycle.BRANCHES_MAX", 3)
     world.declare_branch("a")
     world.converge()
     declared = [world.declare_branch(name, parent=parent) for name in "bcde"]

@@ -42,6 +42,8 @@ def test_a_change_is_in_force_when_the_last_member_has_been_restarted_with_it() 
         if known != (seen or [()])[-1]:
             seen.append(known)
         assert not (old and seen and known == ()), f"{old} run with what was declared before"
+        if seen and known == ():
+            break
         world.tick()
 
     assert len(seen[0]) == 3
@@ -105,9 +107,12 @@ def test_a_change_of_counts_is_in_force_when_the_last_one_serves() -> None:
         world.round(world.operators[0])
         world.tick()
         seen |= set(status_of(world).not_in_force or ())
+        if seen and status_of(world).not_in_force == ():
+            break
 
     assert "5 safekeepers are declared, and 4 have a vote" in seen
     assert "demo-3 is yet to be started" in seen
+    assert (status_of(world).members.safekeepers, status_of(world).members.replicas) == ("5/5", "3/3")
     assert status_of(world).not_in_force == ()
 
 

@@ -75,6 +75,7 @@ def test_a_disk_that_fails_again_is_replaced_with_its_member() -> None:
     assert VICTIM not in world.acceptors
 
 
+@pytest.mark.long
 def test_without_a_quorum_nobody_is_replaced_and_disks_are_tried_again() -> None:
     """Network disks may fail on all safekeepers at once: the first disk that works again can end the outage."""
     world = ready()

@@ -362,6 +362,7 @@ def test_a_target_that_the_platform_has_given_up_is_replaced_when_clients_are_le
     assert (decided.status.failover.target, decided.status.failover.phase) == ("demo-2", FailoverPhase.FENCE)
 
 
+@pytest.mark.promise("A new primary that ends before clients are led to it is replaced by another")
 def test_a_target_that_ends_before_clients_are_led_to_it_is_replaced() -> None:
     """The target's next pod may find no node, and so has no address: the endpoint could not lead to it during that time."""
     world = killed()
@@ -599,6 +600,7 @@ def test_a_paused_cluster_does_nothing() -> None:
     assert conditions(decided)["Paused"].status == "True"
 
 
+@pytest.mark.promise("A paused lakebase refuses a switchover or a failover at once")
 @pytest.mark.parametrize("kind", RequestKind)
 def test_a_paused_cluster_refuses_requests(kind: RequestKind) -> None:
     """Otherwise the user would wait without an answer, and the change would come as a surprise when the pause ends."""

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from control_plane.scenes import acts, conditions, look, ready, status_of, with_status
+from control_plane.scenes import acts, conditions, look, made_once, ready, status_of, with_status
 from control_plane.world import World
 from lakebase_operator.api.status import FailoverCause, FailoverPhase
 from lakebase_operator.plan.core.quorum import NOBODY
@@ -19,6 +19,7 @@ def let_pass(world: World, rounds: int = 30) -> None:
         world.tick()
 
 
+@made_once
 def fenced(**spec: object) -> World:
     """A healthy lakebase that was then fenced by the user."""
     world = ready(**spec)
@@ -59,6 +60,7 @@ def test_nothing_is_acknowledged_while_it_is_fenced_and_reads_go_on() -> None:
     assert plan(world.cluster, look(world)).steps == ()
 
 
+@pytest.mark.promise("A person can fence a primary that nobody reaches")
 def test_a_primary_that_nobody_reaches_is_fenced_all_the_same() -> None:
     """The fence is made for this case: only a majority of the safekeepers has to answer."""
     world = ready(compute={"replicas": 0})

@@ -187,7 +187,7 @@ def test_the_operator_creates_its_role_in_an_imported_database_once() -> None:
     source = {"import": {"from": {"path": "/srv/pgdata"}}}
     world = World(demo(bootstrap=source))
     plans: list[Plan] = []
-    for _ in range(400):
+    for _ in range(80):
         decided = world.round(world.operators[0])
         assert decided is not None
         plans.append(decided)

@@ -89,6 +89,7 @@ def test_no_slot_comes_back_after_an_upgrade() -> None:
     assert scene.undo() == ()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_backup", [False, True], ids=["emptied", "from a backup"])
 def test_no_slot_comes_back_after_a_lost_status(is_backup: bool) -> None:
     """Nothing says which slots the states had that the status has missed."""

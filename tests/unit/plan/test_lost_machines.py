@@ -41,6 +41,7 @@ def test_a_replica_on_a_lost_machine_is_replaced_under_another_name() -> None:
     assert [ghost.name for ghost in world.members.ghosts] == ["demo-1"]
 
 
+@pytest.mark.promise("A replica whose agent hangs is reported, and replaced after two minutes")
 @pytest.mark.parametrize(
     ("silences", "left"),
     [
@@ -249,6 +250,7 @@ def test_a_deleted_primary_prefers_its_own_node_to_a_cordoned_one() -> None:
     assert (change.cause, change.target) == (FailoverCause.SWITCHOVER, "demo-2")
 
 
+@pytest.mark.long
 def test_a_primary_is_moved_off_a_cordoned_machine_once_where_that_fails() -> None:
     """Only the safekeepers are cut off from the replica, which shows only when it should write. Each further attempt would make
     clients wait again.

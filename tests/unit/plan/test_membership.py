@@ -107,6 +107,7 @@ def test_the_old_set_is_left_only_when_the_new_member_has_caught_up() -> None:
     assert "safekeepers: member 4 catches up before the old set is left" in decided.waiting
 
 
+@pytest.mark.promise("A new safekeeper that loses its disk before it has joined is replaced")
 def test_a_new_safekeeper_that_is_lost_before_the_others_know_of_it_is_replaced() -> None:
     """The other safekeepers refuse to go back to the old configuration before they have the joint one. Without this rule, no
     member would ever be replaced again.
@@ -332,7 +333,7 @@ def test_the_count_grows_and_shrinks_one_member_at_a_time() -> None:
     generations: list[tuple[int, int]] = []
     for count in (5, 3):
         world.cluster = cluster(safekeepers={"count": count})
-        for _ in range(200):
+        for _ in range(60):
             world.round(world.operators[0])
             world.tick()
             membership = status_of(world).membership

@@ -20,6 +20,7 @@ from control_plane.walk import (
     BRANCHES,
     EVERYTHING,
     FAILOVERS,
+    MIXES,
     RESHARDING,
     SLEEP,
     SPARES,
@@ -79,6 +80,14 @@ def walks(mix: Mix, count: int) -> Iterator[World]:
     return (walk(mix, seed) for seed in seeds(count))
 
 
+@pytest.mark.promise("No order of faults makes the operator lose a commit, or keeps it from healing the lakebase")
+@pytest.mark.parametrize("name", ["failovers", "resharding", "sleep", "branches", "spares", "everything"])
+def test_one_walk_breaks_no_rule(name: str) -> None:
+    """The short form of the tests below, with a seed that they do not take."""
+    assert walk(MIXES[name], FIRST_SEED + WALKS).acknowledged
+
+
+@pytest.mark.long
 def test_restores_and_branches_combine_with_everything_else() -> None:
     """Sleep, poolers, backups and changes of the shards move the same terms and endpoints, and every fault happens meanwhile."""
     overlaps = {overlap for world in walks(EVERYTHING, WALKS // 2) for overlap in world.overlaps}
@@ -86,6 +95,8 @@ def test_restores_and_branches_combine_with_everything_else() -> None:
         assert [wanted for wanted in OVERLAPS if not any(wanted <= overlap for overlap in overlaps)] == []
 
 
+@pytest.mark.promise("No order of faults makes the operator lose a commit, or keeps it from healing the lakebase")
+@pytest.mark.long
 def test_no_walk_breaks_a_rule_and_all_of_them_end() -> None:
     """Walks with two operators, late and lost calls, dead and frozen members, cut links, lost disks, and restored status."""
     causes: Counter[FailoverCause] = Counter()
@@ -99,6 +110,7 @@ def test_no_walk_breaks_a_rule_and_all_of_them_end() -> None:
         assert set(causes) >= set(FailoverCause) - {FailoverCause.TERM_UNKNOWN, FailoverCause.WAKE}, causes
 
 
+@pytest.mark.long
 def test_changes_of_the_shards_break_no_rule_and_end_as_declared() -> None:
     """The same faults, while the user keeps changing the number of page servers and single page servers are lost."""
     steps: Counter[MapStep] = Counter()
@@ -109,6 +121,7 @@ def test_changes_of_the_shards_break_no_rule_and_end_as_declared() -> None:
         assert steps[MapStep.GIVE_UP] > WALKS // 20, steps
 
 
+@pytest.mark.long
 def test_no_walk_through_sleep_loses_a_commit_or_gets_stuck() -> None:
     """Two operators, late calls, restored statuses and failing members meet every phase of sleep and of a pause."""
     sleeps = [len({it.term for it in world.host.history if it.is_asleep}) for world in walks(SLEEP, WALKS // 3)]
@@ -117,6 +130,7 @@ def test_no_walk_through_sleep_loses_a_commit_or_gets_stuck() -> None:
         assert sum(sleeps) > len(sleeps)
 
 
+@pytest.mark.long
 def test_no_walk_through_the_sleep_of_page_servers_loses_a_commit_or_gets_stuck() -> None:
     """Branches, restores, backups, splits and all faults meet page servers that upload, are gone, or start again."""
     events = Counter(event.reason for world in walks(STORAGE_SLEEP, WALKS // 5) for event in world.events)
@@ -125,6 +139,7 @@ def test_no_walk_through_the_sleep_of_page_servers_loses_a_commit_or_gets_stuck(
         assert events["StorageWaking"] > 0
 
 
+@pytest.mark.long
 def test_no_walk_with_branches_and_restores_breaks_a_rule() -> None:
     """Faults of operators, members and statuses, while people branch, restore, undo and change the manifest."""
     events = {event.reason for world in walks(BRANCHES, WALKS // 2) for event in world.events}
@@ -132,6 +147,7 @@ def test_no_walk_with_branches_and_restores_breaks_a_rule() -> None:
         assert {"BranchMade", "BranchDeleted", "RestoreFinished", "UndoFinished", "MembershipChanged"} <= events
 
 
+@pytest.mark.long
 def test_no_upgrade_loses_a_commit_or_gets_stuck() -> None:
     """Faults of operators, members, jobs and statuses in every phase, between rehearsals, undos and restores."""
     events = {event.reason for world in walks(UPGRADES, WALKS // 2) for event in world.events}
@@ -139,6 +155,7 @@ def test_no_upgrade_loses_a_commit_or_gets_stuck() -> None:
         assert {"UpgradeFinished", "UpgradeFailed", "UndoFinished"} <= events
 
 
+@pytest.mark.long
 def test_no_walk_stops_a_page_server_without_its_store_or_breaks_a_migration() -> None:
     """Outages of object storage and migrations come and go between rollouts, sleep, restores, upgrades and faults."""
     worlds = list(walks(SURROUNDINGS, WALKS // 5))
@@ -147,6 +164,7 @@ def test_no_walk_stops_a_page_server_without_its_store_or_breaks_a_migration() -
         assert any(status.awaits_store_for for world in worlds for status in world.host.history)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("replicas", [0, 1])
 def test_spares_take_over_and_are_replaced_whatever_else_happens(replicas: int) -> None:
     """Each walk ends with the declared numbers of replicas and spares, also beside sleep, restores and changes of the shards."""
@@ -161,6 +179,8 @@ def test_spares_take_over_and_are_replaced_whatever_else_happens(replicas: int) 
         assert causes >= {FailoverCause.PRIMARY_UNREACHABLE, FailoverCause.SWITCHOVER}
 
 
+@pytest.mark.long
+@pytest.mark.promise("A majority of the safekeepers and one replica are enough for a failover, whatever came before")
 def test_a_failover_ends_with_a_majority_and_one_replica() -> None:
     """After the walk, a minority of the safekeepers stays down, and so do the primary and all computes but one."""
     replaced = 0
@@ -180,6 +200,7 @@ def test_no_short_walk_breaks_a_rule(acts: list[Act]) -> None:
     run(World(demo()), acts)
 
 
+@pytest.mark.long
 def test_short_timeouts_break_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
     """Silent replicas and safekeepers, and targets without a quorum, are normally replaced after times that no walk reaches. With
     short times they are replaced all the time, and still no rule breaks.
@@ -202,6 +223,7 @@ def test_short_timeouts_break_no_rule(monkeypatch: pytest.MonkeyPatch) -> None:
     assert any("TargetUnreachable (NoQuorum)" in message for message in events)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [3, 5])
 @pytest.mark.parametrize("replicas", [0, 1, 3])
 def test_walks_end_with_other_numbers_of_members(count: int, replicas: int) -> None:
@@ -210,6 +232,8 @@ def test_walks_end_with_other_numbers_of_members(count: int, replicas: int) -> N
         walk(replace(FAILOVERS, spec={"safekeepers": {"count": count}, "compute": {"replicas": replicas}}), seed)
 
 
+@pytest.mark.long
+@pytest.mark.promise("A first start goes on where it was when its operator was killed")
 def test_the_beginning_survives_every_crash_of_the_operator() -> None:
     """The operator dies after each call in turn, and the other calls of its plan are lost; the next operator continues."""
     for survived in range(40):

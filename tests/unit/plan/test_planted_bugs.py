@@ -1,6 +1,7 @@
 """Bugs that are planted in the planner: the model check must find each of them, or it would not find real ones.
 
 A planted bug replaces one decision of the planner; the rest of the planner and the simulated world stay the same.
+The bugs that take many walks to find are marked `soak`.
 """
 
 from collections.abc import Callable, Iterable
@@ -46,9 +47,6 @@ from lakebase_operator.plan.operations.restore import requests as restore_reques
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import ObservedMigrations, StoredShardMap
 
-# These test the model check, not the product.
-pytestmark = pytest.mark.soak
-
 WALKS_MAX = 300
 """Most bugs below are found within one or two dozen walks; the real planner passes all of them (`test_model_check.py`)."""
 
@@ -77,11 +75,14 @@ def acts_with_the_grant(cluster: Declared, observed: Observed) -> Plan:
     )
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
 def test_grant_after_act_is_found() -> None:
     """Two operators may grant the same term, or one may die before its status is written: then the steps had no grant."""
     assert "granted" in found(acts_with_the_grant)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_a_stop_without_object_storage_is_found() -> None:
     """The planner takes every question to object storage for answered."""
 
@@ -91,6 +92,8 @@ def test_a_stop_without_object_storage_is_found() -> None:
     assert "while object storage is away" in found(trusting, mix=SURROUNDINGS)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_a_restore_that_does_not_wait_for_the_migrations_is_found() -> None:
     """The planner takes a missing answer for an empty one."""
 
@@ -119,11 +122,14 @@ def forgets_to_fence(cluster: Declared, observed: Observed) -> Plan:
     return replace(decided, steps=tuple(step for step in decided.steps if not isinstance(step, Fence)))
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
 def test_a_forgotten_fence_is_found() -> None:
     """The old writer could continue, and no majority would elect the new one."""
     assert "no majority is fenced" in found(forgets_to_fence)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_promotion_before_the_end_of_the_log_is_known_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A single acceptor's answer does not show what the others have: an acknowledged commit may be after its end."""
 
@@ -138,6 +144,8 @@ def test_promotion_before_the_end_of_the_log_is_known_is_found(monkeypatch: pyte
     assert "below acknowledged commits" in violation or "no majority is fenced" in violation
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_a_fence_that_waits_for_all_safekeepers_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A majority is enough: a safekeeper that stays down would block every failover."""
 
@@ -149,6 +157,8 @@ def test_a_fence_that_waits_for_all_safekeepers_is_found(monkeypatch: pytest.Mon
     assert "does not end" in found(plan, World.heal_barely)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_acting_on_one_signal_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients may still write through an agent that only the operator does not reach."""
     monkeypatch.setattr(detection, "SOURCES_NEEDED", 1)
@@ -159,6 +169,8 @@ def test_acting_on_one_signal_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "but was well" in violation or "does not end" in violation
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_an_end_that_is_not_proven_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """The new writer would not wait for the old one's read lease, so both could answer the same query differently."""
 
@@ -177,6 +189,8 @@ def nothing_adopted(draft: object, log: object) -> bool:
     return False
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_terms_of_a_restored_status_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A status from an old backup has lower terms than the safekeepers; with this status alone, the operator would grant a term
     twice.
@@ -192,10 +206,11 @@ def test_terms_of_a_restored_status_are_found(monkeypatch: pytest.MonkeyPatch) -
     found(plan)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
 def test_granting_an_outdated_term_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """No majority would elect the target in this term. A late call of the same change is harmless, and must be accepted."""
-    monkeypatch.setattr(rebuild_status, "_adopt_term", nothing_adopted)
     world = ready()
+    monkeypatch.setattr(rebuild_status, "_adopt_term", nothing_adopted)
 
     def lose(name: str) -> None:
         world.agents[name].kill(world.now)
@@ -216,6 +231,8 @@ def test_granting_an_outdated_term_is_found(monkeypatch: pytest.MonkeyPatch) -> 
         world.settle()
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_reporting_a_fence_too_early_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """After the grant, the old writer continues until a majority of the safekeepers has accepted the fence."""
 
@@ -228,6 +245,8 @@ def test_reporting_a_fence_too_early_is_found(monkeypatch: pytest.MonkeyPatch) -
     assert "the status says that nobody does" in found(plan)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_moving_to_a_cordoned_machine_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """If all nodes are cordoned, the primary would move from one to the next for ever."""
 
@@ -239,6 +258,8 @@ def test_moving_to_a_cordoned_machine_is_found(monkeypatch: pytest.MonkeyPatch) 
     assert "does not end" in found(plan)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_removing_parents_before_computes_have_the_new_map_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A primary that the operator cannot reach would be left without its pages."""
 
@@ -251,6 +272,8 @@ def test_removing_parents_before_computes_have_the_new_map_is_found(monkeypatch:
     assert "reads from it" in found(plan, mix=RESHARDING)
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_retiring_heirs_before_giving_up_is_stored_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A late switch may still win, and then these heirs are the shards that serve."""
 
@@ -267,6 +290,8 @@ def test_retiring_heirs_before_giving_up_is_stored_is_found(monkeypatch: pytest.
     assert "the stored map needs it" in violation or "which is not retired" in violation
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_shards_of_the_status_alone_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """After a lost status, the shards of the import would be back, although they are retired."""
 
@@ -382,6 +407,8 @@ BUGS: list[tuple[Callable[[pytest.MonkeyPatch], None], Mix, str]] = [
 """Each bug, the mix that looks for it, and the violation."""
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 @pytest.mark.parametrize(("plant", "mix", "rule"), BUGS, ids=[plant.__name__ for plant, *_ in BUGS])
 def test_a_planted_bug_is_found(
     plant: Callable[[pytest.MonkeyPatch], None], mix: Mix, rule: str, monkeypatch: pytest.MonkeyPatch
@@ -392,6 +419,8 @@ def test_a_planted_bug_is_found(
     assert any(text in violation for text in rule.split("|"))
 
 
+@pytest.mark.promise("The model check of the operator finds bugs that are planted in its planner")
+@pytest.mark.soak
 def test_the_real_planner_passes_the_same_walks() -> None:
     """Otherwise the simulated world itself might cause the violations above."""
     for seed in range(25):

@@ -4,7 +4,7 @@ import tomllib
 
 import pytest
 
-from control_plane.scenes import cluster, look, ready, serving, status_of, until, with_compute
+from control_plane.scenes import bring_up, cluster, look, ready, serving, status_of, until, with_compute
 from control_plane.site import SimulatedSite
 from control_plane.world import World
 from lakebase_operator.plan.planner import plan
@@ -79,7 +79,7 @@ def test_computes_without_the_libraries_restart_only_for_a_changed_entry(monkeyp
     """Earlier releases loaded none, and an upgrade of the operator must restart nothing. Later, no replica may be left out."""
     with monkeypatch.context() as earlier:
         earlier.setattr(SimulatedSite, "has_library", WithoutPgaudit.has_library)
-        world = ready(databases=shop("pgaudit"))
+        world = bring_up(databases=shop("pgaudit"))
     term = status_of(world).term
 
     world.converge()

@@ -40,6 +40,7 @@ def test_a_disk_outside_of_the_configuration_does_not_count() -> None:
 _NUMBERS = st.sampled_from([(1, 2, 3), (1, 2, 3, 4, 5)])
 
 
+@pytest.mark.long
 @given(_NUMBERS, st.booleans(), st.booleans(), st.data())
 def test_majorities_of_two_generations_in_a_row_meet(
     present: tuple[int, ...], adds: bool, removes: bool, data: st.DataObject

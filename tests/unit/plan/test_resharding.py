@@ -6,7 +6,18 @@ from dataclasses import replace
 import pytest
 
 from control_plane.page_service import numbers
-from control_plane.scenes import acts, cluster, conditions, look, ready, silent, status_of, with_compute, with_status
+from control_plane.scenes import (
+    acts,
+    cluster,
+    conditions,
+    look,
+    made_once,
+    ready,
+    silent,
+    status_of,
+    with_compute,
+    with_status,
+)
 from control_plane.world import World
 from lakebase_operator.api.quantities import Lsn
 from lakebase_operator.api.status import ClusterStatus, ReshardPhase
@@ -38,6 +49,7 @@ def run_until(world: World, is_reached: Callable[[ClusterStatus], object]) -> li
     return plans
 
 
+@made_once
 def changing(phase: ReshardPhase, count: int = 3) -> World:
     """A lakebase whose change from one page server to `count` has just reached a phase."""
     world = ready()
@@ -221,6 +233,7 @@ def test_a_wish_that_is_taken_back_before_the_switch_leaves_the_parent(phase: Re
     assert len(status_of(world).shards) == 2
 
 
+@pytest.mark.promise("A split whose new page server does not start is given up, and tried again later")
 def test_a_change_whose_heir_does_not_start_is_given_up_and_tried_again_after_a_pause() -> None:
     """A corrected manifest ends the pause."""
     world = ready()

@@ -143,6 +143,7 @@ def a_while(world: World) -> int:
     return world.now - 1000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("later_ms", [0, 25 * HOUR_MS], ids=["kept", "expired"])
 @pytest.mark.parametrize("is_backup", [False, True], ids=["emptied", "from a backup"])
 @pytest.mark.parametrize("undos", [0, 1, 2])
@@ -184,6 +185,7 @@ def test_a_status_that_is_lost_during_the_switch_forgets_no_time() -> None:
     assert "belongs to a state that was left" in refusal_of(world, left_ms)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("answers", [True, False], ids=["read late", "never read"])
 @pytest.mark.parametrize("kind", [RequestKind.RESTORE, RequestKind.UNDO])
 def test_a_restore_before_the_records_are_read_forgets_no_time(kind: RequestKind, answers: bool) -> None:
@@ -233,9 +235,9 @@ def test_a_branch_at_a_time_does_not_wait_for_the_primary_of_a_fenced_lakebase(w
 
 def test_a_time_before_the_oldest_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Regression: the times that a restore had left were accepted again once its record was dropped."""
+    world = serving()
     for module in (left_moments, restoring, restore_records):
         monkeypatch.setattr(module, "RECORDS_MAX", 1)
-    world = serving()
     target_ms, left_ms = a_while(world), a_while(world)
     world.ask(RequestKind.RESTORE, format_time(target_ms))
     world.converge()
@@ -298,6 +300,7 @@ def test_the_end_of_a_seal_is_no_failure_of_the_primary() -> None:
     assert [it.cause for it in world.host.status.failovers] == [FailoverCause.BOOTSTRAP, FailoverCause.FENCE_RELEASED]
 
 
+@pytest.mark.long
 def test_a_successor_that_never_starts_is_given_up() -> None:
     """The database is as it was, and nothing is left of the successor."""
     world = serving()
@@ -313,6 +316,7 @@ def test_a_successor_that_never_starts_is_given_up() -> None:
     assert world.storage.list.removed == (state.branch,)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("later_ms", [0, HOUR_MS])
 @pytest.mark.parametrize("phase", [RestorePhase.START, RestorePhase.COMMIT])
 def test_a_backup_from_the_middle_of_an_undone_restore_changes_nothing(phase: RestorePhase, later_ms: int) -> None:
@@ -508,6 +512,7 @@ def test_a_branch_that_waited_for_a_restore_is_refused(phase: RestorePhase, at: 
     assert branch.status.summary.startswith("Refused: demo was restored before the branch was made")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("at", ["", "0/3E9"], ids=["now", "a position"])
 @pytest.mark.parametrize("is_backup", [False, True])
 def test_a_branch_that_waited_for_a_restore_is_refused_after_a_lost_status(is_backup: bool, at: str) -> None:

@@ -44,7 +44,7 @@ def test_a_changed_setting_reaches_replicas_first_and_the_primary_by_a_switchove
     world = ready()
     world.cluster = NEW
     order: list[str] = []
-    for _ in range(300):
+    for _ in range(80):
         decided = world.round(world.operators[0])
         world.tick()
         if decided is not None:

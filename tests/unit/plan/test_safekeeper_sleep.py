@@ -7,7 +7,7 @@ import pytest
 from control_plane.acts import BACKUP, DEEPLY_SLEEPY
 from control_plane.clusters import demo
 from control_plane.loop import Loop
-from control_plane.scenes import acts, look, serving
+from control_plane.scenes import acts, look, made_once, serving
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.plan.core.quorum import STORAGE_WAKING_MS_MAX
 from lakebase_operator.plan.model import Plan, RequestKind, StopMember
@@ -17,6 +17,7 @@ from lakebase_operator.plan.planner import plan
 from lakebase_operator.plan.reports import LastReport
 
 
+@made_once
 def dormant(backup: object = None, **spec_of_branch: object) -> tuple[World, Loop]:
     """A lakebase and its branch, with no process but the door."""
     world = serving(compute=DEEPLY_SLEEPY, backup=backup)
@@ -158,6 +159,7 @@ def test_a_branch_expires_in_sleep() -> None:
     assert (branch.status.phase, world.doors["demo-door-0"].branches) == ("Expired", {})
 
 
+@made_once
 def on_nodes() -> World:
     """A lakebase with one safekeeper in each of three zones."""
     world = World(demo(compute=DEEPLY_SLEEPY))

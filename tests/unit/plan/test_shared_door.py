@@ -2,12 +2,13 @@
 
 from control_plane.acts import SLEEPY
 from control_plane.loop import Loop
-from control_plane.scenes import serving
+from control_plane.scenes import made_once, serving
 from control_plane.world import World
 
 DOOR = "demo-door-0"
 
 
+@made_once
 def asleep(*, is_door_old: bool = False) -> tuple[World, Loop]:
     """A lakebase and a branch that both sleep."""
     world = serving(compute=SLEEPY)

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from control_plane.acts import SLEEPY
-from control_plane.scenes import acts, conditions, look, serving, until, with_commit, without_safekeepers
+from control_plane.scenes import acts, conditions, look, made_once, serving, until, with_commit, without_safekeepers
 from control_plane.world import World
 from lakebase_operator.api.client_status import SleepPhase
 from lakebase_operator.api.status import FailoverCause
@@ -21,6 +21,7 @@ from lakebase_operator.plan.planner import plan
 BOTH_PLATFORMS = pytest.mark.parametrize("has_forwarder", [True, False])
 
 
+@made_once
 def asleep(*, has_forwarder: bool = False) -> World:
     """A sleeping lakebase that declares one replica."""
     world = serving(has_forwarder=has_forwarder, compute=SLEEPY)
@@ -29,6 +30,7 @@ def asleep(*, has_forwarder: bool = False) -> World:
     return world
 
 
+@made_once
 def closed() -> World:
     """An idle lakebase whose endpoints have just been pointed at the door."""
     world = serving(compute=SLEEPY)

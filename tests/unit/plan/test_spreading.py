@@ -7,7 +7,7 @@ import pytest
 
 from control_plane.acts import SLEEPY
 from control_plane.clusters import demo
-from control_plane.scenes import conditions, look
+from control_plane.scenes import conditions, look, made_once
 from control_plane.walk import BRANCHES, FAILOVERS, SLEEP, Mix, draw, run
 from control_plane.world import HOUR_MS, World
 from lakebase_operator.api.manifest import ManifestError
@@ -21,6 +21,7 @@ from lakebase_operator.resources.site import Role
 from lakebase_testing.environment import IS_SOAK
 
 
+@made_once
 def born_on(nodes: str, **spec: object) -> World:
     """A lakebase that was made while only these nodes existed."""
     world = World(demo(**spec))
@@ -51,6 +52,7 @@ def wait(world: World, milliseconds: int) -> None:
     world.rounds(6)
 
 
+@made_once
 def pending_move() -> World:
     """A lakebase on one node, whose new safekeeper finds the other zones full."""
     world = born_on("a1")
@@ -324,6 +326,7 @@ def test_the_demand_is_checked_and_stored_only_if_set() -> None:
         demo(mustSurvive="region")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("mix", [FAILOVERS, SLEEP, BRANCHES], ids=["failovers", "sleep", "branches"])
 def test_moves_break_no_rule_and_end_spread_whatever_else_happens(mix: Mix) -> None:
     """The walks of the model check, with the first acts falling into the moves."""

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from control_plane.acts import BACKUP, DEEPLY_SLEEPY, SLEEPY
-from control_plane.scenes import look, serving
+from control_plane.scenes import look, made_once, serving
 from control_plane.world import World
 from lakebase_operator.api.cluster import Compute
 from lakebase_operator.plan.branch_model import FlushLayers
@@ -14,6 +14,7 @@ from lakebase_operator.plan.operations.sleep.storage import UPKEEP_EVERY_MS, UPK
 from lakebase_operator.plan.planner import plan
 
 
+@made_once
 def stopped(backup: object = None) -> World:
     """A lakebase without computes and page servers."""
     world = serving(compute=DEEPLY_SLEEPY, backup=backup)
@@ -23,6 +24,7 @@ def stopped(backup: object = None) -> World:
     return world
 
 
+@made_once
 def flushing() -> World:
     """A sleeping lakebase whose page servers are about to be told to upload."""
     world = serving(compute=DEEPLY_SLEEPY)
