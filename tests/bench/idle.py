@@ -30,7 +30,7 @@ def _create(safekeeper: Safekeeper, like: Json) -> None:
 
 def measure() -> list[Row]:
     """Creates 1,000 logs beside the first one; no test appends to any of them."""
-    with LocalCluster(members=1, tls=False) as cluster:
+    with LocalCluster(members=1, tls=False, page_service=None) as cluster:
         cluster.expect_log("WARN")
         safekeeper = cluster.safekeepers[0]
         one = resident_kib(safekeeper.process.pid)

@@ -126,7 +126,7 @@ class Stock:
 
 def lakebase(stack: ExitStack) -> tuple[LocalCluster, Writer]:
     """Starts three safekeepers with mTLS and a writer, without a page server."""
-    cluster = stack.enter_context(LocalCluster(segment_mib=64))
+    cluster = stack.enter_context(LocalCluster(segment_mib=64, page_service=None))
     # All processes share two cores with pgbench, so warnings about pauses are expected.
     cluster.expect_log("WARN")
     return cluster, cluster.start_writer(parameters=SETTINGS)

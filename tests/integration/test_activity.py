@@ -8,13 +8,12 @@ import pytest
 
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import environment
-from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.waiting import hold, wait_for
 
 
 @pytest.fixture(name="computes", scope="module")
 def _computes() -> Iterator[tuple[Writer, Writer]]:
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster() as cluster:
         primary = cluster.start_writer(parameters={"autovacuum_freeze_max_age": "100000"})
         with primary.connect() as connection:
             connection.execute("""create role "shop's" login; create role own login; create role locked; checkpoint""")
@@ -33,6 +32,7 @@ def of_role(compute: Writer, field: str, role: str) -> list[Any]:
     return [entry for entry in activity(compute)[field] if entry["role"] == role]
 
 
+@pytest.mark.promise("Even the shortest session counts as use of a lakebase")
 def test_a_session_is_reported_while_it_is_open_and_after_its_end(computes: tuple[Writer, Writer]) -> None:
     """A script that connects for a moment every minute is between two polls every time, on a replica as well."""
     for compute in computes:
@@ -55,6 +55,7 @@ def test_a_replication_client_is_reported_after_its_end(computes: tuple[Writer, 
     assert of_role(primary, "recent", "follower")
 
 
+@pytest.mark.promise("The operator's sessions and failed logins do not keep a lakebase awake")
 def test_the_operator_the_agent_and_failed_logins_are_no_use(computes: tuple[Writer, Writer]) -> None:
     """Otherwise asking whether a lakebase is idle, or guessing passwords, would keep it awake."""
     _, replica = computes

@@ -115,6 +115,7 @@ def is_trusted(shown: Path, trusted: Path) -> bool:
     return openssl("verify", "-x509_strict", *server, "-CAfile", trusted, "-untrusted", shown, shown)
 
 
+@pytest.mark.promise("Old and new certificates are both trusted while an authority is replaced")
 def test_old_and_new_certificates_are_trusted_while_an_authority_is_replaced(tmp_path: Path) -> None:
     """The new files reach members one by one, and clients keep old copies of `ca.crt`. So old and new certificates must both be
     accepted until the last certificate of the old authority has expired.
@@ -190,6 +191,7 @@ def issued_by_a_thief(directory: Path, host: str) -> Path:
     return directory / "operator" / "thief.pem"
 
 
+@pytest.mark.promise("Clients that trust a company's authority trust the lakebase that it signs for")
 def test_clients_that_trust_a_company_trust_the_lakebase_that_it_signs_for(tmp_path: Path) -> None:
     """This also holds while the lakebase's authority is replaced. A stolen key of the lakebase must not let a thief pose as
     another host of the company.
@@ -240,6 +242,7 @@ def test_a_lakebase_works_when_its_company_authority_cannot_sign(tmp_path: Path,
     asyncio.run(whole())
 
 
+@pytest.mark.promise("Clients can verify a compute by every name of its Services")
 def test_a_computes_certificate_has_every_name_of_the_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients with `sslmode=verify-full` accept only the name that they connect to, and any compute may become the primary."""
     lakebase, path = environment().lakebase, os.environ["PATH"]

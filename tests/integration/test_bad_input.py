@@ -9,7 +9,7 @@ import socket
 import ssl
 import subprocess
 import uuid
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import cast
@@ -17,7 +17,7 @@ from typing import cast
 import pytest
 
 from lakebase_testing.admin import AdminClient, Json
-from lakebase_testing.cluster import LocalCluster, Safekeeper, lsn_of
+from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
 from lakebase_testing.environment import IS_SOAK, environment
 from lakebase_testing.waiting import wait_for
 from lakebase_testing.wal import assert_safekeepers_equal
@@ -56,7 +56,23 @@ def decisions_of(safekeeper: Safekeeper) -> list[Json]:
     """The persistent state of a safekeeper's logs, without positions and times: PostgreSQL writes WAL by itself."""
     moving = ("flush_lsn", "commit_lsn", "max_full_xid", "writer_silent_ms", "promise_remaining_ms")
     logs = cast("list[Json]", safekeeper.status()["logs"])
-    return [{key: value for key, value in log.items() if key not in moving} for log in logs]
+    return [
+        {key: value for key, value in log.items() if key not in moving} | {"shards": owners_in(log)} for log in logs
+    ]
+
+
+def owners_in(log: Json) -> dict[object, object]:
+    """The generation of each shard in the status of a log."""
+    return {shard["shard"]: shard["generation"] for shard in cast("list[Json]", log["shards"])}
+
+
+def wait_registered(cluster: LocalCluster) -> None:
+    """Waits until all safekeepers know the present page servers, which changes their persistent state."""
+    owners = {server.shard: server.generation for server in cluster.page_servers}
+    wait_for(
+        "the page servers to register",
+        lambda: all(owners_in(each.log_status()) == owners for each in cluster.safekeepers),
+    )
 
 
 def throw(port: int, data: bytes, context: ssl.SSLContext | None = None) -> None:
@@ -90,114 +106,123 @@ def unharmed(safekeeper: Safekeeper) -> Generator[None]:
     assert grown < 200, f"{grown} log lines for garbage"
 
 
+def test_the_same_log_created_again_is_no_error_and_no_change(cluster: LocalCluster) -> None:
+    """The operator repeats its last steps after a crash."""
+    wait_registered(cluster)
+    before = [decisions_of(safekeeper) for safekeeper in cluster.safekeepers], cluster.positions()
+    cluster.create_log()
+    assert ([decisions_of(safekeeper) for safekeeper in cluster.safekeepers], cluster.positions()) == before
+
+
 @pytest.mark.parametrize("encrypted", [False, True], ids=["plain", "inside-tls"])
-def test_garbage_on_every_port_does_no_harm(encrypted: bool) -> None:
+@pytest.mark.promise("Garbage on a port of a member does no harm")
+def test_garbage_on_every_port_does_no_harm(cluster: LocalCluster, writer: Writer, encrypted: bool) -> None:
     """Sends each kind of garbage repeatedly to each port: without TLS, and in a TLS session with a valid certificate."""
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        writer = cluster.start_writer()
-        assert cluster.authority is not None
-        source = random.Random(1)
-        victim = cluster.safekeepers[0]
-        ports = dict(victim.ports)
-        contexts: dict[str, ssl.SSLContext] = {}
-        if encrypted:
-            contexts = {
-                "append": cluster.authority.issue("compute", "mallory").client_context(),
-                "admin": cluster.authority.issue("operator", "trudy").client_context(),
-            }
-            ports = {key: ports[key] for key in contexts}
-        with writer.connect() as connection:
-            connection.execute("checkpoint")
-        cluster.wait_caught_up()
-        with unharmed(victim):
-            for port in ports:
-                for make in GARBAGE.values():
-                    for _ in range(10 if IS_SOAK else 2):
-                        throw(ports[port], make(source), contexts.get(port))
-        for make in GARBAGE.values():
-            for port in (writer.admin_port, writer.metrics_port):
-                throw(port, make(source))
-        with writer.connect() as connection:
-            connection.execute("create table still_commits ()")
-        end = cluster.wait_caught_up()
-        assert_safekeepers_equal(cluster, lsn_of(victim.log_status()["start_lsn"]), end)
+    cluster.expect_log("WARN")
+    assert cluster.authority is not None
+    source = random.Random(1)
+    victim = cluster.safekeepers[0]
+    ports = dict(victim.ports)
+    contexts: dict[str, ssl.SSLContext] = {}
+    if encrypted:
+        contexts = {
+            "append": cluster.authority.issue("compute", "mallory").client_context(),
+            "admin": cluster.authority.issue("operator", "trudy").client_context(),
+        }
+        ports = {key: ports[key] for key in contexts}
+    with writer.connect() as connection:
+        connection.execute("checkpoint")
+    cluster.wait_caught_up()
+    wait_registered(cluster)
+    with unharmed(victim):
+        for port in ports:
+            for make in GARBAGE.values():
+                for _ in range(10 if IS_SOAK else 2):
+                    throw(ports[port], make(source), contexts.get(port))
+    for make in GARBAGE.values():
+        for port in (writer.admin_port, writer.metrics_port, *cluster.page_servers[0].ports.values()):
+            throw(port, make(source))
+    with writer.connect() as connection:
+        connection.execute("insert into acknowledged values (1, 'still commits')")
+    end = cluster.wait_caught_up()
+    assert_safekeepers_equal(cluster, lsn_of(victim.log_status()["start_lsn"]), end)
+    cluster.wait_ingested(end)
 
 
-def test_calls_with_wrong_contents_get_an_error_that_says_so() -> None:
+def test_calls_with_wrong_contents_get_an_error_that_says_so(cluster: LocalCluster) -> None:
     """Unknown logs, bodies that are not JSON, unknown keys, a wrong system identifier: the answer is 4xx with a text, and nothing
     is created.
     """
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        safekeeper = cluster.safekeepers[0]
-        nowhere = f"/v1/logs/{uuid.uuid4()}/{uuid.uuid4()}"
-        fence: Json = {"term": 1, "writer": str(uuid.uuid4())}
-        good = safekeeper.admin.get(cluster.log_path)
-        create: Json = {
-            key: good[key]
-            for key in ("system_id", "segment_bytes", "start_lsn", "timeline", "max_full_xid", "configuration")
-        }
-        cases: dict[str, tuple[str, str, Json | str | None]] = {
-            "unknown log": ("GET", nowhere, None),
-            "fence of an unknown log": ("POST", f"{nowhere}/fence", fence),
-            "no UUID": ("GET", "/v1/logs/one/two", None),
-            "no JSON": ("POST", f"{cluster.log_path}/fence", "}{"),
-            "empty body": ("POST", f"{cluster.log_path}/fence", ""),
-            "unknown key": ("POST", f"{cluster.log_path}/fence", {**fence, "force": True}),
-            "term 0": ("POST", f"{cluster.log_path}/fence", {**fence, "term": 0}),
-            "negative term": ("POST", f"{cluster.log_path}/fence", {**fence, "term": -1}),
-            "term that is a text": ("POST", f"{cluster.log_path}/fence", {**fence, "term": "one"}),
-            "huge body": ("POST", f"{cluster.log_path}/fence", "x" * (8 << 20)),
-            "another system identifier": ("PUT", cluster.log_path, {**create, "system_id": "1"}),
-            "another segment size": ("PUT", cluster.log_path, {**create, "segment_bytes": 123}),
-            "unknown path": ("GET", "/v2/status", None),
-            "unknown method": ("PATCH", "/v1/status", None),
-        }
-        with unharmed(safekeeper):
-            for name, (method, path, body) in cases.items():
-                try:
-                    reply = safekeeper.admin.call(method, path, body)
-                except (BrokenPipeError, ConnectionResetError, ssl.SSLError):
-                    # The server may refuse a body above the limit before the client has sent all of it.
-                    assert name == "huge body"
-                    continue
-                assert 400 <= reply.status < 500, f"{name}: {reply.status} {reply.text}"
-                assert reply.text.strip(), f"{name}: no text"
+    cluster.expect_log("WARN")
+    safekeeper = cluster.safekeepers[0]
+    nowhere = f"/v1/logs/{uuid.uuid4()}/{uuid.uuid4()}"
+    fence: Json = {"term": 1, "writer": str(uuid.uuid4())}
+    good = safekeeper.admin.get(cluster.log_path)
+    create: Json = {
+        key: good[key]
+        for key in ("system_id", "segment_bytes", "start_lsn", "timeline", "max_full_xid", "configuration")
+    }
+    cases: dict[str, tuple[str, str, Json | str | None]] = {
+        "unknown log": ("GET", nowhere, None),
+        "fence of an unknown log": ("POST", f"{nowhere}/fence", fence),
+        "no UUID": ("GET", "/v1/logs/one/two", None),
+        "no JSON": ("POST", f"{cluster.log_path}/fence", "}{"),
+        "empty body": ("POST", f"{cluster.log_path}/fence", ""),
+        "unknown key": ("POST", f"{cluster.log_path}/fence", {**fence, "force": True}),
+        "term 0": ("POST", f"{cluster.log_path}/fence", {**fence, "term": 0}),
+        "negative term": ("POST", f"{cluster.log_path}/fence", {**fence, "term": -1}),
+        "term that is a text": ("POST", f"{cluster.log_path}/fence", {**fence, "term": "one"}),
+        "huge body": ("POST", f"{cluster.log_path}/fence", "x" * (8 << 20)),
+        "another system identifier": ("PUT", cluster.log_path, {**create, "system_id": "1"}),
+        "another segment size": ("PUT", cluster.log_path, {**create, "segment_bytes": 123}),
+        "unknown path": ("GET", "/v2/status", None),
+        "unknown method": ("PATCH", "/v1/status", None),
+    }
+    wait_registered(cluster)
+    with unharmed(safekeeper):
+        for name, (method, path, body) in cases.items():
+            try:
+                reply = safekeeper.admin.call(method, path, body)
+            except (BrokenPipeError, ConnectionResetError, ssl.SSLError):
+                # The server may refuse a body above the limit before the client has sent all of it.
+                assert name == "huge body"
+                continue
+            assert 400 <= reply.status < 500, f"{name}: {reply.status} {reply.text}"
+            assert reply.text.strip(), f"{name}: no text"
 
 
-def test_a_flood_of_half_open_connections_does_not_keep_the_writer_out() -> None:
+@pytest.mark.promise("Idle and slow connections keep neither the writer nor the operator out")
+def test_a_flood_of_half_open_connections_does_not_keep_the_writer_out(cluster: LocalCluster) -> None:
     """Connections before the greeting cost memory and descriptors: the safekeeper keeps only a few, and closes the oldest for a
     new one.
 
     The bound is 256 per core (engine/crates/safekeeper/src/greetings.rs); the test keeps 500 open on its side.
     """
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        writer = cluster.new_writer()
-        writer.start()
-        flooded = cluster.safekeepers[:2]
-        flood: list[socket.socket] = []
-        for safekeeper in flooded:
-            for _ in range(500):
-                connection = socket.create_connection(("127.0.0.1", safekeeper.ports["append"]), timeout=5)
-                # The header of a TLS record, without the rest.
-                connection.sendall(b"\x16\x03\x01\x02\x00")
-                connection.setblocking(False)
-                flood.append(connection)
+    cluster.expect_log("WARN")
+    writer = cluster.new_writer()
+    writer.start()
+    flooded = cluster.safekeepers[:2]
+    flood: list[socket.socket] = []
+    for safekeeper in flooded:
+        for _ in range(500):
+            connection = socket.create_connection(("127.0.0.1", safekeeper.ports["append"]), timeout=5)
+            # The header of a TLS record, without the rest.
+            connection.sendall(b"\x16\x03\x01\x02\x00")
+            connection.setblocking(False)
+            flood.append(connection)
 
-        def closed() -> int:
-            return sum(is_closed(connection) for connection in flood)
+    def closed() -> int:
+        return sum(is_closed(connection) for connection in flood)
 
-        # The timeout of a greeting would close the connections only after 10 s.
-        wait_for("those above the bound to be closed", lambda: closed() >= len(flooded) * (500 - 256), 5)
-        assert closed() < len(flood)
-        cluster.grant(writer)
-        writer.wait_running()
-        with writer.connect() as session:
-            session.execute("create table commits ()")
-        for connection in flood:
-            connection.close()
+    # The timeout of a greeting would close the connections only after 10 s.
+    wait_for("those above the bound to be closed", lambda: closed() >= len(flooded) * (500 - 256), 5)
+    assert closed() < len(flood)
+    cluster.grant(writer)
+    writer.wait_running()
+    with writer.connect() as session:
+        session.execute("create table commits ()")
+    for connection in flood:
+        connection.close()
 
 
 def is_closed(connection: socket.socket) -> bool:
@@ -228,20 +253,20 @@ def test_a_caller_that_fails_again_and_again_is_logged_once() -> None:
             assert len(lines) == 2, f"one for the handshake, one for the header expected: {lines}"
 
 
-def test_the_same_log_created_again_is_no_error_and_no_change() -> None:
-    """The operator repeats its last steps after a crash."""
-    with LocalCluster() as cluster:
-        before = [safekeeper.log_status() for safekeeper in cluster.safekeepers]
-        cluster.create_log()
-        assert [safekeeper.log_status() for safekeeper in cluster.safekeepers] == before
-
-
 def run_config(subcommand: str, text: str, directory: Path) -> subprocess.CompletedProcess[str]:
     """Starts a process with a configuration; the process must exit by itself."""
     file = directory / f"{subcommand}.toml"
     file.write_text(text)
     command = [str(environment().lakebase), subcommand, "--config", str(file)]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=120, env={**os.environ})
+
+
+@pytest.fixture(scope="module")
+def described() -> Iterator[LocalCluster]:
+    """A cluster that is never started, for its configuration files."""
+    cluster = LocalCluster()
+    yield cluster
+    cluster.remove()
 
 
 SAFEKEEPER_MISTAKES = {
@@ -258,11 +283,13 @@ SAFEKEEPER_MISTAKES = {
 
 
 @pytest.mark.parametrize("mistake", SAFEKEEPER_MISTAKES)
-def test_a_wrong_safekeeper_configuration_is_refused_by_name(mistake: str, tmp_path: Path) -> None:
+@pytest.mark.promise("A mistake in a configuration file of the engine is refused by name")
+def test_a_wrong_safekeeper_configuration_is_refused_by_name(
+    described: LocalCluster, mistake: str, tmp_path: Path
+) -> None:
     """The message names the wrong setting, and the process creates no data."""
     find, replace, expected = SAFEKEEPER_MISTAKES[mistake]
-    cluster = LocalCluster(members=1)
-    good = cluster.safekeepers[0].configuration()
+    good = described.safekeepers[0].configuration()
     assert find in good
 
     result = run_config("safekeeper", good.replace(find, replace, 1), tmp_path)
@@ -270,8 +297,7 @@ def test_a_wrong_safekeeper_configuration_is_refused_by_name(mistake: str, tmp_p
     assert result.returncode != 0
     assert expected in result.stdout + result.stderr
     assert "panicked" not in result.stderr
-    assert not cluster.safekeepers[0].data.exists(), "data was created under a wrong configuration"
-    cluster.remove()
+    assert not described.safekeepers[0].data.exists(), "data was created under a wrong configuration"
 
 
 COMPUTE_MISTAKES = {
@@ -281,16 +307,17 @@ COMPUTE_MISTAKES = {
     "fixed setting": ("[postgres.parameters]", '[postgres.parameters]\nfsync = "off"', "fsync"),
     "member twice": ("member = 2", "member = 1", "twice"),
     "no such library": ("vfs_library = ", 'vfs_library = "/nonexistent.so" # ', "/nonexistent.so"),
-    "no such base backup": ("base_backup = ", 'base_backup = "/nonexistent" # ', "/nonexistent"),
 }
 
 
 @pytest.mark.parametrize("mistake", COMPUTE_MISTAKES)
-def test_a_wrong_compute_configuration_is_refused_by_name(mistake: str, tmp_path: Path) -> None:
+@pytest.mark.promise("A mistake in a configuration file of the engine is refused by name")
+def test_a_wrong_compute_configuration_is_refused_by_name(
+    described: LocalCluster, mistake: str, tmp_path: Path
+) -> None:
     """The message names the wrong setting, and PostgreSQL does not start."""
     find, replace, expected = COMPUTE_MISTAKES[mistake]
-    cluster = LocalCluster()
-    good = cluster.new_writer().configuration()
+    good = described.new_writer().configuration()
     assert find in good
 
     result = run_config("compute", good.replace(find, replace, 1), tmp_path)
@@ -298,43 +325,42 @@ def test_a_wrong_compute_configuration_is_refused_by_name(mistake: str, tmp_path
     assert result.returncode != 0
     assert expected in result.stdout + result.stderr
     assert "panicked" not in result.stderr
-    cluster.remove()
 
 
-def test_postgresql_does_not_run_without_the_library() -> None:
+@pytest.mark.promise("PostgreSQL never runs with its commits on the local disk only")
+def test_postgresql_does_not_run_without_the_library(cluster: LocalCluster) -> None:
     """The dynamic loader ignores a preloaded library that it cannot load. PostgreSQL then kept commits on its local disk only,
     and a restart lost them.
     """
-    with LocalCluster() as cluster:
-        cluster.expect_log("PostgreSQL ended with status 1")
-        writer = cluster.new_writer()
-        library = cluster.directory / "damaged.so"
-        library.write_text("no library")
-        library.chmod(0o755)
-        writer.config.write_text(writer.configuration().replace(str(environment().vfs), str(library)))
-        writer.start()
-        cluster.grant(writer)
+    cluster.expect_log("PostgreSQL ended with status 1")
+    writer = cluster.new_writer()
+    library = cluster.directory / "damaged.so"
+    library.write_text("no library")
+    library.chmod(0o755)
+    writer.config.write_text(writer.configuration().replace(str(environment().vfs), str(library)))
+    writer.start()
+    cluster.grant(writer)
 
-        def said() -> str:
-            assert writer.state() != "running"
-            return writer.postgres_log.read_text() if writer.postgres_log.exists() else ""
+    def said() -> str:
+        assert writer.state() != "running"
+        return writer.postgres_log.read_text() if writer.postgres_log.exists() else ""
 
-        wait_for("PostgreSQL to refuse", lambda: "lakebase.library:not_preloaded requires a value" in said())
+    wait_for("PostgreSQL to refuse", lambda: "lakebase.library:not_preloaded requires a value" in said())
 
 
-def test_the_admin_port_answers_others_while_one_is_slow() -> None:
+@pytest.mark.promise("Idle and slow connections keep neither the writer nor the operator out")
+def test_the_admin_port_answers_others_while_one_is_slow(cluster: LocalCluster) -> None:
     """A caller that sends its request byte by byte blocks only its own connection."""
-    with LocalCluster(members=1) as cluster:
-        cluster.expect_log("WARN")
-        assert cluster.operator is not None
-        port = cluster.safekeepers[0].ports["admin"]
-        slow = [socket.create_connection(("127.0.0.1", port), timeout=5) for _ in range(50)]
-        for connection in slow:
-            connection.sendall(b"\x16")
-        # The server closes the slow connections after 10 s.
-        assert AdminClient(port, cluster.operator, timeout_seconds=8).get("/v1/status")
-        for connection in slow:
-            connection.close()
+    cluster.expect_log("WARN")
+    assert cluster.operator is not None
+    port = cluster.safekeepers[0].ports["admin"]
+    slow = [socket.create_connection(("127.0.0.1", port), timeout=5) for _ in range(50)]
+    for connection in slow:
+        connection.sendall(b"\x16")
+    # The server closes the slow connections after 10 s.
+    assert AdminClient(port, cluster.operator, timeout_seconds=8).get("/v1/status")
+    for connection in slow:
+        connection.close()
 
 
 def test_a_mistyped_directory_of_objects_is_named_and_not_made(tmp_path: Path) -> None:

@@ -3,19 +3,21 @@
 import shutil
 from collections.abc import Sequence
 
+import pytest
+
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
 from lakebase_testing.page_service import PageServiceSettings
+from lakebase_testing.postgres import write_wal
 from lakebase_testing.waiting import wait_for
 
 
 def remove_wal(cluster: LocalCluster, writer: Writer, holding: Sequence[Safekeeper], lsn: int) -> None:
     """Writes WAL and moves it to object storage until the safekeepers have removed everything before `lsn`."""
     with writer.connect() as connection:
-        connection.execute("create table filler as select repeat('x', 1000) note from generate_series(1, 40000)")
-        connection.execute("checkpoint")
-        connection.execute("insert into filler select repeat('x', 1000) from generate_series(1, 20000)")
-        connection.execute("checkpoint")
+        for mib in (40, 20):
+            write_wal(connection, mib)
+            connection.execute("checkpoint")
 
     def removed() -> bool:
         for page_server in cluster.page_servers:
@@ -25,6 +27,7 @@ def remove_wal(cluster: LocalCluster, writer: Writer, holding: Sequence[Safekeep
     wait_for(f"WAL up to {lsn:#x} to be removed", removed, 120)
 
 
+@pytest.mark.promise("A safekeeper that was away catches up by itself")
 def test_a_safekeeper_that_was_away_until_its_wal_was_removed_elects_the_next_writer() -> None:
     """One safekeeper was down, and then another one loses its disk. The two that remain are the majority, so the election
     succeeds only when both of them hold the log.
@@ -51,14 +54,15 @@ def test_a_safekeeper_that_was_away_until_its_wal_was_removed_elects_the_next_wr
         with successor.connect() as connection:
             assert inserters.ids() <= stored_ids(connection)
             # A commit now needs both remaining safekeepers.
-            connection.execute("insert into filler values ('goes on')")
+            connection.execute("insert into acknowledged values (0, 'goes on')")
         assert "the log restarts behind it" in away.process.log_text()
         assert lsn_of(away.log_status()["start_lsn"]) > ended_at
 
 
+@pytest.mark.promise("A new safekeeper takes the place of a lost one while commits go on")
 def test_a_new_member_joins_a_writer_whose_beginning_was_removed() -> None:
     """A writer may run for weeks: safekeepers have removed the WAL from the time of its election."""
-    with LocalCluster(page_service=PageServiceSettings(shards=1)) as cluster:
+    with LocalCluster() as cluster:
         cluster.expect_log("WARN")
         writer = cluster.start_writer()
         with writer.connect() as connection:
@@ -76,8 +80,7 @@ def test_a_new_member_joins_a_writer_whose_beginning_was_removed() -> None:
                 "membership", "change", *cluster.safekeeper_arguments(), *cluster.log_arguments(), "--to", members
             )
             cluster.safekeepers[0].kill()
-            wanted = inserters.count() + 100
-            wait_for("commits that need the new member", lambda: inserters.count() >= wanted)
+            inserters.wait_more(100)
 
         assert lsn_of(added.log_status()["start_lsn"]) > removed
         with writer.connect() as connection:

@@ -7,6 +7,8 @@ import uuid
 from dataclasses import replace
 from typing import cast
 
+import pytest
+
 from lakebase_testing.admin import Json
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServer, PageServiceSettings
@@ -80,6 +82,7 @@ def unnamed_and_missing(*branches: LocalCluster) -> tuple[set[str], set[str]]:
     return stored - named, named - stored
 
 
+@pytest.mark.promise("A branch has its parent's commits up to its position, and none of the later ones")
 def test_branches_have_their_parents_rows_up_to_a_position_and_go_their_own_way() -> None:
     """The parent is on its second timeline, whose history file no branch has, and has transactions open and prepared."""
     with LocalCluster(members=1, page_service=SETTINGS) as cluster:
@@ -152,6 +155,7 @@ def position(cluster: LocalCluster, time_us: int) -> int | str:
     return lsn_of(str(reply.body["lsn"])) if reply.status == 200 else str(reply.body["error"])
 
 
+@pytest.mark.promise("A branch has its parent's commits up to its position, and none of the later ones")
 def test_a_branch_answers_no_time_with_a_later_state_or_with_its_parents_later_commits() -> None:
     """The parent's layer file goes on behind the branch point, with a commit that no branch has."""
     with LocalCluster(members=1, page_service=SETTINGS) as cluster:

@@ -4,52 +4,57 @@ import base64
 import hashlib
 import hmac
 import os
-import shutil
-from typing import cast
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
 
 from lakebase_testing import procfs
-from lakebase_testing.admin import Json
-from lakebase_testing.clients import Inserters, create_table, stored_ids
-from lakebase_testing.cluster import LocalCluster, Safekeeper, lsn_of
-from lakebase_testing.environment import IS_SOAK, scratch
+from lakebase_testing.clients import Inserters, stored_ids
+from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.followers import Receiver, standby, wait_replayed
-from lakebase_testing.postgres import promoted_backup, quote_conninfo, run_as_postgres
+from lakebase_testing.postgres import quote_conninfo, run_as_postgres, write_wal
 from lakebase_testing.waiting import hold, wait_for
 from lakebase_testing.wal import assert_files_equal
 
 
-def test_followers_follow_across_changes_of_the_writer() -> None:
-    """pg_receivewal and a stock standby start with the log of the first writer, and continue with that of the third."""
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN", "ERROR.*fenced")
-        writer = cluster.start_writer()
-        with writer.connect() as connection:
-            create_table(connection)
-        receiver, follower = Receiver(cluster), standby(cluster)
-        receiver.start()
-        follower.start()
-        current = [writer]
-        with Inserters(lambda: current[0].dsn()) as inserters:
-            for _ in range(2):
-                wanted = inserters.count() + 100
-                wait_for("100 acknowledgements", lambda wanted=wanted: inserters.count() >= wanted)
-                current[0].process.kill()
-                current[0] = cluster.start_writer()
-            wanted = inserters.count() + 100
-            wait_for("100 acknowledgements", lambda: inserters.count() >= wanted)
-        end = cluster.wait_caught_up()
+@pytest.fixture(scope="module")
+def shared_cluster() -> Iterator[LocalCluster]:
+    """A cluster with a password for followers, and with its whole log, which a test compares with what a follower has stored."""
+    cluster = LocalCluster()
+    (cluster.directory / "users").write_text(f"archiver:{scram_verifier('correct')}\n")
+    with cluster:
+        cluster.keep_wal()
+        yield cluster
 
-        wait_replayed(follower, end)
-        with follower.connect() as connection:
-            assert inserters.ids() <= stored_ids(connection)
-        receiver.wait_stored(end)
-        start = lsn_of(cluster.safekeepers[0].log_status()["start_lsn"])
-        assert assert_files_equal(cluster, receiver.directory, start, end, whole=True) == end - start
-        follower.stop()
-        receiver.stop()
+
+@pytest.mark.promise("pg_receivewal and a stock standby follow the log across changes of the writer")
+def test_followers_follow_across_changes_of_the_writer(cluster: LocalCluster, writer: Writer) -> None:
+    """pg_receivewal and a stock standby start with the log of the first writer, and continue with that of the third."""
+    cluster.expect_log("WARN", "ERROR.*fenced")
+    receiver = Receiver(cluster)
+    receiver.start()
+    follower = standby(cluster, of=writer)
+    follower.start()
+    current = [writer]
+    with Inserters(lambda: current[0].dsn()) as inserters:
+        for _ in range(2):
+            inserters.wait_more(100)
+            current[0].process.kill()
+            current[0] = cluster.start_writer()
+        inserters.wait_more(100)
+    end = cluster.wait_caught_up()
+
+    wait_replayed(follower, end)
+    with follower.connect() as connection:
+        assert inserters.ids() <= stored_ids(connection)
+    receiver.wait_stored(end)
+    start = lsn_of(cluster.safekeepers[0].log_status()["start_lsn"])
+    assert assert_files_equal(cluster, receiver.directory, start, end, whole=True) == end - start
+    follower.stop()
+    receiver.stop()
 
 
 def _bytes_read(safekeeper: Safekeeper) -> int:
@@ -68,11 +73,11 @@ def test_a_segment_is_verified_once_for_followers_at_the_same_position() -> None
         writer = cluster.start_writer()
         receivers = [Receiver(cluster, f"receiver{number}", slot=True) for number in range(followers)]
         with writer.connect() as connection:
-            connection.execute(
-                f"create table t as select repeat('x', 1000) from generate_series(1, {mib * 1000})".encode()
-            )
+            write_wal(connection, mib)
         # After a restart the WAL is only on the disk.
         cluster.expect_log("WARN")
+        # The page server would read the WAL, too.
+        cluster.page_servers[0].kill()
         safekeeper.kill()
         safekeeper.start()
         end = cluster.wait_caught_up()
@@ -86,77 +91,30 @@ def test_a_segment_is_verified_once_for_followers_at_the_same_position() -> None
         assert mib << 20 <= read <= (followers + 2) * 1.2 * (mib << 20)
 
 
-@pytest.mark.parametrize("promotions", [pytest.param(1, marks=pytest.mark.soak), 2])
-@pytest.mark.soak
-def test_a_log_starts_in_a_segment_with_several_timelines(promotions: int) -> None:
-    """The first segment begins on timeline 1, and the base backup ends on a later one: the log has both, and followers get all of
-    it.
-
-    The log was once created with the timeline of the backup's checkpoint, and the first page was refused as older than the log.
-    """
-    directory = scratch("promoted")
-    with LocalCluster(backup=promoted_backup(directory, promotions)) as cluster:
-        cluster.expect_log("WARN", "ERROR.*fenced")
-        start = lsn_of(cluster.safekeepers[0].log_status()["start_lsn"])
-        assert cluster.safekeepers[0].log_status()["timeline"] == 1
-        before_the_writer, behind_the_writer = Receiver(cluster, "early"), Receiver(cluster, "late")
-        before_the_writer.start()
-        writer = cluster.start_writer()
-        behind_the_writer.start()
-        follower = standby(cluster)
-        follower.start()
-        with writer.connect() as connection:
-            create_table(connection)
-            connection.execute("insert into acknowledged select id, '' from generate_series(1, 1000) id")
-        timelines = cast("list[Json]", cluster.safekeepers[0].log_status()["timelines"])
-        assert [timeline["timeline"] for timeline in timelines] == [1, promotions + 1]
-        assert start < lsn_of(timelines[1]["start_lsn"]) < start + cluster.segment_bytes
-
-        # The new writer replays the backup's own timeline from the safekeepers, and starts the next one.
-        writer.process.kill()
-        writer = cluster.start_writer()
-        with writer.connect() as connection:
-            assert len(stored_ids(connection)) == 1000
-            connection.execute("insert into acknowledged values (1001, '')")
-        end = cluster.wait_caught_up()
-        wait_replayed(follower, end)
-        with follower.connect() as connection:
-            assert len(stored_ids(connection)) == 1001
-        for receiver in (before_the_writer, behind_the_writer):
-            receiver.wait_stored(end)
-            assert assert_files_equal(cluster, receiver.directory, start, end, whole=True) == end - start
-            receiver.stop()
-        follower.stop()
-    shutil.rmtree(directory)
-
-
-def test_followers_see_committed_wal_only() -> None:
+@pytest.mark.promise("Followers of the log get committed WAL only")
+def test_followers_see_committed_wal_only(cluster: LocalCluster, writer: Writer) -> None:
     """A safekeeper must not send WAL that no majority has: another writer may still replace it."""
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        writer = cluster.start_writer()
-        with writer.connect() as connection:
-            create_table(connection)
-        left = cluster.safekeepers[0]
-        follower = standby(cluster, safekeepers=[left])
-        follower.start()
+    cluster.expect_log("WARN")
+    left, *others = cluster.safekeepers
+    follower = standby(cluster, "of-one", safekeepers=[left], of=writer)
+    follower.start()
+    with writer.connect() as connection, follower.connect() as reader, ThreadPoolExecutor(1) as background:
+        connection.execute("insert into acknowledged values (1, 'committed')")
         wait_replayed(follower, cluster.wait_caught_up())
-        for safekeeper in cluster.safekeepers[1:]:
-            safekeeper.process.freeze()
-        with Inserters(writer.dsn, threads=2) as inserters:
+        try:
+            for safekeeper in others:
+                safekeeper.process.freeze()
+            insert = background.submit(connection.execute, "insert into acknowledged values (2, 'waits')")
             wait_for("WAL that only one has", lambda: lsn_of(left.log_status()["flush_lsn"]) > committed(left))
             hold(2)
             assert follower.replayed() <= committed(left)
-            with follower.connect() as connection:
-                assert stored_ids(connection) <= inserters.ids()
-
-            for safekeeper in cluster.safekeepers[1:]:
-                safekeeper.process.thaw()
-            wait_for("commits to go on", lambda: inserters.count() >= 50)
+            assert stored_ids(reader) == {1}
+        finally:
+            cluster.heal()
+        insert.result()
         wait_replayed(follower, cluster.wait_caught_up())
-        with follower.connect() as connection:
-            assert inserters.ids() <= stored_ids(connection)
-        follower.stop()
+        assert stored_ids(reader) == {1, 2}
+    follower.stop()
 
 
 def committed(safekeeper: Safekeeper) -> int:
@@ -164,20 +122,16 @@ def committed(safekeeper: Safekeeper) -> int:
     return lsn_of(safekeeper.log_status()["commit_lsn"])
 
 
-def test_the_port_speaks_postgresql() -> None:
+def test_the_port_speaks_postgresql(cluster: LocalCluster, writer: Writer) -> None:
     """psql sends IDENTIFY_SYSTEM over TLS, with a follower's certificate."""
-    with LocalCluster() as cluster:
-        writer = cluster.start_writer()
-        with writer.connect() as connection:
-            row = connection.execute("select system_identifier::text from pg_control_system()").fetchone()
-        assert row is not None
-        parameters = cluster.replication_parameters(cluster.follower(), cluster.safekeepers[0])
+    with writer.connect() as connection:
+        row = connection.execute("select system_identifier::text from pg_control_system()").fetchone()
+    assert row is not None
+    parameters = cluster.replication_parameters(cluster.follower(), cluster.safekeepers[0])
 
-        result = run_as_postgres(
-            "psql", "-At", "-c", "IDENTIFY_SYSTEM", f"{quote_conninfo(parameters)} replication=true"
-        )
+    result = run_as_postgres("psql", "-At", "-c", "IDENTIFY_SYSTEM", f"{quote_conninfo(parameters)} replication=true")
 
-        assert result.stdout.split("|")[:2] == [row[0], "1"]
+    assert result.stdout.split("|")[:2] == [row[0], "1"]
 
 
 def scram_verifier(password: str) -> str:
@@ -191,48 +145,47 @@ def scram_verifier(password: str) -> str:
 
 
 @pytest.mark.parametrize(("password", "accepted"), [("correct", True), ("wrong", False)])
-def test_a_password_is_enough_where_there_is_no_certificate(password: str, accepted: bool) -> None:
+@pytest.mark.promise("A follower needs TLS, and a certificate or a password")
+def test_a_password_is_enough_where_there_is_no_certificate(
+    cluster: LocalCluster, password: str, accepted: bool
+) -> None:
     """The safekeeper checks the password by SCRAM-SHA-256 against the users file; a wrong one is refused with PostgreSQL's
     message.
     """
-    cluster = LocalCluster()
-    (cluster.directory / "users").write_text(f"archiver:{scram_verifier('correct')}\n")
-    with cluster:
-        cluster.expect_log("WARN.*(password|authentication)")
-        assert cluster.authority is not None
-        (cluster.authority.directory).chmod(0o755)
-        parameters = {
-            **cluster.replication_parameters(None, cluster.safekeepers[0]),
-            "user": "archiver",
-            "sslmode": "verify-full",
-            "sslrootcert": str(cluster.authority.directory / "ca.pem"),
-        }
-        result = run_as_postgres(
-            "psql", "-At", "-c", "IDENTIFY_SYSTEM", f"{quote_conninfo(parameters)} replication=true",
-            check=False, env={"PGPASSWORD": password},
-        )  # fmt: skip
+    cluster.expect_log("WARN.*(password|authentication)")
+    assert cluster.authority is not None
+    (cluster.authority.directory).chmod(0o755)
+    parameters = {
+        **cluster.replication_parameters(None, cluster.safekeepers[0]),
+        "user": "archiver",
+        "sslmode": "verify-full",
+        "sslrootcert": str(cluster.authority.directory / "ca.pem"),
+    }
+    result = run_as_postgres(
+        "psql", "-At", "-c", "IDENTIFY_SYSTEM", f"{quote_conninfo(parameters)} replication=true",
+        check=False, env={"PGPASSWORD": password},
+    )  # fmt: skip
 
-        assert (result.returncode == 0) is accepted, result.stderr
-        if not accepted:
-            assert "password authentication failed" in result.stderr
+    assert (result.returncode == 0) is accepted, result.stderr
+    if not accepted:
+        assert "password authentication failed" in result.stderr
 
 
-def test_without_tls_nobody_is_let_in() -> None:
+@pytest.mark.promise("A follower needs TLS, and a certificate or a password")
+def test_without_tls_nobody_is_let_in(cluster: LocalCluster) -> None:
     """The error says what to do."""
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        parameters = {**cluster.replication_parameters(None, cluster.safekeepers[0]), "sslmode": "disable"}
-        with pytest.raises(psycopg.OperationalError, match=r"TLS|SSL|encrypt"):
-            psycopg.connect(quote_conninfo(parameters), replication="true")
+    cluster.expect_log("WARN")
+    parameters = {**cluster.replication_parameters(None, cluster.safekeepers[0]), "sslmode": "disable"}
+    with pytest.raises(psycopg.OperationalError, match=r"TLS|SSL|encrypt"):
+        psycopg.connect(quote_conninfo(parameters), replication="true")
 
 
-def test_statements_that_are_no_replication_commands_are_refused() -> None:
+def test_statements_that_are_no_replication_commands_are_refused(cluster: LocalCluster) -> None:
     """A safekeeper is no database: SELECT gets an error, and the connection stays open."""
-    with LocalCluster() as cluster:
-        parameters = cluster.replication_parameters(cluster.follower(), cluster.safekeepers[0])
-        refused = run_as_postgres(
-            "psql", "-At", "-c", "select 1", f"{quote_conninfo(parameters)} replication=true", check=False
-        )
+    parameters = cluster.replication_parameters(cluster.follower(), cluster.safekeepers[0])
+    refused = run_as_postgres(
+        "psql", "-At", "-c", "select 1", f"{quote_conninfo(parameters)} replication=true", check=False
+    )
 
-        assert refused.returncode != 0
-        assert "ERROR" in refused.stderr
+    assert refused.returncode != 0
+    assert "ERROR" in refused.stderr

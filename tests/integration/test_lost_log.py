@@ -2,11 +2,14 @@
 
 import shutil
 
+import pytest
+
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.cluster import LocalCluster
 from lakebase_testing.waiting import wait_for
 
 
+@pytest.mark.promise("A safekeeper that has lost its data does not count for a majority")
 def test_a_log_that_a_disk_has_lost_is_not_created_there_again() -> None:
     """`lakebase log create` may be repeated. If it gave an empty log to a member that had acknowledged commits, this member and
     one that was down would elect a log without those commits.
@@ -26,13 +29,7 @@ def test_a_log_that_a_disk_has_lost_is_not_created_there_again() -> None:
         losing.start()
         away.start()
 
-        arguments = [
-            *cluster.safekeeper_arguments(),
-            *cluster.log_arguments(),
-            "--base-backup",
-            str(cluster.base_backup),
-        ]
-        created = cluster.command("log", "create", *arguments, check=False)
+        created = cluster.create_log(check=False)
 
         assert created.returncode != 0
         assert "has held the log before" in created.stdout + created.stderr

@@ -2,8 +2,6 @@
 safekeepers.
 """
 
-from collections.abc import Sequence
-
 import pytest
 
 from lakebase_testing.clients import Inserters, create_table, stored_ids
@@ -23,43 +21,30 @@ def smoke(cluster: LocalCluster) -> None:
     with Inserters(lambda: current[0].dsn()) as inserters:
         wait_for("100 acknowledgements", lambda: inserters.count() >= 100)
         cluster.safekeepers[0].kill()
-        wanted = inserters.count() + 100
-        wait_for("100 more", lambda: inserters.count() >= wanted)
+        inserters.wait_more(100)
         current[0].process.kill()
         cluster.safekeepers[0].start()
         current[0] = cluster.start_writer()
-        again = inserters.count() + 100
-        wait_for("100 from the next writer", lambda: inserters.count() >= again)
+        inserters.wait_more(100)
     with current[0].connect() as connection:
         assert inserters.ids() <= stored_ids(connection)
     cluster.wait_caught_up()
 
 
-@pytest.mark.parametrize(
-    ("wrapper", "driver"), [((), "io_uring"), (without_io_uring(), "polling")], ids=["allowed", "forbidden"]
-)
-def test_with_io_uring_allowed_and_forbidden(wrapper: Sequence[str], driver: str) -> None:
+@pytest.mark.promise("The engine works where io_uring is forbidden, as in containers")
+def test_with_io_uring_forbidden() -> None:
     """The safekeeper probes io_uring at its start, and reports the driver that it uses; a seccomp filter forbids io_uring as
     container runtimes do.
     """
-    with LocalCluster(wrapper=wrapper) as cluster:
-        drivers = {str(safekeeper.status()["driver"]) for safekeeper in cluster.safekeepers}
-        if driver == "polling" or drivers != {"polling"}:
-            assert drivers == {driver}
+    with LocalCluster(wrapper=without_io_uring()) as cluster:
+        assert {safekeeper.status()["driver"] for safekeeper in cluster.safekeepers} == {"polling"}
         smoke(cluster)
 
 
-@pytest.mark.soak
-def test_as_an_ordinary_user() -> None:
-    """Safekeepers, agent and PostgreSQL run as one unprivileged user."""
-    with LocalCluster(user=environment().postgres_user if is_root() else None) as cluster:
-        smoke(cluster)
-
-
-@pytest.mark.soak
-def test_with_segments_of_sixty_four_megabytes() -> None:
-    """64 MiB is the segment size of new clusters."""
-    with LocalCluster(segment_mib=64) as cluster:
+@pytest.mark.promise("The engine needs no privileges")
+def test_as_an_ordinary_user_with_segments_of_sixty_four_megabytes() -> None:
+    """All members and PostgreSQL run as one unprivileged user; 64 MiB is the segment size of new clusters."""
+    with LocalCluster(user=environment().postgres_user if is_root() else None, segment_mib=64) as cluster:
         smoke(cluster)
 
 
@@ -69,9 +54,12 @@ def test_with_tls_switched_off_on_purpose() -> None:
         smoke(cluster)
 
 
+@pytest.mark.promise("With five safekeepers, commits go on while two are down")
 def test_with_five_safekeepers() -> None:
     """With five safekeepers, two may be down."""
     with LocalCluster(members=5) as cluster:
+        # The machine itself may forbid io_uring.
+        assert {safekeeper.status()["driver"] for safekeeper in cluster.safekeepers} in ({"io_uring"}, {"polling"})
         absent = cluster.safekeepers.pop()
         absent.kill()
         smoke(cluster)

@@ -1,6 +1,7 @@
 """Files of interrupted transactions: the command finds each of them, and removes no others."""
 
 import os
+import shutil
 import signal
 import threading
 from collections.abc import Generator
@@ -26,7 +27,7 @@ REINDEX TABLE kept;
 INTERRUPTED = "CREATE TABLE interrupted AS SELECT repeat(md5(n::text), 400) AS text FROM generate_series(1, 500) AS n"
 
 
-@pytest.fixture
+@pytest.fixture(scope="module")
 def server() -> Generator[StockServer]:
     """A stock server with relations of every kind in two databases."""
     server = StockServer.create(scratch("orphans"), base_backup(), settings={"max_prepared_transactions": "2"})
@@ -41,6 +42,7 @@ def server() -> Generator[StockServer]:
         yield server
     finally:
         server.stop()
+    shutil.rmtree(server.directory)
 
 
 def found(server: StockServer, *, remove: bool = False) -> tuple[Orphan, ...]:
@@ -71,6 +73,7 @@ def check_kept(server: StockServer, database: str) -> None:
         connection.execute("SELECT bt_index_check('kept_pkey', true)")
 
 
+@pytest.mark.promise("The command orphans removes the files of interrupted transactions, and no others")
 def test_what_an_interrupted_transaction_left_is_removed_and_nothing_else(server: StockServer) -> None:
     """The command removes the orphaned table, its TOAST table and the TOAST index in every database."""
     assert found(server) == ()
@@ -89,6 +92,7 @@ def test_what_an_interrupted_transaction_left_is_removed_and_nothing_else(server
             assert value(connection, "SELECT count(*) FROM pg_namespace WHERE nspname = 'lakebase_orphans'") == 0
 
 
+@pytest.mark.promise("The command orphans removes the files of interrupted transactions, and no others")
 def test_files_of_a_running_transaction_are_waited_for(server: StockServer) -> None:
     """The command cannot see the new table of an open transaction: its file looks like an orphaned one."""
     with server.connect() as writer:
@@ -110,7 +114,7 @@ def test_files_of_a_running_transaction_are_waited_for(server: StockServer) -> N
         assert number(writer, "SELECT count(*) FROM fresh") == 1000
 
 
-@pytest.mark.soak
+@pytest.mark.promise("The command orphans removes the files of interrupted transactions, and no others")
 def test_a_prepared_transaction_is_named(server: StockServer) -> None:
     """A prepared transaction may stay for days, and its files are not orphaned."""
     with server.connect() as writer:
@@ -126,6 +130,7 @@ def test_a_prepared_transaction_is_named(server: StockServer) -> None:
         assert number(writer, "SELECT count(*) FROM prepared") == 1
 
 
+@pytest.mark.promise("The command orphans removes the files of interrupted transactions, and no others")
 def test_storage_forgets_what_a_lost_primary_interrupted() -> None:
     """A load that the loss of the primary interrupted stays in object storage, and the next compute finds its files there."""
     with LocalLakebase() as lakebase:
@@ -139,11 +144,13 @@ def test_storage_forgets_what_a_lost_primary_interrupted() -> None:
         connection.close()
         time_of_first_write(lakebase.dsn(), "CREATE TABLE IF NOT EXISTS first ()")
 
+        lakebase.settled()
         left = lakebase.command("orphans").stdout
         removed = lakebase.command("orphans", "--remove").stdout
-        lakebase.kill(lakebase.status().primary)
+        lakebase.kill(lakebase.settled().primary)
         time_of_first_write(lakebase.dsn(), "CREATE TABLE IF NOT EXISTS second ()")
 
+        lakebase.settled()
         assert "app: file" in left
         assert "no relation has them: --remove removes them" in left
         assert "removed" in removed

@@ -1,5 +1,7 @@
 """The agent writes PostgreSQL's log, and no other program rotates it: so the agent limits its size."""
 
+import pytest
+
 from lakebase_testing.cluster import LocalCluster
 from lakebase_testing.waiting import wait_for
 
@@ -7,6 +9,7 @@ from lakebase_testing.waiting import wait_for
 _BYTES_MAX = (64 << 20) + (64 << 10)
 
 
+@pytest.mark.promise("PostgreSQL's log does not fill the disk")
 def test_the_log_of_a_talkative_postgresql_is_bounded() -> None:
     """The file once grew until the disk was full, which also destroyed PGDATA."""
     with LocalCluster(members=1) as cluster:

@@ -15,6 +15,7 @@ import pytest
 from lakebase_testing.clients import Acknowledgement, Inserters, create_table, longest_gap, stored_ids
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
 from lakebase_testing.faults import FailingDisk, SmallDisk, failing_call, without_io_uring
+from lakebase_testing.postgres import write_wal
 from lakebase_testing.waiting import hold, wait_for
 
 HEARTBEAT_SECONDS = 0.2
@@ -53,6 +54,8 @@ def is_same(one: Stall, other: Stall) -> bool:
 
 def assert_no_stall(inserters: Inserters, fault: Callable[[], None]) -> None:
     """Asserts that acknowledgements keep coming during `fault`, compared with a time without a fault just before it."""
+    # The first statements of a session wait for pages of the catalog.
+    inserters.wait_more(20)
     common: list[Stall] | None = None
     for _ in range(_TRIES):
         quiet_from = time.monotonic()
@@ -75,7 +78,8 @@ def everything_is_found(writer: Writer, inserters: Inserters) -> None:
         assert inserters.ids() <= stored_ids(connection)
 
 
-def test_commits_go_on_while_one_safekeeper_is_dead() -> None:
+@pytest.mark.promise("Commits go on without a pause while one safekeeper is dead or frozen")
+def test_commits_go_on_while_one_safekeeper_is_dead(cluster: LocalCluster, writer: Writer) -> None:
     """kill -9 of each safekeeper in turn; each one comes back and catches up."""
 
     def kill_and_restart(safekeeper: Safekeeper) -> None:
@@ -84,90 +88,83 @@ def test_commits_go_on_while_one_safekeeper_is_dead() -> None:
         safekeeper.start()
         hold(1)
 
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        writer = start(cluster)
-        with Inserters(writer.dsn) as inserters:
-            for safekeeper in cluster.safekeepers:
-                assert_no_stall(inserters, partial(kill_and_restart, safekeeper))
-        everything_is_found(writer, inserters)
-        cluster.wait_caught_up()
+    cluster.expect_log("WARN")
+    with Inserters(writer.dsn) as inserters:
+        for safekeeper in cluster.safekeepers:
+            assert_no_stall(inserters, partial(kill_and_restart, safekeeper))
+    everything_is_found(writer, inserters)
+    cluster.wait_caught_up()
 
 
-@pytest.mark.soak
-def test_commits_go_on_while_one_safekeeper_is_frozen_for_thirty_seconds() -> None:
+@pytest.mark.parametrize("seconds", [6, pytest.param(30, marks=pytest.mark.soak)])
+@pytest.mark.promise("Commits go on without a pause while one safekeeper is dead or frozen")
+def test_commits_go_on_while_one_safekeeper_is_frozen(cluster: LocalCluster, writer: Writer, seconds: int) -> None:
     """The connections to a frozen safekeeper stay open, so the writer must not wait until they break."""
-    with LocalCluster() as cluster:
 
-        def freeze_and_thaw() -> None:
-            cluster.safekeepers[1].process.freeze()
-            hold(30)
-            cluster.safekeepers[1].process.thaw()
-            hold(1)
+    def freeze_and_thaw() -> None:
+        cluster.safekeepers[1].process.freeze()
+        hold(seconds)
+        cluster.safekeepers[1].process.thaw()
+        hold(1)
 
-        cluster.expect_log("WARN")
-        writer = start(cluster)
-        with Inserters(writer.dsn) as inserters:
-            assert_no_stall(inserters, freeze_and_thaw)
-        everything_is_found(writer, inserters)
-        cluster.wait_caught_up()
+    cluster.expect_log("WARN")
+    with Inserters(writer.dsn) as inserters:
+        assert_no_stall(inserters, freeze_and_thaw)
+    everything_is_found(writer, inserters)
+    cluster.wait_caught_up()
 
 
-def test_commits_wait_without_a_quorum_and_go_on_with_it() -> None:
+@pytest.mark.promise("Without a majority of safekeepers commits wait, and go on in the same sessions later")
+def test_commits_wait_without_a_quorum_and_go_on_with_it(cluster: LocalCluster, writer: Writer) -> None:
     """With two of three safekeepers down, there is no error and no acknowledgement, and sessions stay open. When one is back, all
     waiting commits are acknowledged.
     """
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        writer = start(cluster)
-        with Inserters(writer.dsn) as inserters:
-            wait_for("100 acknowledgements", lambda: inserters.count() >= 100)
-            cluster.safekeepers[0].kill()
-            cluster.safekeepers[1].kill()
-            killed_at = time.monotonic()
-            hold(5)
+    cluster.expect_log("WARN")
+    with Inserters(writer.dsn) as inserters:
+        wait_for("100 acknowledgements", lambda: inserters.count() >= 100)
+        cluster.safekeepers[0].kill()
+        cluster.safekeepers[1].kill()
+        killed_at = time.monotonic()
+        hold(5)
 
-            assert inserters.sent_after(killed_at) == [], "acknowledged without a quorum"
-            assert inserters.errors == [], "a session was lost"
+        assert inserters.sent_after(killed_at) == [], "acknowledged without a quorum"
+        assert inserters.errors == [], "a session was lost"
 
-            cluster.safekeepers[0].start()
-            wait_for("commits to go on", lambda: len(inserters.sent_after(killed_at)) >= 100)
-            assert inserters.errors == [], "a session was lost"
-            cluster.safekeepers[1].start()
-        everything_is_found(writer, inserters)
-        cluster.wait_caught_up()
+        cluster.safekeepers[0].start()
+        wait_for("commits to go on", lambda: len(inserters.sent_after(killed_at)) >= 100)
+        assert inserters.errors == [], "a session was lost"
+        cluster.safekeepers[1].start()
+    everything_is_found(writer, inserters)
+    cluster.wait_caught_up()
 
 
-def test_a_writer_that_lost_all_connections_goes_on_when_the_log_has_what_it_wrote() -> None:
+@pytest.mark.promise("Without a majority of safekeepers commits wait, and go on in the same sessions later")
+def test_a_writer_that_lost_all_connections_goes_on_when_the_log_has_what_it_wrote(
+    cluster: LocalCluster, writer: Writer
+) -> None:
     """The connections to all safekeepers end at once, as after a virtual machine was restored with its memory.
 
     No connection is left that could prove that the writer is not a copy of itself. So it is elected again, and compares its
     unfinished WAL with the log. It is no copy, so PostgreSQL and its sessions continue.
     """
-    with LocalCluster() as cluster:
-        cluster.expect_log("WARN")
-        writer = start(cluster)
-        with Inserters(writer.dsn) as inserters:
-            for attempt in range(2, 5):
-                reached = inserters.count() + 100
-                wait_for("100 acknowledgements", partial(has_acknowledged, inserters, reached))
-                for safekeeper in cluster.safekeepers:
-                    safekeeper.kill()
-                reached = inserters.count() + 100
-                for safekeeper in cluster.safekeepers:
-                    safekeeper.start()
-                wait_for("commits to go on", partial(has_acknowledged, inserters, reached))
-                assert re.search(rf"elected again: .*ballot=1\.{attempt} .*is_same=true", writer.process.log_text())
-            assert inserters.errors == [], "a session was lost"
-        everything_is_found(writer, inserters)
-        cluster.wait_caught_up()
+    cluster.expect_log("WARN")
+    with Inserters(writer.dsn) as inserters:
+        inserters.wait_more(100)
+        for _ in range(3):
+            said = len(writer.process.log_text())
+            for safekeeper in cluster.safekeepers:
+                safekeeper.kill()
+            for safekeeper in cluster.safekeepers:
+                safekeeper.start()
+            inserters.wait_more(100)
+            again = rf"elected again: .*ballot={writer.term}\.\d+ .*is_same=true"
+            assert re.search(again, writer.process.log_text()[said:])
+        assert inserters.errors == [], "a session was lost"
+    everything_is_found(writer, inserters)
+    cluster.wait_caught_up()
 
 
-def has_acknowledged(inserters: Inserters, count: int) -> bool:
-    """Whether at least `count` commits were acknowledged."""
-    return inserters.count() >= count
-
-
+@pytest.mark.promise("Commits go on when the disk of one safekeeper fails")
 def test_a_safekeeper_whose_device_fails_is_left_behind() -> None:
     """The block device returns EIO to io_uring: this safekeeper takes its log out of service, and the others continue."""
     if reason := FailingDisk.unavailable():
@@ -195,9 +192,10 @@ def test_a_safekeeper_whose_device_fails_is_left_behind() -> None:
         mounted.close()
 
 
+@pytest.mark.promise("Commits go on when the disk of one safekeeper fails")
 def test_a_safekeeper_whose_disk_fails_is_left_behind() -> None:
     """One safekeeper gets EIO from its disk: it stops acknowledging, the others continue, and nothing is lost."""
-    with LocalCluster(wrapper=without_io_uring()) as cluster:
+    with LocalCluster() as cluster:
         cluster.expect_log("WARN", "ERROR")
         writer = start(cluster)
         victim = cluster.safekeepers[2]
@@ -219,7 +217,7 @@ def test_a_safekeeper_whose_disk_fails_is_left_behind() -> None:
         # With a working disk, the safekeeper starts from its durable log and catches up.
         if victim.process.is_running:
             victim.process.kill()
-        victim.process.wrapper = without_io_uring()
+        victim.process.wrapper = cluster.wrapper
         victim.start()
         cluster.wait_caught_up()
 
@@ -227,6 +225,7 @@ def test_a_safekeeper_whose_disk_fails_is_left_behind() -> None:
 @pytest.mark.parametrize(
     "wrapper", [(), pytest.param(without_io_uring(), marks=pytest.mark.soak)], ids=["io_uring", "polling"]
 )
+@pytest.mark.promise("A safekeeper with a full disk stops no commit, and catches up when there is room")
 def test_a_full_disk_refuses_and_resumes_by_itself(wrapper: list[str]) -> None:
     """One safekeeper gets ENOSPC, and says so in an error; the others continue. When there is space again, it catches up by
     itself.
@@ -241,7 +240,7 @@ def test_a_full_disk_refuses_and_resumes_by_itself(wrapper: list[str]) -> None:
             disk.fill()
             with Inserters(writer.dsn) as inserters, writer.connect() as connection:
                 began = time.monotonic()
-                connection.execute("create table bulk as select n, repeat('x', 1000) from generate_series(1, 80000) n")
+                write_wal(connection, 80)
                 hold(5)
 
                 assert longest_gap(inserters.acknowledged(), began, time.monotonic()) < _STOPPED_SECONDS
@@ -255,6 +254,7 @@ def test_a_full_disk_refuses_and_resumes_by_itself(wrapper: list[str]) -> None:
             cluster.wait_caught_up()
 
 
+@pytest.mark.promise("A safekeeper that has lost its data does not count for a majority")
 def test_a_replaced_disk_does_not_come_back_under_its_old_id() -> None:
     """A safekeeper with a new disk has forgotten its votes, so it must not vote or acknowledge as the old member."""
     with LocalCluster() as cluster:

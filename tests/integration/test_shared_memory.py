@@ -33,6 +33,7 @@ def wait_recovered(writer: Writer, postmaster: int) -> None:
 
 
 @pytest.mark.parametrize("isolation", ["auto", "process_tree"])
+@pytest.mark.promise("A killed PostgreSQL leaves no shared memory on the machine")
 def test_a_killed_postgresql_leaves_no_shared_memory_behind(isolation: str) -> None:
     """The test kills the postmaster, after which the agent kills the other processes, or the agent with all its children.
 

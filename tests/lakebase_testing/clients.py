@@ -20,6 +20,7 @@ import psycopg
 
 from lakebase_testing.environment import SAVES_CPU, environment
 from lakebase_testing.postgres import Connection
+from lakebase_testing.waiting import wait_for
 
 # A client that lost its server reconnects after this time.
 _RETRY_SECONDS = 0.2 if SAVES_CPU else 0.05
@@ -103,6 +104,11 @@ class Inserters:
         """The number of acknowledged ids."""
         with self._lock:
             return len(self._acknowledged)
+
+    def wait_more(self, count: int) -> None:
+        """Waits for so many further acknowledgements."""
+        wanted = self.count() + count
+        wait_for(f"{count} more acknowledgements", lambda: self.count() >= wanted)
 
     def drop_connections(self) -> None:
         """Cuts all connections, as a Service does with connections to a replaced writer."""

@@ -6,9 +6,9 @@
         cluster.safekeepers[0].kill()
         writer = cluster.start_writer()
 
-With `page_service`, writers start on an empty disk and read pages from page servers; otherwise they start from a base backup. At
-its end, the block stops all processes by their ids. It fails if an ended agent has left a process behind, or if a log has
-warnings or errors that the test did not announce with `expect_log`.
+At its end, the block stops all processes by their ids. It fails if an ended agent has left a process behind, or if a log has
+warnings or errors that the test did not announce with `expect_log`. The tests of a file can share a cluster: see
+tests/integration/conftest.py.
 """
 
 import os
@@ -44,6 +44,7 @@ from lakebase_testing.process import Process, is_suspicious
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 NAME = "demo"
+_ONE_SHARD = PageServiceSettings(shards=1)
 # The programs of a cluster. The harness looks for no other processes on the machine, and ends no others.
 _PROGRAMS = frozenset({"lakebase", "postgres", "pg_receivewal"})
 
@@ -327,14 +328,14 @@ class LocalCluster:
         headroom: str = "16MiB",
         lease_wait_timeout: str = "60s",
         backup: Path | None = None,
-        page_service: PageServiceSettings | None = None,
+        page_service: PageServiceSettings | None = _ONE_SHARD,
         in_place_tablespaces: bool = False,
     ) -> None:
         """Describes a cluster; entering the `with` block starts its safekeepers and creates its log.
 
         backup: a cleanly shut down PGDATA with the first contents.
-        page_service: imports the backup and starts page servers; writers start on an empty disk. Without it, each writer starts
-        from a copy of the backup.
+        page_service: imports the backup and starts page servers; writers start on an empty disk. With None, each writer starts
+        from a copy of the backup, which no operator sets up.
         in_place_tablespaces: computes allow these tablespaces, which PostgreSQL's regression suite needs, but lose their contents
         at the next start.
         user: runs all processes as this user; only for root.
@@ -429,14 +430,18 @@ class LocalCluster:
         expected = [*self._expected_always, *self._expected_before, *self.expected]
         self._expected_before, self.expected = self.expected, []
 
-        def unannounced(log: Path, text: str) -> list[str]:
+        def new_lines(log: Path, text: str) -> list[str]:
             lines, seen = text.splitlines(), self._checked.get(log, 0)
             self._checked[log] = len(lines)
             # A log that has become shorter was begun anew.
-            new = lines[seen:] if seen <= len(lines) else lines
-            return [line for line in new if is_suspicious(line) and not any(each.search(line) for each in expected)]
+            return lines[seen:] if seen <= len(lines) else lines
 
-        trouble = [f"{p.name}: {line}" for p in self._all_processes() for line in unannounced(p.log, p.log_text())]
+        trouble = [
+            f"{process.name}: {line}"
+            for process in self._all_processes()
+            for line in new_lines(process.log, process.log_text())
+            if is_suspicious(line) and not any(pattern.search(line) for pattern in expected)
+        ]
         slow = [line for line in trouble if _SAID_OF_A_SLOW_MACHINE.search(line)]
         if _moments(slow) <= _SLOW_MOMENTS_MAX:
             trouble = [line for line in trouble if line not in slow]
@@ -444,8 +449,8 @@ class LocalCluster:
             f"{writer.name} PostgreSQL: {line}"
             for writer in self.writers
             if writer.postgres_log.exists()
-            for line in unannounced(writer.postgres_log, writer.postgres_log.read_text(errors="replace"))
-            if "PANIC" in line
+            for line in new_lines(writer.postgres_log, writer.postgres_log.read_text(errors="replace"))
+            if "PANIC" in line and not any(pattern.search(line) for pattern in expected)
         ]
         assert not trouble, "unexpected log lines:\n" + "\n".join(trouble[:40])
 
@@ -594,12 +599,19 @@ class LocalCluster:
             subprocess.run(["chown", "-R", f"{owner.pw_uid}:{owner.pw_gid}", str(target)], check=True)
         return result
 
-    def create_log(self) -> None:
+    def create_log(self, *, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Creates the log on all safekeepers, from the base backup or from the imported layers."""
         source = ["--base-backup", str(self.base_backup)]
         if self.page_service is not None:
             source = ["--from-store", self.object_storage]
-        self.command("log", "create", *self.safekeeper_arguments(), *self.log_arguments(), *source)
+        return self.command("log", "create", *self.safekeeper_arguments(), *self.log_arguments(), *source, check=check)
+
+    def keep_wal(self) -> None:
+        """Has the safekeepers keep the whole log, also what page servers no longer need, for a test that reads it later."""
+        for safekeeper in self.safekeepers:
+            body: Json = {"confirmed_lsn": safekeeper.log_status()["start_lsn"]}
+            reply = safekeeper.admin.call("PUT", f"{self.log_path}/consumers/test", body)
+            assert reply.status == 200, f"{safekeeper.name}: consumer: {reply.status} {reply.text}"
 
     def fence(self, term: int, writer: str, *, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Fences all earlier writers: from now on, `term` belongs to `writer`."""
@@ -670,6 +682,12 @@ class LocalCluster:
         replica.start()
         replica.wait_role("replica", timeout_seconds)
         return replica
+
+    def end_computes(self, but: Writer | None = None) -> None:
+        """Kills all computes, or all but one."""
+        for compute in self.writers:
+            if compute is not but and compute.process.is_running:
+                compute.process.kill()
 
     def restart_page_server(self, page_server: PageServer, *, disk: bool) -> None:
         """Starts an ended page server as the next generation of its shard, with its local files or without."""

@@ -4,7 +4,7 @@ import os
 import signal
 from collections.abc import Sequence
 
-from lakebase_testing.cluster import LocalCluster, Safekeeper
+from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer
 from lakebase_testing.environment import environment, give_to_postgres, is_root
 from lakebase_testing.postgres import StockServer, quote_conninfo, run_as_postgres
 from lakebase_testing.process import Process
@@ -81,12 +81,22 @@ class Receiver:
             self.process.wait_end()
 
 
-def standby(cluster: LocalCluster, name: str = "standby", safekeepers: Sequence[Safekeeper] = ()) -> StockServer:
-    """Describes a stock standby that starts from the base backup and streams from the safekeepers, or from some of them."""
+def standby(
+    cluster: LocalCluster, name: str = "standby", safekeepers: Sequence[Safekeeper] = (), *, of: Writer | None = None
+) -> StockServer:
+    """Describes a stock standby that streams from the safekeepers, or from some of them.
+
+    of: the writer that pg_basebackup copies. Without page servers it is not needed: the log begins in the cluster's base backup.
+    """
     directory = cluster.directory / name
     directory.mkdir()
     conninfo = cluster.replication_parameters(cluster.follower(name), *safekeepers)
-    server = StockServer.create(directory, cluster.base_backup, primary_conninfo=conninfo)
+    backup = cluster.base_backup
+    if of is not None:
+        backup = give_to_postgres(directory) / "backup"
+        options = ("--wal-method=fetch", "--checkpoint=fast", "--no-sync", "--no-manifest")
+        run_as_postgres("pg_basebackup", f"--dbname={of.dsn()}", f"--pgdata={backup}", *options)
+    server = StockServer.create(directory, backup, primary_conninfo=conninfo)
     cluster.add_process(server.process)
     return server
 

@@ -214,6 +214,14 @@ def number(connection: Connection, statement: str) -> int:
     return int(str(value(connection, statement)))
 
 
+def write_wal(connection: Connection, mib: int) -> None:
+    """Commits so much WAL that changes no page, which costs all members far less than rows do."""
+    connection.execute(
+        "select count(pg_logical_emit_message(true, 'filler', repeat(md5(n::text), 2048))) from generate_series(1, %s) n",
+        [mib * 16],
+    )
+
+
 def parse_lsn(text: str) -> int:
     """Parses `HIGH/LOW`."""
     high, low = text.split("/")
