@@ -11,6 +11,7 @@ import psycopg
 from chaos.checks import Checks
 from failovers.kinds import schedule
 from failovers.run import run
+from lakebase_testing.environment import SAVES_CPU
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -23,7 +24,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if count < 1:
         parser.error("--count: write 1 or more")
     seed: int = options.seed if options.seed is not None else random.SystemRandom().randrange(1 << 32)
-    command = f"python -m failovers --count {count} --seed {seed}"
+    load = "LAKEBASE_SAVES_CPU=1 " if SAVES_CPU else ""
+    command = f"{load}python -m failovers --count {count} --seed {seed}"
     print(f"failovers: {count} in a row, seed {seed}: {command}", flush=True)
     checks = Checks()
     try:

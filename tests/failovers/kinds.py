@@ -11,6 +11,7 @@ from chaos.checks import Checks
 from failovers.clients import DirectSession
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.platform.local import procfs
+from lakebase_testing.environment import SAVES_CPU
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import parse_lsn
 from lakebase_testing.waiting import hold, wait_for
@@ -23,7 +24,7 @@ _FROZEN_SECONDS = (0.5, 3.0)
 _AWAY_SECONDS = (0.2, 3.0)
 # The rows of a bulk load, and the bytes that it has written when its primary is killed: page servers and replicas lag by then.
 _LOAD_ROWS = 1_000_000
-_LOADED_BYTES = 200 << 20
+_LOADED_BYTES = (50 if SAVES_CPU else 200) << 20
 # The pause between two commits of a session with a primary that works until its replacement. Without it, the session would take
 # processor time from the change, whose duration is measured (P13-planned).
 _THINKING_SECONDS = 0.005
@@ -97,9 +98,10 @@ def killed(scene: Scene) -> Generator[Strike]:
 @contextmanager
 def killed_in_a_load(scene: Scene) -> Generator[Strike]:
     """Kills all processes of the primary while it writes a gigabyte in one transaction, which is lost."""
+    agent = scene.lakebase.admin(scene.primary)
 
     def committed() -> int:
-        return parse_lsn(str(scene.lakebase.admin(scene.primary).get("/v1/status")["commit_lsn"]))
+        return parse_lsn(str(agent.get("/v1/status")["commit_lsn"]))
 
     begun = committed()
     load = f"create table bulk as select repeat('x', 1000) from generate_series(1, {_LOAD_ROWS})"

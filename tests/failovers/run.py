@@ -14,7 +14,7 @@ from failovers.verdict import Change, Reign, overlaps, reigns, table
 from lakebase_operator.api.status import ClusterStatus, FailoverRecord
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.estimate import remaining
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.local import SHORT_DETECTION, LocalLakebase
 from lakebase_testing.postgres import Connection
 from lakebase_testing.waiting import hold, wait_for
 
@@ -182,7 +182,9 @@ def run(checks: Checks, kinds: Sequence[str], seed: int) -> list[Change]:
 
     Raises: AssertionError where a check fails; then the logs are printed and the directory is kept.
     """
-    with LocalLakebase(replicas=_REPLICAS, shards=_SHARDS, safekeepers=_SAFEKEEPERS) as lakebase:
+    with LocalLakebase(
+        replicas=_REPLICAS, shards=_SHARDS, safekeepers=_SAFEKEEPERS, detection=SHORT_DETECTION
+    ) as lakebase:
         state = Run(checks, lakebase, seed)
         with state.connect(state.dsn) as connection:
             create_table(connection)

@@ -12,8 +12,8 @@ IS_SOAK = bool(os.environ.get("LAKEBASE_SOAK"))
 """Whether tests run in their long form, with all repetitions."""
 IS_PYTEST = "PYTEST_VERSION" in os.environ
 """False in benchmarks, chaos runs and the demo."""
-SAVES_CPU = IS_PYTEST and not IS_SOAK
-"""Whether background load and polls are slower, and commands are forked. Never in benchmarks, chaos runs or long forms."""
+SAVES_CPU = (IS_PYTEST or "LAKEBASE_SAVES_CPU" in os.environ) and not IS_SOAK
+"""Whether background load and polls are slower, and commands are forked. Never in benchmarks or long forms."""
 TESTED_MAJOR = int(os.environ.get("LAKEBASE_TEST_MAJOR", "17"))
 """The major version of PostgreSQL in `Environment`."""
 
