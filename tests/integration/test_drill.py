@@ -1,6 +1,7 @@
 """`lakebase drill` with real members: what it finds, what it leaves alone, and what it leaves behind."""
 
 import json
+import re
 import signal
 import subprocess
 from collections.abc import Generator, Iterator
@@ -14,33 +15,43 @@ from lakebase_operator.platform.local.branch_homes import branch_names
 from lakebase_testing import backups
 from lakebase_testing.clients import create_table
 from lakebase_testing.cloud_bucket import cloud_bucket
-from lakebase_testing.local import LocalBranch, LocalLakebase, load
+from lakebase_testing.local import LocalBranch, LocalLakebase, compute_spec, load
 from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 DRILL_SECONDS = 300
 
 
 @pytest.fixture(scope="module")
-def lakebase() -> Iterator[LocalLakebase]:
-    """One lakebase with a replica, a pooler and backups. A busy machine must not make its primary look lost."""
-    made = LocalLakebase(replicas=1, shards=1, detection="10s")
-    made.change(pooler={}, backup={"to": {"url": f"file://{made.root}/backups"}})
+def shared() -> Iterator[LocalLakebase]:
+    """One lakebase for all tests; each declares the members that it needs."""
+    made = LocalLakebase(replicas=1)
+    made.change(pooler={})
     with made:
         with made.connect() as connection:
             create_table(connection)
-        made.wait_ready()
         yield made
 
 
+@pytest.fixture
+def lakebase(shared: LocalLakebase) -> LocalLakebase:
+    """The shared lakebase with a replica and a pooler."""
+    shared.declare(compute=compute_spec(1), pooler={}, postgres={"parameters": {}})
+    return shared
+
+
 @contextmanager
-def drilling(lakebase: LocalLakebase, seconds: int) -> Generator[tuple[subprocess.Popen[str], LocalBranch]]:
-    """Yields a drill whose clients have begun to write, and its branch."""
+def drilling(lakebase: LocalLakebase, seconds: int) -> Generator[tuple[subprocess.Popen[str], LocalBranch, str]]:
+    """Yields a drill whose clients have begun to write, its branch, and what it has said until then."""
     with lakebase.spawn("drill", "--seconds", str(seconds)) as drill:
         try:
             assert drill.stderr is not None
-            name = drill.stderr.readline().partition(";")[0].split()[-1]
-            assert any("clients write" in line for line in drill.stderr)
-            yield drill, LocalBranch(lakebase, name)
+            said = ""
+            while "clients write" not in said:
+                line = drill.stderr.readline()
+                assert line, said
+                said += line
+            [name] = re.findall(r"making the branch (\S+);", said)
+            yield drill, LocalBranch(lakebase, name), said
         finally:
             drill.kill()
 
@@ -52,6 +63,7 @@ def clients_of(branch: LocalBranch) -> list[int]:
     return [pid for pid in everyone if where in f"{' '.join(procfs.command(pid))} "]
 
 
+@pytest.mark.promise("A drill passes beside clients, and stops no member of the lakebase")
 def test_drill_passes_and_stops_no_member_of_the_lakebase(lakebase: LocalLakebase) -> None:
     """The lakebase keeps its processes, its term and its sessions, and gets neither the drill's role nor its table."""
     names = [path.name for path in lakebase.directory.members.glob("demo-*[0-9]")]
@@ -88,9 +100,10 @@ def test_drill_passes_and_stops_no_member_of_the_lakebase(lakebase: LocalLakebas
     assert branch_names(lakebase.directory) == []
 
 
+@pytest.mark.promise("A drill fails if an acknowledged commit is missing")
 def test_drill_fails_on_a_lost_commit(lakebase: LocalLakebase) -> None:
     """The test deletes the first row, long after its acknowledgement. The frozen command cannot kill the primary meanwhile."""
-    with drilling(lakebase, seconds=2) as (drill, branch):
+    with drilling(lakebase, seconds=2) as (drill, branch, _):
         drill.send_signal(signal.SIGSTOP)
         with psycopg.connect(branch.superuser(), autocommit=True) as connection:
             wait_for("more rows", lambda: len(connection.execute("table lakebase_drill.commits").fetchall()) > 20)
@@ -104,74 +117,71 @@ def test_drill_fails_on_a_lost_commit(lakebase: LocalLakebase) -> None:
     assert branch_names(lakebase.directory) == []
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.soak)])
 @pytest.mark.soak
-def test_interrupted_drill_deletes_its_branch(lakebase: LocalLakebase, number: signal.Signals) -> None:
-    """Its clients end, too."""
-    with drilling(lakebase, seconds=300) as (drill, branch):
+@pytest.mark.promise("A drill passes beside clients, and stops no member of the lakebase")
+def test_drill_passes_beside_a_backup(lakebase: LocalLakebase) -> None:
+    """Both read the same layers."""
+    lakebase.declare(backup={"to": {"url": f"file://{lakebase.root}/backups"}})
+    with lakebase.spawn("drill", "--seconds=3") as drill:
+        lakebase.command("backup")
+        _, said = drill.communicate(timeout=DRILL_SECONDS)
+    lakebase.declare(backup=None)
+
+    assert drill.returncode == 0, said
+    assert branch_names(lakebase.directory) == []
+
+
+@pytest.mark.promise("A drill that is killed or interrupted leaves no client and no branch behind")
+@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.soak)])
+def test_interrupted_drill_deletes_its_branch_and_that_of_a_killed_one(
+    shared: LocalLakebase, number: signal.Signals
+) -> None:
+    """The clients of a killed drill end by themselves, and its branch expires."""
+    shared.declare(compute=compute_spec(0), pooler=None, postgres={"parameters": {}})
+    with drilling(shared, seconds=300) as (_, left, _):
+        assert clients_of(left)
+    wait_for("the end of the killed drill's clients", lambda: not clients_of(left))
+    [entry] = shared.settled().branches
+    assert entry.expires_ms > 0
+    shared.command("branch", "extend", left.name, "1s")
+    wait_for("the expiry", lambda: left.status().phase == "Expired")
+
+    with drilling(shared, seconds=300) as (drill, branch, at_first):
         clients = [found for pid in clients_of(branch) if (found := procfs.find(pid))]
         drill.send_signal(number)
         _, said = drill.communicate(timeout=PATIENCE_SECONDS)
 
+    assert f"deleted the expired branch {left.name}" in at_first
     assert (drill.returncode, said) == (130, f"branch {branch.name} is deleted\n")
-    assert branch_names(lakebase.directory) == []
+    assert branch_names(shared.directory) == []
     assert clients
     wait_for("the end of the clients", lambda: not any(map(procfs.is_alive, clients)))
 
 
-@pytest.mark.soak
-def test_branch_of_a_killed_drill_expires_and_the_next_drill_deletes_it(lakebase: LocalLakebase) -> None:
-    """The clients end by themselves. A backup runs beside the next drill."""
-    with drilling(lakebase, seconds=300) as (_, branch):
-        assert clients_of(branch)
-
-    wait_for("the end of the clients", lambda: not clients_of(branch))
-    [entry] = lakebase.wait_status("one branch", lambda status: len(status.branches) == 1).branches
-    assert entry.expires_ms > 0
-    lakebase.command("branch", "extend", branch.name, "1s")
-    wait_for("the expiry", lambda: branch.status().phase == "Expired")
-    with lakebase.spawn("drill", "--seconds=3") as drill:
-        lakebase.command("backup")
-        _, said = drill.communicate(timeout=DRILL_SECONDS)
-    assert drill.returncode == 0, said
-    assert f"deleted the expired branch {branch.name}" in said
-    assert branch_names(lakebase.directory) == []
-
-
-@pytest.mark.soak
-@pytest.mark.parametrize("spares", [0, 1])
-def test_drill_lets_a_lakebase_sleep(spares: int) -> None:
-    """An only compute restarts without a failover. The lakebase's `synchronous_commit` must not cost commits."""
-    made = LocalLakebase(shards=1, parameters={"synchronous_commit": "off"})
-    made.change_compute(sleepAfter="5s", spares=spares)
-    with made:
-        before = made.wait_asleep()
-
-        shown = made.command("drill", "--seconds=6", timeout_seconds=DRILL_SECONDS).stdout
-
-        assert "acknowledged commits lost: 0 of " in shown
-        assert ("restarted in the same term" in shown) == (spares == 0)
-        assert (made.status().term, made.status().phase) == (before.term, "Asleep")
-
-
-@pytest.mark.soak
-def test_drill_names_the_rule_that_its_clients_need() -> None:
-    """The advice must work."""
-    made = LocalLakebase(shards=1)
+@pytest.mark.promise("A drill lets a lakebase sleep, and names the rule of access that its clients need")
+@pytest.mark.parametrize("spares", [0, pytest.param(1, marks=pytest.mark.soak)])
+def test_drill_names_the_rule_that_it_needs_and_lets_a_lakebase_sleep(shared: LocalLakebase, spares: int) -> None:
+    """The advice must work. An only compute restarts without a failover. The lakebase's `synchronous_commit` must not cost
+    commits.
+    """
     rules = ["host app app all scram-sha-256", "host all all all reject"]
-    made.change(postgres={"hba": rules})
-    with made:
-        made.wait_ready()
-        refused = made.command("drill", check=False, timeout_seconds=DRILL_SECONDS)
-        assert (refused.returncode, branch_names(made.directory)) == (1, [])
-        assert "pg_hba.conf rejects" in refused.stderr
+    shared.declare(compute=compute_spec(0), pooler=None, postgres={"hba": rules})
+    refused = shared.command("drill", check=False, timeout_seconds=DRILL_SECONDS)
+    assert (refused.returncode, branch_names(shared.directory)) == (1, [])
+    assert "pg_hba.conf rejects" in refused.stderr
 
-        made.change(postgres={"hba": [refused.stderr.split("`")[1], *rules]})
-        made.up()
-        made.wait_ready()
-        made.command("drill", "--seconds=1", timeout_seconds=DRILL_SECONDS)
+    postgres = {"hba": [refused.stderr.split("`")[1], *rules], "parameters": {"synchronous_commit": "off"}}
+    shared.declare(compute=compute_spec(0, sleepAfter="5s", spares=spares), postgres=postgres)
+    before = shared.wait_asleep()
+    shown = shared.command("drill", "--seconds=2", timeout_seconds=DRILL_SECONDS).stdout
+    after = shared.settled()
+
+    assert "acknowledged commits lost: 0 of " in shown
+    assert ("restarted in the same term" in shown) == (spares == 0)
+    assert (after.term, after.phase) == (before.term, "Asleep")
 
 
+@pytest.mark.promise("The check of a bucket finds out whether it ignores conditional writes")
 @pytest.mark.parametrize("is_honoured", [True, False])
 def test_check_of_the_bucket_finds_ignored_conditions(*, is_honoured: bool) -> None:
     """It leaves no object either way."""
