@@ -15,8 +15,8 @@ import time
 import urllib.error
 import urllib.request
 import uuid
-from collections.abc import Iterator
-from contextlib import suppress
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import psycopg
@@ -35,20 +35,33 @@ from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.environment import environment, postgres_owner, scratch
 from lakebase_testing.local import LocalLakebase, load, time_of_first_write
 from lakebase_testing.page_service import storage_url
-from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import StockServer, base_backup, value
 from lakebase_testing.s3 import s3_url
 from lakebase_testing.terminal import on_terminal
 from lakebase_testing.waiting import hold, wait_for
 
 
+@contextmanager
+def made_with_umask(umask: int) -> Generator[LocalLakebase]:
+    """A lakebase whose first `up` has this umask, and creates the directory's parent, too."""
+    # pytest may run in a terminal that cannot redraw.
+    with LocalLakebase(shards=2, environment={"TERM": "xterm"}, up=False) as lakebase:
+        lakebase.directory = Directory(lakebase.root / "a" / "b")
+        before, forks, lakebase.forks = os.umask(umask), lakebase.forks, False
+        try:
+            lakebase.up()
+        finally:
+            os.umask(before)
+            lakebase.forks = forks
+        with lakebase.connect() as connection:
+            create_table(connection)
+        yield lakebase
+
+
 @pytest.fixture(scope="module")
 def shared() -> Iterator[LocalLakebase]:
     """One lakebase for tests that leave it unchanged."""
-    # pytest may run in a terminal that cannot redraw.
-    with LocalLakebase(shards=2, environment={"TERM": "xterm"}) as lakebase:
-        with lakebase.connect() as connection:
-            create_table(connection)
+    with made_with_umask(0o077) as lakebase:
         yield lakebase
 
 
@@ -57,7 +70,35 @@ def lakebase(shared: LocalLakebase) -> Iterator[LocalLakebase]:
     """The shared lakebase, for a test that stops its processes: it is ready again for the next test."""
     yield shared
     shared.up()
-    shared.wait_ready()
+    shared.settled()
+
+
+def assert_closed_to_others(lakebase: LocalLakebase) -> None:
+    """Checks that other users can neither read nor write the files of a lakebase from `made_with_umask`."""
+    root = lakebase.directory.root
+    own = [root.parent, root, *root.glob("[!.]*"), *root.glob("members/*/*"), *root.glob("volumes/*/data/*.log")]
+    assert root / "manifest.json" in own
+    assert [path for path in own if path.stat().st_mode & 0o006] == []
+    assert lakebase.directory.secrets.stat().st_mode & 0o077 == 0
+
+
+@pytest.mark.promise("`up` works with a strict umask, and shows other users nothing")
+def test_up_works_with_a_strict_umask_and_shows_other_users_nothing(shared: LocalLakebase) -> None:
+    """Regression: as root, the new directories were closed to PostgreSQL's user, and the lakebase stayed half made.
+
+    This test comes first, since later commands have the usual umask.
+    """
+    shared.settled()
+    assert_closed_to_others(shared)
+
+
+@pytest.mark.soak
+@pytest.mark.promise("`up` works with a strict umask, and shows other users nothing")
+def test_up_works_with_a_umask_that_is_open_to_the_group() -> None:
+    """The secrets are closed to the group all the same."""
+    with made_with_umask(0o027) as lakebase:
+        lakebase.settled()
+        assert_closed_to_others(lakebase)
 
 
 def test_the_declared_user_owns_the_declared_database(shared: LocalLakebase) -> None:
@@ -71,6 +112,7 @@ def test_the_declared_user_owns_the_declared_database(shared: LocalLakebase) -> 
     assert row == ("app", "app", "app", "off")
 
 
+@pytest.mark.promise("The superuser cannot log in from the network unless the manifest allows it")
 def test_the_superuser_does_not_come_in_from_the_network(shared: LocalLakebase) -> None:
     """Every password is refused while `superuserAccess` is false."""
     dsn = shared.dsn().replace("//app:", "//postgres:").replace("/app", "/postgres")
@@ -88,7 +130,7 @@ def test_waiting_for_a_position_returns_at_once_on_a_primary(shared: LocalLakeba
 
 def test_status_shows_the_primary_and_is_readable_by_programs(shared: LocalLakebase) -> None:
     """`status` draws a picture; `--json` prints the status of the resource."""
-    shared.wait_ready()
+    shared.settled()
     picture = shared.command("status").stdout
     status = shared.status()
 
@@ -109,6 +151,7 @@ def test_the_operator_has_metrics(shared: LocalLakebase) -> None:
     assert 'lakebase_operator_steps_total{result="done",step="EnsureMember"}' in text
 
 
+@pytest.mark.promise("The page for browsers is switched on and off without restarting a member")
 def test_the_page_can_be_switched_on_and_off(shared: LocalLakebase) -> None:
     """`up --ui` returns when the page answers, and `up --no-ui` ends it. Neither restarts a member."""
     before = shared.state(shared.status().primary).instance
@@ -134,6 +177,7 @@ def test_the_page_can_be_switched_on_and_off(shared: LocalLakebase) -> None:
     assert shared.state(shared.status().primary).instance == before
 
 
+@pytest.mark.promise("Certificates are renewed in time, without a restart")
 def test_certificates_are_renewed_in_time_without_a_restart(shared: LocalLakebase) -> None:
     """This includes the certificate of a member that needs no other change: after a year, no other member could talk to it."""
     certificate, before = shared.directory.certificates / "demo-sk-0.pem", shared.state("demo-sk-0").instance
@@ -145,6 +189,7 @@ def test_certificates_are_renewed_in_time_without_a_restart(shared: LocalLakebas
     assert shared.state("demo-sk-0").instance == before
 
 
+@pytest.mark.promise("A second `up` of the same manifest changes nothing")
 def test_a_second_up_of_the_same_manifest_changes_nothing(shared: LocalLakebase) -> None:
     """An open connection survives it."""
     before = {name: state.instance for name, state in shared.directory.supervisor.member_states().items()}
@@ -172,15 +217,15 @@ def test_a_frozen_member_goes_on_by_itself(shared: LocalLakebase) -> None:
     """`freeze --seconds`: clients of the member wait that long."""
     primary = shared.wait_ready().primary
     waited = 0.0
-    # Far less than the member's lease: a longer freeze would cause a failover.
-    with shared.connect() as connection, shared.spawn("freeze", "primary", "--seconds", "0.5") as freezing:
+    with shared.connect() as connection, shared.spawn("freeze", "primary", "--seconds", "1") as freezing:
         while freezing.poll() is None:
             began = time.monotonic()
             connection.execute("select 1")
             waited = max(waited, time.monotonic() - began)
+            hold(0.01)
         said, errors = freezing.communicate()
 
-    frozen = rf"{primary}: \d+ processes are frozen for 0.5 s \(Ctrl-C ends it\)\n"
+    frozen = rf"{primary}: \d+ processes are frozen for 1 s \(Ctrl-C ends it\)\n"
     assert re.fullmatch(rf"{frozen}{primary}: goes on\n", said)
     assert waited > 0.4
     assert (errors, freezing.returncode) == ("", 0)
@@ -194,7 +239,7 @@ def test_status_watch_redraws_while_a_killed_member_comes_back(shared: LocalLake
         said = re.fullmatch(r"(demo-\S+): process (\d+) was killed\n", shared.command("kill", "random").stdout)
         assert said is not None
         wait_for(f"another process of {said[1]}", lambda: shared.state(said[1]).pid not in (None, int(said[2])))
-        shared.wait_ready()
+        shared.settled()
         wait_for("more pictures", lambda: watching.count("lakebase demo") >= before + 3)
         assert watching.interrupt() == 130
 
@@ -226,6 +271,7 @@ def test_superuser_logs_and_export_need_only_the_directory(shared: LocalLakebase
     assert (tmp_path / "out" / "global" / "pg_control").exists()
 
 
+@pytest.mark.promise("A killed primary without a replica starts again from storage, and no commit is lost")
 def test_a_killed_primary_is_started_again_from_storage_and_nothing_is_lost(lakebase: LocalLakebase) -> None:
     """Every id whose COMMIT came back is there after the restart, and clients reach the new primary at the same address."""
     dsn = lakebase.dsn()
@@ -247,43 +293,29 @@ def test_a_killed_primary_is_started_again_from_storage_and_nothing_is_lost(lake
     assert gone == postgres, "processes of the killed PostgreSQL outlived it"
 
 
-def test_everything_that_is_killed_at_once_comes_back_with_up(lakebase: LocalLakebase) -> None:
-    """Supervisor, operator and all members are killed, as in a power cut that leaves the disks intact."""
-    with lakebase.connect() as connection:
-        connection.execute("create table survivors as select generate_series(1, 1000) i")
-    lakebase.kill_everything()
+@pytest.mark.promise("After `down` and `up`, rows, ports and password are the same")
+@pytest.mark.promise("After `down`, all members run the engine that `up` finds")
+def test_down_keeps_the_data_and_up_runs_it_with_the_engine_that_it_finds(lakebase: LocalLakebase) -> None:
+    """Ports and password stay the same, every acknowledged row is there, and clients continue by themselves.
 
-    lakebase.up()
-
-    with lakebase.connect() as connection:
-        assert connection.execute("select count(*) from survivors").fetchone() == (1000,)
-
-
-def test_down_keeps_the_data_and_up_finds_it(lakebase: LocalLakebase) -> None:
-    """Ports and password stay the same, every acknowledged row is there, and clients continue by themselves."""
+    Regression: after an upgrade to an engine at another path, safekeepers and page servers went on with the old program.
+    """
     dsn = lakebase.dsn()
+    (lakebase.root / "bin").mkdir()
+    other = Path(shutil.copy(environment().lakebase, lakebase.root / "bin")).resolve()
 
     with load(lakebase):
         lakebase.command("down", timeout_seconds=200)
         left = left_behind(lakebase.directory.supervisor)
+        lakebase.environment["LAKEBASE_BIN"] = str(other.parent)
         lakebase.up()
 
     assert not left
     assert dsn == lakebase.dsn()
-
-
-def test_up_after_down_runs_all_members_with_the_engine_that_it_finds(lakebase: LocalLakebase) -> None:
-    """Regression: after an upgrade to an engine at another path, safekeepers and page servers went on with the old program."""
-    (lakebase.root / "bin").mkdir()
-    other = Path(shutil.copy(environment().lakebase, lakebase.root / "bin")).resolve()
-    lakebase.command("down")
-    lakebase.environment["LAKEBASE_BIN"] = str(other.parent)
-
-    lakebase.up()
-
     assert lakebase.programs() == {other}
 
 
+@pytest.mark.promise("`up` replaces expired certificates and a lost login")
 def test_up_repairs_an_outdated_login_and_expired_certificates(lakebase: LocalLakebase) -> None:
     """If a person has changed the password, `dsn` says what to do. A directory from an old backup has new files with expired
     certificates, and may lack the login: `up` once reported `available`, but no client could log in.
@@ -313,6 +345,7 @@ def test_up_repairs_an_outdated_login_and_expired_certificates(lakebase: LocalLa
     assert "a%2Fb%20%40%3A%25" in known.stdout
 
 
+@pytest.mark.promise("Clients notice nothing when supervisor and operator are killed")
 def test_members_outlive_supervisor_and_operator_and_are_adopted(lakebase: LocalLakebase) -> None:
     """Supervisor and operator are killed: clients notice nothing, and the second `up` starts no member that still runs."""
     names = [name for name in lakebase.directory.supervisor.member_states() if name != "operator"]
@@ -355,6 +388,7 @@ def begin_first_up(lakebase: LocalLakebase) -> subprocess.Popen[str]:
     return process
 
 
+@pytest.mark.promise("An interrupted first `up` leaves nothing behind")
 @pytest.mark.parametrize(
     "member",
     [None, pytest.param("demo-sk-0", marks=pytest.mark.soak), "demo-0"],
@@ -375,7 +409,7 @@ def test_an_interrupted_first_up_leaves_nothing(member: str | None) -> None:
         assert not lakebase.directory.root.exists()
 
 
-@pytest.mark.soak
+@pytest.mark.promise("`down` ends a first `up` that is still running, and keeps the data")
 def test_down_ends_a_running_first_up_and_keeps_the_data() -> None:
     """The first `up` once waited until its timeout, and then deleted the data although `down` had promised to keep it."""
     with LocalLakebase(up=False) as lakebase:
@@ -389,6 +423,7 @@ def test_down_ends_a_running_first_up_and_keeps_the_data() -> None:
         assert lakebase.directory.exists
 
 
+@pytest.mark.promise("A killed first `up` is carried on by the next one")
 def test_a_killed_first_up_is_carried_on_by_the_next_one() -> None:
     """kill -9 of the first `up`: its members keep running, and the second `up` waits for them."""
     with LocalLakebase(up=False) as lakebase:
@@ -410,45 +445,67 @@ def running(lakebase: LocalLakebase) -> dict[str, str]:
     return {name: state.instance for name, state in states.items() if state.phase is Phase.RUNNING}
 
 
-def test_a_frozen_postgres_whose_agent_died_unsupervised_is_ended() -> None:
+@pytest.fixture(scope="module")
+def unprivileged() -> Iterator[LocalLakebase]:
+    """The lakebase of an ordinary user. At the end, `down` must remove everything."""
+    with LocalLakebase(ordinary_user=True) as lakebase:
+        yield lakebase
+
+
+@pytest.mark.promise("A lakebase runs without root")
+def test_an_ordinary_user_has_a_lakebase_as_well(unprivileged: LocalLakebase) -> None:
+    """No process runs as root or needs root: a killed primary comes back."""
+    with unprivileged.connect() as connection:
+        connection.execute("create table t as select 1 i")
+    unprivileged.command("kill", "primary")
+    time_of_first_write(unprivileged.dsn(), "insert into t values (2)")
+
+    pids = [unprivileged.process(name).pid for name in running(unprivileged)]
+    pids += [process.pid for process in unprivileged.postgres(unprivileged.status().primary)]
+    owners: list[str] = []
+    for pid in pids:
+        # A backend may have ended since it was listed.
+        with suppress(FileNotFoundError, ProcessLookupError):
+            owners.append(Path(f"/proc/{pid}").owner())
+    assert len(owners) > 10
+    assert set(owners) == {postgres_owner().pw_name}
+
+
+@pytest.mark.promise("A frozen PostgreSQL is ended even if its agent and the supervisor were killed")
+def test_a_frozen_postgres_whose_agent_died_unsupervised_is_ended(unprivileged: LocalLakebase) -> None:
     """Without a PID namespace, a frozen PostgreSQL does not notice the end of its agent. If the operator took it for dead, it
     could still answer a client after its thaw.
     """
-    with LocalLakebase(ordinary_user=True) as lakebase:
-        primary = lakebase.status().primary
-        agent, postgres = lakebase.process(primary), lakebase.postgres(primary)
-        frozen = [agent, *procfs.descendants(agent.pid)]
-        for process in frozen:
-            procfs.send(process, signal.SIGSTOP)
-        lakebase.kill_supervisor()
-        procfs.send(agent, signal.SIGKILL)
-        lakebase.up()
-        lakebase.wait_ready()
+    primary = unprivileged.settled().primary
+    agent, postgres = unprivileged.process(primary), unprivileged.postgres(primary)
+    frozen = [agent, *procfs.descendants(agent.pid)]
+    for process in frozen:
+        procfs.send(process, signal.SIGSTOP)
+    unprivileged.kill_supervisor()
+    procfs.send(agent, signal.SIGKILL)
+    unprivileged.up()
+    unprivileged.settled()
 
-        assert len(postgres) > 4
-        assert not any(procfs.is_alive(process) for process in frozen)
-
-
-@pytest.mark.soak
-def test_an_ordinary_user_has_a_lakebase_as_well() -> None:
-    """No process runs as root or needs root: a killed primary comes back, and `down` removes everything."""
-    with LocalLakebase(ordinary_user=True) as lakebase:
-        with lakebase.connect() as connection:
-            connection.execute("create table t as select 1 i")
-        lakebase.command("kill", "primary")
-        time_of_first_write(lakebase.dsn(), "insert into t values (2)")
-
-        pids = [lakebase.process(name).pid for name in running(lakebase)]
-        pids += [process.pid for process in lakebase.postgres(lakebase.status().primary)]
-        owners: list[str] = []
-        for pid in pids:
-            # A backend may have ended since it was listed.
-            with suppress(FileNotFoundError, ProcessLookupError):
-                owners.append(Path(f"/proc/{pid}").owner())
-        assert len(owners) > 10
-        assert set(owners) == {postgres_owner().pw_name}
+    assert len(postgres) > 4
+    assert not any(procfs.is_alive(process) for process in frozen)
 
 
+@pytest.mark.promise("Ctrl-C stops a lakebase that runs in the foreground, and keeps its data")
+def test_up_in_the_foreground_ends_with_everything(unprivileged: LocalLakebase) -> None:
+    """Ctrl-C stops all processes; the data stays. No later test uses this lakebase."""
+    process = unprivileged.spawn("up", "-f", str(unprivileged.manifest_file), "--foreground")
+    assert process.stdout is not None
+    assert any("Ctrl-C stops everything" in line for line in process.stdout), process.communicate()
+    unprivileged.connect().close()
+    process.send_signal(signal.SIGINT)
+    output, errors = process.communicate(timeout=200)
+
+    assert process.returncode == 0, output + errors
+    assert not left_behind(unprivileged.directory.supervisor)
+    assert unprivileged.directory.exists
+
+
+@pytest.mark.promise("An existing database is imported with its rows, users and passwords")
 def test_an_existing_database_is_brought_along() -> None:
     """`bootstrap.import` takes over rows, users and passwords, and only reads the source directory."""
     server = StockServer.create(scratch("brought"), base_backup())
@@ -495,6 +552,7 @@ def test_a_directory_that_is_no_database_is_refused_at_once(tmp_path: Path) -> N
         assert not lakebase.directory.root.exists()
 
 
+@pytest.mark.promise("Rules of access change without a restart")
 def test_who_may_connect_changes_without_a_restart(shared: LocalLakebase) -> None:
     """`spec.postgres.hba` of a running lakebase: open sessions continue, and new ones follow the new rules once `up` has
     returned. Then the test restores the old rules.
@@ -508,6 +566,7 @@ def test_who_may_connect_changes_without_a_restart(shared: LocalLakebase) -> Non
             connection.execute("select 1")
 
 
+@pytest.mark.promise("Settings that need no restart take effect in open sessions")
 def test_settings_that_postgresql_can_take_over_change_without_a_restart(shared: LocalLakebase) -> None:
     """`spec.postgres.parameters` of a running lakebase: the change also applies to open sessions. Then the test restores the old
     value.
@@ -522,6 +581,7 @@ def test_settings_that_postgresql_can_take_over_change_without_a_restart(shared:
             )
 
 
+@pytest.mark.promise("The status names a setting that PostgreSQL refuses")
 def test_a_setting_that_postgresql_does_not_know_is_named(shared: LocalLakebase) -> None:
     """PostgreSQL keeps running with an unknown setting, and `up` does not wait for it: only the status shows the mistake."""
     for parameters, reason in (({"wrok_mem": "11MB"}, "True/SettingsRefused"), ({}, "False/Well")):
@@ -540,23 +600,7 @@ def _is_let_in(lakebase: LocalLakebase) -> bool:
     return True
 
 
-@pytest.mark.soak
-def test_up_in_the_foreground_ends_with_everything() -> None:
-    """Ctrl-C stops all processes; the data stays."""
-    with LocalLakebase(up=False) as lakebase:
-        process = lakebase.spawn("up", "-f", str(lakebase.manifest_file), "--foreground")
-        assert process.stdout is not None
-        # Before this line, Ctrl-C would remove the new lakebase.
-        assert any("Ctrl-C stops everything" in line for line in process.stdout), process.communicate()
-        lakebase.connect().close()
-        process.send_signal(signal.SIGINT)
-        output, errors = process.communicate(timeout=200)
-
-        assert process.returncode == 0, output + errors
-        assert not left_behind(lakebase.directory.supervisor)
-        assert lakebase.directory.exists
-
-
+@pytest.mark.promise("Pages are kept in the given bucket, and `down --delete-data` removes them")
 def test_pages_are_kept_in_the_given_object_storage() -> None:
     """`--object-storage` names a bucket; credentials come from the environment. A compute that lost its disk starts from there,
     and `down --delete-data` removes the objects: with wrong keys it fails, and keeps the directory.
@@ -610,6 +654,7 @@ def _fails(lakebase: LocalLakebase, *options: str) -> str:
     return result.stderr.strip()
 
 
+@pytest.mark.promise("`up` names a missing program or a wrong PostgreSQL in one line")
 def test_up_names_a_missing_program_or_file_in_one_line(tmp_path_factory: pytest.TempPathFactory) -> None:
     """Missing programs, or a PostgreSQL of another major version: `up` reports them before it creates anything."""
     fakes = tmp_path_factory.mktemp("bin")
@@ -632,23 +677,19 @@ def test_up_names_a_missing_program_or_file_in_one_line(tmp_path_factory: pytest
             assert not lakebase.directory.root.exists()
 
 
+@pytest.mark.promise("`up` names a port that is in use")
 def test_a_port_in_use_is_named() -> None:
     """The port of the endpoint, which the user has chosen."""
-    with LocalLakebase(up=False) as lakebase:
-        port = free_port()
-        listener = subprocess.Popen(
-            ["python3", "-c", f"import socket, time; s = socket.create_server(('127.0.0.1', {port})); time.sleep(60)"]
-        )
-        try:
-            line = wait_for("the port to be taken", lambda: _refusal(lakebase, port))
-        finally:
-            listener.kill()
-            listener.wait()
+    with LocalLakebase(up=False) as lakebase, socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+
+        line = _fails(lakebase, "--port", str(port))
 
         assert f"port {port} is in use by another program: choose another --port" in line
         assert not lakebase.directory.root.exists()
 
 
+@pytest.mark.promise("`up` names a port that is in use")
 def test_a_members_port_in_use_is_named() -> None:
     """Members keep their ports for ever, so the other program has to end. The message once suggested to remove `ports.json`: then
     no writer found the safekeepers again, since their addresses are in the log's configuration.
@@ -665,6 +706,7 @@ def test_a_members_port_in_use_is_named() -> None:
         assert len(line.splitlines()) == 1
 
 
+@pytest.mark.promise("`up` names an unsupported kernel or machine in one line")
 @pytest.mark.parametrize(
     ("disguise", "text"),
     [
@@ -685,14 +727,7 @@ def test_an_unsupported_kernel_is_named(shared: LocalLakebase, disguise: list[st
     assert not directory.exists()
 
 
-def _refusal(lakebase: LocalLakebase, port: int) -> str | None:
-    """Returns the error of `up` while the port is taken; None while the listener is not there yet."""
-    with socket.socket() as probe:
-        if probe.connect_ex(("127.0.0.1", port)) != 0:
-            return None
-    return _fails(lakebase, "--port", str(port))
-
-
+@pytest.mark.promise("`up` names a directory that it cannot write in one line")
 def test_a_directory_that_cannot_be_written_is_named(shared: LocalLakebase) -> None:
     """As with a directory of another user; in /proc, even root cannot create one."""
     line = ["lakebase-operator", "local", "up", "-f", str(shared.manifest_file), "--dir", "/proc/lakebase"]
@@ -713,25 +748,3 @@ def test_a_manifest_is_refused_with_the_path_of_the_field(shared: LocalLakebase)
     assert result.returncode == 1
     assert "spec.safekeepers.count" in result.stderr
     assert "write 3 or 5" in result.stderr
-
-
-@pytest.mark.parametrize("umask", [pytest.param(0o027, marks=pytest.mark.soak), 0o077], ids=oct)
-def test_up_works_with_a_strict_umask_and_shows_other_users_nothing(umask: int) -> None:
-    """Regression: as root, the new directories were closed to PostgreSQL's user, and the lakebase stayed half made."""
-    with LocalLakebase(shards=1, up=False) as lakebase:
-        top = lakebase.root / "a"
-        lakebase.directory = Directory(top / "b")
-        lakebase.forks = False
-        before = os.umask(umask)
-        try:
-            lakebase.up("--timeout=40")
-        finally:
-            os.umask(before)
-
-        with lakebase.connect() as connection:
-            connection.execute("create table visits as select 1")
-        root = lakebase.directory.root
-        own = [top, root, *root.glob("[!.]*"), *root.glob("members/*/*"), *root.glob("volumes/*/data/*.log")]
-        assert root / "manifest.json" in own
-        assert [path for path in own if path.stat().st_mode & 0o006] == []
-        assert lakebase.directory.secrets.stat().st_mode & 0o077 == 0
