@@ -220,7 +220,7 @@ def test_borrowing_trouble_does_not_depend_on_its_words(tmp_path: Path, body: di
     assert said.borrowing_trouble == expected
 
 
-@pytest.mark.parametrize("release", ["bc584d94", "85773778"])
+@pytest.mark.parametrize("release", ["bc584d94", "85773778", "7c589dac"])
 def test_models_require_only_what_released_engines_send(release: str) -> None:
     """Members keep running while the operator is upgraded. A new field needs `#[serde(default)]` or an `Option`."""
     sent = json.loads((Path(__file__).parents[1] / "compat" / "admin_replies" / f"{release}.json").read_text())
