@@ -29,10 +29,10 @@ def _convert(kind: Any, value: object) -> Any:
         if isinstance(kind, type) and is_dataclass(kind):
             kinds = {field.name: field.type for field in fields(kind)}
             return kind(**{key: _convert(kinds.get(key), each) for key, each in entries})
-    elif (
-        type(value) is kind
-        or (kind is float and type(value) is int)
-        or (isinstance(kind, type) and issubclass(kind, Enum))
-    ):
+    elif type(value) is kind:
+        return value
+    elif kind is float and type(value) is int:
+        return float(value)
+    elif isinstance(kind, type) and issubclass(kind, Enum):
         return kind(value)
     raise TypeError(f"the value is no {kind}")
