@@ -21,8 +21,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--page-servers",
         type=int,
-        default=0,
-        help="page servers that writers read from (default 0: a base backup instead)",
+        default=2,
+        help="page servers that writers read from (default 2; with 0 they start from a base backup)",
     )
     parser.add_argument(
         "--object-storage", choices=("file", "s3"), default="file", help="of page servers (default file, a directory)"

@@ -13,6 +13,7 @@ from chaos.checks import Checks
 from chaos.kinds import KINDS, PAGE_KINDS, S3_KINDS, Scene
 from lakebase_testing.clients import Auditor, Inserters, Pgbench, create_table
 from lakebase_testing.cluster import LocalCluster, Writer
+from lakebase_testing.environment import SAVES_CPU
 from lakebase_testing.faults import SmallDisk, without_io_uring
 from lakebase_testing.followers import Receiver
 from lakebase_testing.page_service import ObjectStorage, PageServer, PageServiceSettings
@@ -33,6 +34,8 @@ _SETTINGS = {"max_wal_size": "1GB", "shared_buffers": "128MB", "jit": "off"}
 # With page servers: memory and disk cache are smaller than the data, so that the writer evicts and fetches blocks all the time.
 _PAGE_SETTINGS = {"max_wal_size": "256MB", "shared_buffers": "4MB", "jit": "off"}
 _CACHE_BYTES = 16 << 20
+# The size of pgbench's tables, in units of 15 MB.
+_SCALE = 2 if SAVES_CPU else 5
 # The disk of the first page server: it does not hold all layers.
 _DISK_MIB = 64
 # The minimum for the last writer alone, which may have started only at the last act.
@@ -50,7 +53,7 @@ class Plan:
     seconds: int
     seed: int
     # 0: writers start from a base backup and replay the log.
-    page_servers: int = 0
+    page_servers: int
     object_storage: ObjectStorage = "file"
 
     @property
@@ -80,7 +83,8 @@ class Plan:
     def command(self) -> str:
         """The command that repeats the run."""
         pages = f" --page-servers {self.page_servers} --object-storage {self.object_storage}"
-        return f"python -m chaos --seconds {self.seconds} --seed {self.seed}{pages if self.page_servers else ''}"
+        load = "LAKEBASE_SAVES_CPU=1 " if SAVES_CPU else ""
+        return f"{load}python -m chaos --seconds {self.seconds} --seed {self.seed}{pages}"
 
     def minimum(self, long: int, least: int) -> int:
         """Scales a minimum of the ten-minute run to the length of this one; returns at least `least`."""
@@ -204,7 +208,7 @@ def run(plan: Plan, *, no_io_uring: bool = False) -> Checks:
         receiver = Receiver(cluster)
         receiver.start()
         state.writer = cluster.start_writer(plan.settings)
-        Pgbench.initialise(state.writer.dsn(), scale=5)
+        Pgbench.initialise(state.writer.dsn(), scale=_SCALE)
         with state.writer.connect() as connection:
             create_table(connection)
             connection.execute("create extension amcheck")

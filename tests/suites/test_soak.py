@@ -96,7 +96,7 @@ def test_wheel_postgres(run: Commands) -> None:
 
 def test_soak_chaos(run: Commands) -> None:
     """Ten minutes of random faults without page servers."""
-    run.program(f"{CHAOS} --seconds 600")
+    run.program(f"{CHAOS} --page-servers 0 --seconds 600")
 
 
 def test_soak_chaos_pages(run: Commands) -> None:
