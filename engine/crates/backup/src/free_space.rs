@@ -120,13 +120,18 @@ fn file_of(categories: &[u8]) -> Vec<u8> {
     pages.into_flattened()
 }
 
-/// Fills a page with these slots; returns the value of its root node.
+/// Fills a page of zeros with these slots; returns the value of its root node.
 fn fill_page(page: &mut [u8; PAGE_BYTES], position: usize, slots: &[u8]) -> u8 {
     let nodes = &mut page[NODES_AT..];
     nodes[INNER_NODES..][..slots.len()].copy_from_slice(slots);
-    for node in (0..INNER_NODES).rev() {
-        let child = |side: usize| nodes.get(2 * node + side).copied().unwrap_or(0);
-        nodes[node] = child(1).max(child(2));
+    // Only the nodes above the slots change, level by level. Most maps have a few slots, and a start expands hundreds of maps.
+    let (mut first, mut count) = (INNER_NODES, slots.len());
+    while first > 0 {
+        (first, count) = (first / 2, count.div_ceil(2));
+        for node in first..first + count {
+            let child = |side: usize| nodes.get(2 * node + side).copied().unwrap_or(0);
+            nodes[node] = child(1).max(child(2));
+        }
     }
     let root = nodes[0];
     if root != 0 {

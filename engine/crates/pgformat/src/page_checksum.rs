@@ -63,7 +63,8 @@ fn round(sums: &mut [u32; SUMS], words: &[u32; SUMS]) {
 /// do not matter.
 ///
 /// A new page (all zeros) has no checksum: see [`is_new_page`].
-#[inline(always)]
+// A development build optimizes the callers less than this crate, so their copies would not be vectorized.
+#[cfg_attr(not(debug_assertions), inline(always))]
 pub fn page_checksum(page: &[u8; PAGE_BYTES], block: u32) -> u16 {
     let mut sums = OFFSETS;
     let (rows, _) = page.as_chunks::<{ 4 * SUMS }>();

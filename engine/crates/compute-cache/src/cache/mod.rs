@@ -173,7 +173,8 @@ async fn watch(cache: Rc<Cache>) {
         if let Some(text) = cache.client.term_over() {
             cache.note_stale_term(&text);
         }
-        cache.files.borrow_mut().close_gone(|file| blocks.map().is_current(file));
+        let map = blocks.map();
+        cache.files.borrow_mut().close_gone(|file| map.is_current(file));
         if cache.sleep_or_end(WATCH_INTERVAL).await {
             return;
         }

@@ -320,17 +320,18 @@ impl Importer<'_> {
         let Import { pgdata, striping, .. } = self.import;
         let rules = PageRules { has_checksums: pgdata.has_checksums(), end_bound: pgdata.end_bound() };
         let mut reader = RelationReader::new(&pgdata.directory);
-        let mut buffer = Vec::new();
         let mut pages = 0;
         let stripes = stripes_of(forks, *striping, range);
+        let longest = stripes.iter().map(|stripe| stripe.blocks).max().unwrap_or(0);
+        let mut room = vec![0; longest as usize * BLOCK_BYTES];
         for of_hash in stripes.chunk_by(|a, b| a.hash == b.hash) {
             for stripe in of_hash {
                 let key = striping.stripe_size(stripe.files.relation, stripe.files.fork, stripe.number);
                 put(key, &shard::StripeSize { length: stripe.blocks, floor: Lsn::INVALID }.to_bytes())?;
             }
             for Stripe { files, first, blocks, .. } in of_hash {
-                buffer.resize(*blocks as usize * BLOCK_BYTES, 0);
-                reader.read(files, *first, &mut buffer)?;
+                let buffer = &mut room[..*blocks as usize * BLOCK_BYTES];
+                reader.read(files, *first, buffer)?;
                 for (page, block) in buffer.as_chunks::<BLOCK_BYTES>().0.iter().zip(*first..) {
                     let fault = |fault| PageError { path: pgdata.directory.join(files.path(block)), block, fault };
                     // Pages of zeros are not stored: a block without a value reads as zeros.

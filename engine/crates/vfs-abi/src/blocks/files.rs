@@ -111,6 +111,19 @@ impl<'a> BlockMap<'a> {
         self.narrow(self.layout.blocks() + chunk as usize * CHUNK_BLOCKS as usize + index as usize)
     }
 
+    /// Makes the first `absent` blocks of a chunk absent, and the others pinned. The caller holds the lock.
+    fn reset_blocks(&self, chunk: u32, absent: u32) {
+        for index in 0..CHUNK_BLOCKS {
+            // Continue the versions of the chunk's last owner, so that late replies to requests of that owner do not match.
+            let kind = if index < absent { Kind::Absent } else { Kind::Pinned };
+            let word = self.chunk_block(chunk, index);
+            let old = Word(word.load(Relaxed));
+            if old.kind() != kind {
+                word.store(old.next(kind).0, Relaxed);
+            }
+        }
+    }
+
     fn directory(&self, slot: u32, ordinal: u32) -> &'a AtomicU32 {
         self.narrow(self.layout.directories() + slot as usize * FILE_CHUNKS as usize + ordinal as usize)
     }
@@ -392,17 +405,8 @@ impl<S: Signals> Locked<'_, '_, S> {
             .take(narrow::CHUNKS_FREE, narrow::CHUNKS_HIGH, chunks_max, next_of)
             .ok_or(MapFull::Chunks(chunks_max))?;
         map.narrow(narrow::CHUNKS_USED).fetch_add(1, Relaxed);
-        let first = ordinal * CHUNK_BLOCKS;
         let absent_below = map.slot_word(file.slot, slot::ABSENT_BELOW).load(SeqCst);
-        for index in 0..CHUNK_BLOCKS {
-            // Continue the versions of the chunk's last owner, so that late replies to requests of that owner do not match.
-            let kind = if first + index < absent_below { Kind::Absent } else { Kind::Pinned };
-            let word = map.chunk_block(chunk, index);
-            let old = Word(word.load(Relaxed));
-            if old.kind() != kind {
-                word.store(old.next(kind).0, Relaxed);
-            }
-        }
+        map.reset_blocks(chunk, absent_below.saturating_sub(ordinal * CHUNK_BLOCKS));
         let base_horizon = map.base_horizon();
         for extent in 0..CHUNK_EXTENTS {
             map.horizon(chunk, extent).store(base_horizon, Relaxed);
