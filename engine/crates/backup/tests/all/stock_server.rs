@@ -22,7 +22,7 @@ use wal::{Fork, PAGE_BYTES, RecordInfo, Scanner, page_header_bytes};
 use crate::{
     files::Files,
     postgres::{Directory, Postgres, Server, output},
-    soak::amount,
+    soak::{amount, short_or},
 };
 
 const SEGMENT: u64 = 1 << 20;
@@ -348,10 +348,8 @@ fn postgresql_starts_from_a_plan_at_any_position() {
     let mut places = vec![Place::InPage(0), Place::BeforeSegmentEnd(0)];
     places.extend([48, 4096, 8072, 8080, 8168, 8184].map(Place::InPage));
     places.extend([8, 24, 112].map(Place::BeforeSegmentEnd));
-    for place in amount(
-        vec![Place::InPage(0), Place::InPage(8184), Place::BeforeSegmentEnd(0), Place::BeforeSegmentEnd(112)],
-        places,
-    ) {
+    let usual = vec![Place::InPage(0), Place::InPage(8184), Place::BeforeSegmentEnd(0), Place::BeforeSegmentEnd(112)];
+    for place in short_or(vec![Place::BeforeSegmentEnd(112)], amount(usual, places)) {
         server.start();
         stop_at(&mut server, place);
         let x = judge.judge(&data);

@@ -9,7 +9,7 @@ use wal::{Decoder, RECORD_BYTES_MAX, Record, RecordSpec, Scanner, WalWriter, mai
 use crate::{
     payload::payload,
     shards::{STRIPING, assert_complete, joined, ranges},
-    soak::amount,
+    soak::{amount, short_or},
 };
 
 const SEGMENT: u64 = 1 << 20;
@@ -66,7 +66,7 @@ fn filtered(wal: &[u8], from: FrameSummary, range: HashRange, slice_bytes: usize
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(amount(48, 256)))]
+    #![proptest_config(ProptestConfig::with_cases(short_or(12, amount(48, 256))))]
 
     #[test]
     fn every_record_reaches_the_shards_that_need_it(wal in wal(), count in 1..6u32, slice_bytes in 1..20_000usize) {

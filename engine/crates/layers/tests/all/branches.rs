@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use crate::{
     heirs::{Shards, record},
     model::{KEYS, LIMITS, Model, Step, any_step, compact_all},
-    soak::amount,
+    soak::{amount, short_or},
     support::{ORIGIN, Shard, identity, key},
 };
 
@@ -129,7 +129,7 @@ fn any_round() -> impl Strategy<Value = Round> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: amount(24, 96), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or(6, amount(24, 96)), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn reads_agree_with_a_map_in_every_branch(rounds in prop::collection::vec(any_round(), 1..5)) {

@@ -7,7 +7,7 @@ use pgtypes::Lsn;
 use proptest::prelude::*;
 
 use crate::{
-    soak::amount,
+    soak::{amount, short_or},
     support::{identity, key, open_file},
 };
 
@@ -128,7 +128,7 @@ fn sealed(mut body: Vec<u8>, mut trailer: Vec<u8>) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: amount(75, 300), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or(20, amount(75, 300)), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn random_bytes_are_refused(header in prop::collection::vec(any::<u8>(), 0..200), body in prop::collection::vec(any::<u8>(), 0..400)) {

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 
 use crate::{
     model::{KEYS, LIMITS, Model, Step, any_step, compact_all},
-    soak::amount,
+    soak::{amount, short_or},
     support::{ORIGIN, Shard, key},
 };
 
@@ -178,7 +178,7 @@ fn parents_have_to_fit() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: amount(24, 96), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or(6, amount(24, 96)), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn reads_agree_with_a_map_through_splits_and_merges(

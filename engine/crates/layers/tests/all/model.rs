@@ -7,7 +7,7 @@ use pgtypes::Lsn;
 use proptest::prelude::*;
 
 use crate::{
-    soak::amount,
+    soak::{amount, short_or},
     support::{ORIGIN, Page, Shard, key, redo},
 };
 
@@ -82,7 +82,7 @@ fn check_bounds(shard: &Shard) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: amount(32, 128), failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or(8, amount(32, 128)), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn reads_agree_with_a_map_at_every_position(steps in prop::collection::vec(any_step(), 1..400)) {

@@ -13,11 +13,11 @@ use wire::page::{PageMessage, PutAdvisory};
 use crate::{
     files_outside_wal::{WRITER, files, put},
     harness::{START, eventually},
-    soak::amount,
+    soak::{amount, short_or},
     world::{BLOCKS, World, some_blocks},
 };
 
-/// Number of neighbouring seeds that together cover every step. Each run plays at least this many.
+/// Number of neighbouring seeds that together cover every step. `make test-all` plays this many, and `make test` one.
 const HISTORIES: u64 = 4;
 
 /// Bytes of history that stay readable: what one process writes in its life. So the next process can still read these positions,
@@ -160,7 +160,7 @@ fn crash_between_any_two_steps_loses_nothing() {
         Err(_) => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as u64;
             let first = now / HISTORIES * HISTORIES;
-            let count = amount(HISTORIES, 10 * HISTORIES);
+            let count = short_or(1, amount(HISTORIES, 10 * HISTORIES));
             first..first + count
         }
     };

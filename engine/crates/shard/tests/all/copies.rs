@@ -15,7 +15,7 @@ use crate::{
         records::{DBASE, HEAP, SMGR, XACT, stored, words},
         store::{Shard, Store, Value, load},
     },
-    soak::amount,
+    soak::{amount, short_or},
 };
 
 const STRIPING: Striping = Striping { stripe_blocks: 4 };
@@ -223,7 +223,7 @@ fn steps() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: amount(100, 400), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: short_or(25, amount(100, 400)), ..ProptestConfig::default() })]
 
     #[test]
     fn copy_in_pieces_equals_copy_at_once(steps in vec(steps(), 1..80), blocks_max in 1usize..20) {
