@@ -23,11 +23,6 @@ from lakebase_testing.waiting import wait_for
 PARAMETERS = {"max_connections": "60", "autovacuum_freeze_max_age": "100000"}
 
 
-def wait_well(lakebase: LocalLakebase) -> None:
-    """Waits until all members serve, the replica included."""
-    lakebase.wait_status("all to serve", lambda s: s.phase == "Ready" and s.members.replicas == "1/1")
-
-
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase with a replica, a pooler and a lakehouse for all tests."""
@@ -38,7 +33,7 @@ def lakebase() -> Iterator[LocalLakebase]:
         lakebase.up()
         with lakebase.connect() as connection:
             create_table(connection)
-        wait_well(lakebase)
+        lakebase.settled()
         yield lakebase
 
 
@@ -53,7 +48,7 @@ def prometheus(lakebase: LocalLakebase, tmp_path_factory: pytest.TempPathFactory
                 assert reply.status == 200, reply.text
             lakebase.command("kill", "primary")
             lakebase.wait_failover(before.term)
-            wait_well(lakebase)
+            lakebase.settled()
         # The replica has just started with an empty cache, so these reads go to page servers.
         with lakebase.connect(read_only=True) as connection:
             assert stored_ids(connection)
@@ -63,6 +58,7 @@ def prometheus(lakebase: LocalLakebase, tmp_path_factory: pytest.TempPathFactory
             yield prometheus
 
 
+@pytest.mark.promise("Each query of the dashboard returns a value")
 @pytest.mark.parametrize("expression", list(of_dashboard()), ids=lambda expression: expression.name)
 def test_each_query_of_the_dashboard_returns_a_value(prometheus: Prometheus, expression: Expression) -> None:
     """The results also have the labels that the legend uses."""
@@ -76,6 +72,7 @@ def test_each_query_of_the_dashboard_returns_a_value(prometheus: Prometheus, exp
     assert all(expression.labels_beside() <= labels.keys() for labels in lines)
 
 
+@pytest.mark.promise("Each alert finds its metrics, and is silent in a healthy lakebase")
 @pytest.mark.parametrize("expression", list(of_alerts()), ids=lambda expression: expression.name)
 def test_an_alert_uses_existing_metrics_and_is_silent_in_a_healthy_lakebase(
     prometheus: Prometheus, expression: Expression
@@ -91,6 +88,7 @@ def test_an_alert_uses_existing_metrics_and_is_silent_in_a_healthy_lakebase(
     wait_for(f"the end of {expression.name}", lambda: not prometheus.ask(expression.text))
 
 
+@pytest.mark.promise("A dead safekeeper raises an alert until it is back")
 def test_a_safekeeper_that_stays_dead_is_an_alarm_until_it_is_back(
     lakebase: LocalLakebase, prometheus: Prometheus
 ) -> None:
@@ -108,13 +106,14 @@ def test_a_safekeeper_that_stays_dead_is_an_alarm_until_it_is_back(
     assert alert.annotations["runbook_url"].endswith("#lakebasedegraded")
 
 
+@pytest.mark.promise("A lakebase that would not survive what it must raises an alert")
 def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakebase, prometheus: Prometheus) -> None:
     """The lakebase works all the same, and `status` says what it survives."""
     lakebase.change(mustSurvive="Zone")
     lakebase.up()
     try:
         alert: Alert = wait_for("the alarm", lambda: prometheus.firing().get("LakebaseNotFaultTolerant"))
-        wait_well(lakebase)
+        lakebase.wait_ready()
     finally:
         lakebase.change(mustSurvive="Nothing")
         lakebase.up()
@@ -124,6 +123,7 @@ def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakeba
     assert "survives no loss of a node: all members run on this machine" in lakebase.command("status").stdout
 
 
+@pytest.mark.promise("A replication slot raises an alert before it reaches its limit")
 def test_a_slot_raises_an_alert_before_its_limit_and_another_behind_it(
     lakebase: LocalLakebase, prometheus: Prometheus
 ) -> None:
@@ -145,6 +145,7 @@ def test_a_slot_raises_an_alert_before_its_limit_and_another_behind_it(
     wait_for("the end of its alerts", lambda: not any("Slot" in name for name in prometheus.firing()))
 
 
+@pytest.mark.promise("Trouble in PostgreSQL raises its alerts until it is repaired")
 def test_trouble_in_postgresql_raises_its_alerts_until_it_is_repaired(
     lakebase: LocalLakebase, prometheus: Prometheus
 ) -> None:
