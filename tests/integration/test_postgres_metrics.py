@@ -73,14 +73,14 @@ def superuser(lakebase: LocalLakebase) -> Connection:
 
 def wait_well(lakebase: LocalLakebase) -> str:
     """Waits until the replica serves, and returns its name."""
-    status = lakebase.wait_status("all to serve", lambda s: s.phase == "Ready" and s.members.replicas == "1/1")
+    status = lakebase.settled()
     return next(grant.name for grant in status.computes if grant.name != status.primary)
 
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """One lakebase with a replica, whose agents copy the log as they do in a pod."""
-    with LocalLakebase(replicas=1, shards=1, environment={JSON_LOG["name"]: JSON_LOG["value"]}, up=False) as made:
+    with LocalLakebase(replicas=1, environment={JSON_LOG["name"]: JSON_LOG["value"]}, up=False) as made:
         made.change(
             roles=[{"name": "reporter", "login": True}, {"name": "boss", "login": True, "superuser": True}],
             databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}],
@@ -95,6 +95,7 @@ def lakebase() -> Iterator[LocalLakebase]:
         yield made
 
 
+@pytest.mark.promise("PostgreSQL's documented metrics are served, also while a table is locked")
 def test_the_documented_metrics_are_served_also_while_a_table_is_locked(lakebase: LocalLakebase) -> None:
     """A size needs a lock, and metrics matter most while a migration holds one."""
     with superuser(lakebase) as connection:
@@ -113,6 +114,7 @@ def test_the_documented_metrics_are_served_also_while_a_table_is_locked(lakebase
     assert {"datname": "app", "state": "idle in transaction"} in [sample.labels for sample in sessions]
 
 
+@pytest.mark.promise("A query for metrics has only the rights of its role, and fails alone")
 def test_a_query_has_its_roles_rights_and_fails_alone(lakebase: LocalLakebase) -> None:
     """The log names each cause, and no compute restarts for a query."""
     failing = {
@@ -161,6 +163,7 @@ def test_metrics_can_be_turned_off_and_on(lakebase: LocalLakebase) -> None:
     wait_for("metrics", lambda: by_label(scrape(lakebase), "pg_up") == {"": 1})
 
 
+@pytest.mark.promise("The top statements show no password")
 def test_top_statements_have_no_password(lakebase: LocalLakebase) -> None:
     """PostgreSQL keeps the constants of utility statements."""
     with superuser(lakebase) as connection:
@@ -192,6 +195,7 @@ def test_top_statements_are_not_read_from_a_view_of_a_user(lakebase: LocalLakeba
     assert (found["statements"], "does not belong to a superuser" in found["remark"]) == ([], True)
 
 
+@pytest.mark.promise("PostgreSQL's log is copied as one line of JSON for each entry")
 def test_the_log_is_copied_as_json_and_stays_in_its_file(lakebase: LocalLakebase) -> None:
     """A statement with line breaks stays within one line of JSON."""
     statement = "select 1 / 0 /*\nFATAL:  forged */"
@@ -214,6 +218,7 @@ def test_the_log_is_copied_as_json_and_stays_in_its_file(lakebase: LocalLakebase
     assert "ERROR:  division by zero" in (lakebase.directory.volume(primary) / "data" / "postgres.log").read_text()
 
 
+@pytest.mark.promise("No switchover, failover or stop waits for a query for metrics")
 def test_nothing_waits_for_an_endless_query(lakebase: LocalLakebase) -> None:
     """Neither a probe, nor a switchover, a failover or a stop. A scrape gives the query up after 8 s."""
     declare(lakebase, query("endless", ENDLESS, onReplicas=True))
@@ -253,6 +258,7 @@ def test_nothing_waits_for_an_endless_query(lakebase: LocalLakebase) -> None:
         lakebase.command("down")
 
 
+@pytest.mark.promise("Scrapes of metrics fetch no table, and let a lakebase sleep")
 def test_scrapes_fetch_no_table_and_let_the_lakebase_sleep(lakebase: LocalLakebase) -> None:
     """The primary starts on an empty disk, and a query runs nearly all the time until it sleeps."""
     lakebase.command("down")
