@@ -59,9 +59,10 @@ def local_addresses(lakebase: LocalLakebase) -> set[str]:
     return {row[1].partition(":")[0] for row in rows if f"socket:[{row[9]}]" in held}
 
 
+@pytest.mark.promise("A lakebase works on IPv6 alone")
 def test_lakebase_on_ipv6_fails_over_pools_branches_sleeps_and_exports() -> None:
     """It has no socket of IPv4 at all, and keeps its address when `up` is given no option."""
-    with LocalLakebase(replicas=1, shards=1, up=False) as lakebase:
+    with LocalLakebase(replicas=1, up=False) as lakebase:
         lakebase.change(pooler={})
         [documented] = commands("docs/guides/ipv6.md", "On one machine")
         lakebase.up(*documented.removeprefix("lakebase up ").split(), "--ui")
@@ -70,12 +71,12 @@ def test_lakebase_on_ipv6_fails_over_pools_branches_sleeps_and_exports() -> None
             assert value(connection, "select host(inet_client_addr())") == "::1"
 
         with load(lakebase):
-            term = lakebase.wait_ready().term
+            term = lakebase.settled().term
             lakebase.command("kill", "primary")
             lakebase.wait_failover(after_term=term)
         rows = ask(lakebase.dsn(), ROWS)
 
-        lakebase.wait_ready()
+        lakebase.settled()
         assert ask(lakebase.dsn(pooler=True), ROWS) == rows
         assert ask(lakebase.dsn(read_only=True), "select pg_is_in_recovery()")
         assert ask(lakebase.branch("trial").dsn(), ROWS) == rows
@@ -100,6 +101,7 @@ def cluster() -> Iterator[Scene]:
         yield scene
 
 
+@pytest.mark.promise("Members of an IPv6 cluster accept both address families")
 @pytest.mark.parametrize("role", [Role.POOLER, Role.DOOR])
 def test_pooler_and_door_of_an_ipv6_cluster_take_both_families(cluster: Scene, role: Role) -> None:
     """The kubelet, the operator and clients may each come by another family."""
@@ -120,6 +122,7 @@ def test_pooler_and_door_of_an_ipv6_cluster_take_both_families(cluster: Scene, r
                 member.ask(options="host=::1 user=distant")
 
 
+@pytest.mark.promise("Members of an IPv6 cluster accept both address families")
 def test_engine_of_an_ipv6_cluster_takes_both_families(cluster: Scene) -> None:
     """`kubectl lakebase history` calls a member at 127.0.0.1 in its pod, and Services may have another family than pods."""
     cluster.object_storage_url = f"file://{cluster.root}/objects"
@@ -141,6 +144,7 @@ def test_engine_of_an_ipv6_cluster_takes_both_families(cluster: Scene) -> None:
         process.kill()
 
 
+@pytest.mark.promise("A dual-stack manifest works on a kernel without IPv6")
 def test_dual_stack_members_serve_on_a_kernel_without_ipv6() -> None:
     """One manifest with `PreferDualStack` must suit every cluster."""
     both = {"ipFamilyPolicy": "PreferDualStack"}
