@@ -82,6 +82,7 @@ def admits(dsn: str, name: str, password: str) -> bool:
     return True
 
 
+@pytest.mark.promise("A privilege that is removed from a declared role is taken away")
 def test_keys_that_are_left_out_return_to_their_defaults(scene: Scene) -> None:
     """Deleting `superuser: true` from a manifest must take the privilege away."""
     switches = dict.fromkeys(("login", "superuser", "createdb", "createrole", "replication", "bypassrls"), True)
@@ -121,6 +122,7 @@ def test_a_rotation_makes_a_dropped_role_again(scene: Scene) -> None:
     assert scene.sql("SELECT pg_has_role('gone', 'pg_monitor', 'USAGE')") == [(True,)]
 
 
+@pytest.mark.promise("A user gains no privileges by creating a role that is declared later")
 def test_a_role_that_a_user_has_created_gets_no_privileges(scene: Scene) -> None:
     """Regression: the user could become a superuser with SET ROLE, once a manifest declared one of that name."""
     scene.sql("CREATE ROLE first CREATEROLE; SET ROLE first; CREATE ROLE dba ROLE first")
@@ -187,6 +189,7 @@ def test_names_and_comments_stay_text(scene: Scene) -> None:
     assert scene.apply(role(odd, ensure="absent"), database(odd, ensure="absent")) == {}
 
 
+@pytest.mark.promise("A declared role or database that fails stops no other")
 def test_a_failed_entry_stops_no_other(scene: Scene) -> None:
     """That includes a half-dropped database, whose ALTER DATABASE ends the session."""
     scene.sql("CREATE DATABASE half")
@@ -265,9 +268,10 @@ def test_only_the_pooler_gets_verifiers_and_only_of_roles_that_may_log_in(scene:
     assert scene.sql("SELECT to_regrole('lakebase_pooler'), to_regnamespace('lakebase_pooler')") == [(None, None)]
 
 
+@pytest.mark.promise("Declared roles and databases follow the manifest and the password file, also after a restore")
 def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> None:
     """`up` and `restore` return when the entries are in force. The lakebase's password does not open a branch."""
-    with LocalLakebase(shards=1) as lakebase:
+    with LocalLakebase() as lakebase:
         with lakebase.connect() as connection:
             [(before,)] = connection.execute("SELECT pg_current_wal_flush_lsn()::text").fetchall()
         lakebase.change(**{name: example_field("roles.yaml", name) for name in ("roles", "databases")})
@@ -292,6 +296,7 @@ def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> 
         lakebase.restore(str(before))
         with psycopg.connect(dsn, user="shop", password="rotated", dbname="shop") as connection:
             connection.execute("CREATE TABLE orders.t AS SELECT similarity('a', 'b')")
+        lakebase.settled()
         assert lakebase.condition("RolesApplied") == "True/Applied"
 
         lakebase.change(roles=[{"name": "shop", "login": True, "passwordSecret": {"name": "shop-pasword"}}])
