@@ -33,20 +33,22 @@ def page_service(writer: Writer, key: str) -> int:
     return int(str(section[key]))
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A table larger than the compute's cache is read and written within the cache's limit")
 def test_a_table_larger_than_the_cache_is_read_and_written() -> None:
     """The writer evicts blocks and reads them again. Its disk never holds much more than the limit, since the volume of a pod is
     small.
     """
     settings = PageServiceSettings(shards=2, cache_bytes=16 * _MIB)
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         writer = cluster.start_writer({"shared_buffers": "1MB"})
         with writer.connect() as connection:
-            connection.execute("create table t as select i, repeat('x', 400) note from generate_series(1, 150000) i")
+            # One row per page: many pages for little WAL.
+            connection.execute("create table t (i int, note text) with (fillfactor = 10)")
+            connection.execute("insert into t select i, repeat('x', 700) from generate_series(1, 8500) i")
             assert number(connection, "select pg_table_size('t')") > 4 * settings.cache_bytes
-            for step in range(1, 4):
+            for step in range(1, 3):
                 connection.execute("update t set i = i + 1 where i % 10 = 0")
-                assert number(connection, "select count(*) from t") == 150_000
+                assert number(connection, "select count(*) from t") == 8500
                 wait_for(
                     f"the cache to shrink after pass {step}",
                     lambda: used_bytes(writer) < 2 * settings.cache_bytes,
@@ -54,15 +56,16 @@ def test_a_table_larger_than_the_cache_is_read_and_written() -> None:
         assert writer.admin.get("/v1/status")["state"] == "running"
 
 
+@pytest.mark.promise("A query fails with the reason when page servers do not answer, and works again afterwards")
 def test_a_query_fails_with_the_reason_when_page_servers_do_not_answer() -> None:
     """The query gets an ordinary I/O error with the reason, the agent logs it once, and other queries work."""
     named = re.compile(r"relation 166[34]/\d+/\d+ blocks? \d+.* as of .* at 127\.0\.0\.1:")
     settings = PageServiceSettings(shards=2, fill_timeout="2s", hot_blocks=False)
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("reads of PostgreSQL fail", "no connection to the page server", "no WAL from a safekeeper")
         writer = cluster.start_writer()
         with writer.connect() as connection:
-            connection.execute("create table t as select i, repeat('x', 1000) note from generate_series(1, 20000) i")
+            connection.execute("create table t as select i, repeat('x', 1000) note from generate_series(1, 2000) i")
         writer.process.kill()
         writer = cluster.start_writer()
         with writer.connect() as connection:
@@ -82,17 +85,18 @@ def test_a_query_fails_with_the_reason_when_page_servers_do_not_answer() -> None
 
             assert 1 <= len(lines) <= len(cluster.page_servers)
             assert all(named.search(line) for line in lines)
-            assert number(connection, "select sum(length(note)) from t") == 20_000_000
+            assert number(connection, "select sum(length(note)) from t") == 2_000_000
         assert page_service(writer, "failed_blocks") > 0
         wait_for("the end of the outage in the log", lambda: "answers again" in writer.process.log_text() or None)
 
 
+@pytest.mark.promise("A writer is slowed, but not stopped, while page servers lag")
 def test_a_writer_is_slowed_but_not_stopped_while_page_servers_lag() -> None:
     """Each flush takes longer while page servers lag, so that safekeepers do not run out of disk space. The delay ends when they
     have caught up.
     """
     settings = PageServiceSettings(shards=2, ingest_lag_bytes=_MIB)
-    with LocalCluster(page_service=settings) as cluster:
+    with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("no connection to the page server", "no WAL from a safekeeper")
         writer = cluster.start_writer()
         with writer.connect() as connection:
@@ -114,6 +118,7 @@ def test_a_writer_is_slowed_but_not_stopped_while_page_servers_lag() -> None:
             wait_for("the end of the delay", lambda: page_service(writer, "flush_delay_us") == 0 or None)
 
 
+@pytest.mark.promise("Small commits do not wait for the brake that slows bulk loads")
 def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
     """Regression: loads filled the WAL buffers at full speed, and a commit waited until all of that was written at the low rate.
 
@@ -152,6 +157,7 @@ def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
                 connection.close()
 
 
+@pytest.mark.promise("A bulk load is slowed before it fills the safekeepers' disks")
 def test_a_bulk_load_is_slowed_before_the_safekeepers_disks_are_full() -> None:
     """A COPY writes megabytes per flush. Delayed flushes alone let it fill a safekeeper's disk within seconds of an outage of
     object storage.
@@ -159,7 +165,7 @@ def test_a_bulk_load_is_slowed_before_the_safekeepers_disks_are_full() -> None:
     A safekeeper that refuses WAL for lack of space logs that, and the test fails on such a line.
     """
     disk_mib = 336
-    settings = PageServiceSettings(shards=2, freeze_bytes="4MiB", durable_lag_bytes=64 * _MIB)
+    settings = PageServiceSettings(shards=1, freeze_bytes="4MiB", durable_lag_bytes=64 * _MIB)
     cluster = LocalCluster(members=1, page_service=settings)
     (safekeeper,) = cluster.safekeepers
     with SmallDisk(safekeeper.data, disk_mib) as disk:

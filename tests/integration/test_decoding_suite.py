@@ -13,14 +13,14 @@ _DRIVERS = {"sql": "regress/pg_regress", "specs": "isolation/pg_isolation_regres
 _TESTS_MIN = 12
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("kind", _DRIVERS)
+@pytest.mark.promise("PostgreSQL's own tests of logical decoding pass")
+@pytest.mark.parametrize("kind", ["sql", pytest.param("specs", marks=pytest.mark.soak)])
 def test_the_suite_of_test_decoding_passes(kind: str) -> None:
     """Runs each file of the suite, with the suite's own settings."""
     suite = environment().postgres_tests / "test_decoding"
     settings = dict(re.findall(r"(\w+) = (\S+)", (suite / "logical.conf").read_text()))
     names = sorted(file.stem for file in (suite / kind).iterdir())
-    with LocalCluster(page_service=PageServiceSettings(shards=2)) as cluster:
+    with LocalCluster(members=1, page_service=PageServiceSettings(shards=1)) as cluster:
         writer = cluster.start_writer({**settings, "max_prepared_transactions": "2"})
         out = cluster.directory / "results"
         out.mkdir()

@@ -49,8 +49,8 @@ def dump(writer: Writer) -> list[str]:
 # The minimum of compared blocks: the regression suite leaves a thousand relations, the other one three nearly empty databases.
 _BLOCKS_MIN: dict[Suite, int] = {"regress": 5000, "isolation": 2000}
 
-# These take a quarter of an hour, so they are part of `make soak`. `make test` has `test_regression_suite.py`, where all blocks
-# stay in the cache.
+# These take a quarter of an hour, so they are part of `make soak`. Their short form is `test_regression_suite.py`, where all
+# blocks stay in the cache.
 WAYS = [
     ("isolation", NO_CACHE, "file"),
     ("isolation", SMALL_CACHE, "s3"),
@@ -59,6 +59,8 @@ WAYS = [
 ]
 
 
+@pytest.mark.promise("PostgreSQL's own test suites pass, and page servers have each block as PostgreSQL wrote it")
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     ("suite", "settings", "storage"),
@@ -102,6 +104,8 @@ def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: 
         assert_blocks_are_exported(cluster, successor, recovery, blocks_min=_BLOCKS_MIN[suite])
 
 
+@pytest.mark.promise("Extensions of contrib work unmodified, although no block stays on the compute's disk")
+@pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_the_suites_of_contrib_pass() -> None:
     """Every module that is installed, and that needs no settings of its own, while no clean block is kept."""
