@@ -1,5 +1,7 @@
 """One cluster and its primary for the tests of a file, which take turns.
 
+It is for tests that replace the primary or choose its settings. Others take the fixtures of tests/integration/conftest.py.
+
     with shared.turn() as cluster:
         writer = shared.primary()
         ...
@@ -48,9 +50,7 @@ class SharedCluster:
         cluster.page_service = settings or self._settings
         try:
             yield cluster
-            for compute in cluster.writers:
-                if compute.process.is_running and compute is not self._present_primary():
-                    compute.process.kill()
+            cluster.end_computes(but=self._present_primary())
             cluster.check_logs()
         except BaseException:
             self._running = None
