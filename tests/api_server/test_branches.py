@@ -1,4 +1,4 @@
-"""Branches and restores with a real API server, garbage collector and operator. The members are simulated, and have no rows.
+"""Branches with a real API server, garbage collector and operator. The members are simulated, and have no rows.
 
 The tests of `many` branches come last, because the very last one deletes them all.
 """
@@ -57,32 +57,6 @@ def test_a_branch_has_members_a_login_and_certificates_of_its_own(
     assert 'lakebase_operator_term{cluster="demo/pr-1"' in operator.metrics()
 
 
-@pytest.mark.promise("On Kubernetes, a restore and its undo replace the members and leave branches alone")
-def test_a_restore_and_its_undo_replace_the_members_and_leave_branches_alone(
-    lakebase: Lakebase, branch: Branch
-) -> None:
-    """The endpoint leads to the new primary, and the old state's volumes go even with `deletionPolicy: Retain`."""
-    first, present = uuid_of(lakebase), branch.pods()
-
-    lakebase.command("restore", "--to", typed_status(lakebase).commit_lsn, "--yes")
-
-    path = "jsonpath={.endpoints[*].targetRef.name}"
-    assert uuid_of(lakebase) != first
-    assert lakebase.primary() not in ("demo-0", "demo-1")
-    wait_for(
-        "the endpoint",
-        lambda: lakebase.namespace.kubectl("get", "endpointslice/demo-rw", "-o", path) == lakebase.primary(),
-        60,
-    )
-    wait_for("the old volume is gone", lambda: not lakebase.namespace.find("pvc", "demo-ps-0"), 60)
-
-    lakebase.command("restore", "--undo", "--yes")
-
-    lakebase.wait_ready()
-    assert uuid_of(lakebase) == first
-    assert branch.pods() == present
-
-
 @pytest.mark.promise("A Branch has its own members, login and certificates, which go with it")
 def test_a_deleted_branch_goes_with_its_objects_and_its_name_is_free_at_once(
     simulation: Simulation, lakebase: Lakebase, branch: Branch
@@ -134,7 +108,7 @@ def many(lakebase: Lakebase, operator: OperatorProcess, request: pytest.FixtureR
     return names
 
 
-@pytest.mark.promise("Many branches start at once, and then cause no writes to the API server")
+@pytest.mark.promise("One operator starts many lakebases or branches at once, and watches them at little cost")
 def test_branches_come_up_at_once_and_then_cost_few_rounds_and_no_writes(
     many: list[str], simulation: Simulation, lakebase: Lakebase, operator: OperatorProcess
 ) -> None:

@@ -111,7 +111,10 @@ def objects(simulation: Simulation, lakebase: Lakebase) -> Path:
 
 
 @pytest.mark.promise("With `deletionPolicy: Delete`, a lakebase's objects go with it")
-def test_lakebase_deleted_with_its_data_is_recreated_empty(lakebase: Lakebase, simulation: Simulation) -> None:
+@pytest.mark.promise("A deleted lakebase leaves neither objects nor metrics behind")
+def test_lakebase_deleted_with_its_data_is_recreated_empty(
+    lakebase: Lakebase, operator: OperatorProcess, simulation: Simulation
+) -> None:
     """With `Delete`, the certificate authority and the stored objects are removed too.
 
     Regression: the retained authority named a lakebase whose log was gone, so the operator waited forever for its
@@ -120,10 +123,12 @@ def test_lakebase_deleted_with_its_data_is_recreated_empty(lakebase: Lakebase, s
     identity, before = lakebase.status()["identity"], objects(simulation, lakebase)
     assert before.exists()
     declare(lakebase, "Delete")
-    found = manifest(lakebase)
+    found, series = manifest(lakebase), 'cluster="demo"'
+    assert series in operator.metrics()
 
     lakebase.delete()
     wait_for("nothing is left", lambda: not left(lakebase), 60, tell=lambda: str(list(left(lakebase))))
+    wait_for("its metrics are gone", lambda: series not in operator.metrics(), 60)
     apply_again(lakebase, found)
 
     assert lakebase.status()["identity"] != identity

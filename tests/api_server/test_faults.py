@@ -101,6 +101,7 @@ def test_operator_relists_when_watches_expire(lakebase: Lakebase, simulation: Si
 
 
 @pytest.mark.promise("The operator catches up with what its watches have missed")
+@pytest.mark.promise("On Kubernetes, a lost primary is replaced, and no commit is lost")
 def test_primary_lost_while_watches_lag_is_replaced(lakebase: Lakebase, simulation: Simulation) -> None:
     """The operator detects the loss by polling members. The delayed watch events must not cause a second failover."""
     old = lakebase.primary()
@@ -208,7 +209,9 @@ def test_a_leader_that_hangs_is_followed_and_ends_when_it_wakes(
 
 
 @pytest.mark.promise("When the operator's leader hangs or dies, another replica finishes the failover")
-@pytest.mark.parametrize("phase", ["fence", "promote", "switch"])
+@pytest.mark.parametrize(
+    "phase", ["promote", *(pytest.param(each, marks=pytest.mark.soak) for each in ("fence", "switch"))]
+)
 def test_a_failover_whose_leader_dies_is_finished_by_the_other_one(
     lakebase: Lakebase, api_server: ApiServer, replicas: Replicas, simulation: Simulation, phase: str
 ) -> None:

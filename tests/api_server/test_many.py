@@ -1,18 +1,17 @@
-"""Several lakebases under one operator: faults and deletions of some lakebases do not affect the rest."""
+"""A hundred lakebases under one operator: faults and deletions of some lakebases do not affect the rest."""
 
 import time
-from collections.abc import Iterator
 
 import pytest
 
 from lakebase_testing.kubernetes import Namespace, wait_for
 from lakebase_testing.metrics import samples, total
 from lakebase_testing.waiting import hold
-from simulated_nodes.direct_namespace import DirectNamespace
 from simulated_nodes.fleet import Fleet
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
 
+COUNT = 100
 # Generous, because two cores do the work of five hundred machines.
 _READY_SECONDS = 1200
 _GONE_SECONDS = 300
@@ -20,29 +19,25 @@ _QUIET_SECONDS = 10
 # Twice the rate that `plan/pace.py` aims for, because some lakebases may still be settling.
 _ROUNDS_PER_SECOND_MAX = 40
 
-pytestmark = pytest.mark.timeout(_READY_SECONDS + 300)
+pytestmark = [pytest.mark.soak, pytest.mark.timeout(_READY_SECONDS + 300)]
 
 
-@pytest.fixture(scope="module", params=[3, pytest.param(100, marks=pytest.mark.soak)])
-def fleet(
-    simulation: Simulation, operator: OperatorProcess, namespace: DirectNamespace, request: pytest.FixtureRequest
-) -> Iterator[Fleet]:
+@pytest.fixture(scope="module")
+def fleet(simulation: Simulation, operator: OperatorProcess, namespace: Namespace) -> Fleet:
     """Ready lakebases that were applied at once."""
-    # Each size has names of its own, because a lakebase would find the volumes that its namesake has left.
-    found = Fleet(namespace, request.param, simulation.object_storage, first=request.param)
+    found = Fleet(namespace, COUNT, simulation.object_storage)
     found.wait_ready(_READY_SECONDS, operator.check)
-    yield found
-    namespace.empty()
+    return found
 
 
-@pytest.mark.promise("One operator starts many lakebases at once, and watches them at little cost")
+@pytest.mark.promise("One operator starts many lakebases or branches at once, and watches them at little cost")
 def test_lakebases_come_up_at_once(fleet: Fleet) -> None:
     """Every lakebase is still in term 1: no slow primary was mistaken for a lost primary."""
     terms = {name: status["term"] for name, status in fleet.statuses().items()}
     assert terms == dict.fromkeys(fleet.names, 1)
 
 
-@pytest.mark.promise("One operator starts many lakebases at once, and watches them at little cost")
+@pytest.mark.promise("One operator starts many lakebases or branches at once, and watches them at little cost")
 def test_healthy_lakebases_need_few_rounds(fleet: Fleet, operator: OperatorProcess) -> None:
     """Healthy lakebases get few full reconciliation rounds, while each primary is still checked every second.
 
@@ -55,11 +50,10 @@ def test_healthy_lakebases_need_few_rounds(fleet: Fleet, operator: OperatorProce
     names = ("lakebase_operator_round_seconds_count", "lakebase_operator_glances_total")
     rounds, glances = (total(after, name) - total(before, name) for name in names)
     assert rounds <= _ROUNDS_PER_SECOND_MAX * (time.monotonic() - began_at)
-    assert glances > 0
-    assert rounds + glances >= len(fleet.names) * _QUIET_SECONDS
+    assert glances >= len(fleet.names) * _QUIET_SECONDS
 
 
-@pytest.mark.promise("The failover or deletion of some lakebases does not affect the others")
+@pytest.mark.promise("On Kubernetes, a lost primary is replaced, and no commit is lost")
 def test_lost_primaries_are_replaced_and_the_others_stay(fleet: Fleet, simulation: Simulation) -> None:
     """Simulates the loss of a node that hosts many primaries."""
     before = fleet.statuses()
@@ -78,7 +72,7 @@ def test_lost_primaries_are_replaced_and_the_others_stay(fleet: Fleet, simulatio
     assert [name for name in fleet.names if after[name]["term"] != before[name]["term"]] == lost
 
 
-@pytest.mark.promise("The failover or deletion of some lakebases does not affect the others")
+@pytest.mark.promise("A deleted lakebase leaves neither objects nor metrics behind")
 def test_deleted_lakebases_leave_nothing_behind(fleet: Fleet, operator: OperatorProcess, namespace: Namespace) -> None:
     """Deleted lakebases leave neither objects nor operator metrics behind, and the others keep their terms."""
     deleted = fleet.names[::5]

@@ -80,6 +80,7 @@ def test_branch_takes_writes_at_once_and_leaves_nothing(lakebase: Lakebase, clie
 
 
 @pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
+@pytest.mark.promise("On Kubernetes, a restore and its undo leave no volume of the old members")
 def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, client: Client) -> None:
     """Regression: the Service still refused them. The undo also restarted its new primary, and recorded that as a failure."""
     state = uuid_of(lakebase)
@@ -100,6 +101,13 @@ def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, cli
     assert uuid_of(lakebase) == state
     assert [change.cause for change in lakebase.settled().failovers] == [FailoverCause.FENCE_RELEASED]
     wait_for("the restored state has expired", lambda: not typed_status(lakebase).kept, 60)
+
+    def volumes() -> set[str]:
+        return set(re.findall(r"demo-ps-\d+", lakebase.namespace.kubectl("get", "pvc", "--output=name")))
+
+    wait_for(
+        "the old volumes are gone", lambda: volumes() == set(lakebase.pods("pageserver")), 120, lambda: str(volumes())
+    )
 
 
 @pytest.mark.promise("On Kubernetes, backups are made and proven without a restart")

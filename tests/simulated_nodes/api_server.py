@@ -38,6 +38,8 @@ _SERVICES = {IpFamily.IPV4: "10.96.0.0/16", IpFamily.IPV6: "fd00:10:96::/112"}
 # The operator's RBAC rules come from the chart's golden file, which `tests/e2e/test_chart.py` keeps up to date.
 _CHART = TOP / "tests" / "e2e" / "golden" / "chart-default.yaml"
 _RIGHTS = ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding", "FlowSchema")
+# Go's default spends a fifth of the API server's processor time on collecting garbage. This takes up to 1 GB instead.
+_GO = {"GOGC": "400"}
 _LOG_LINES = 20
 _REQUEST_SECONDS = 120
 
@@ -206,7 +208,7 @@ class ApiServer:
         )
 
     def _start(self, stack: ExitStack, program: str, *arguments: str) -> Process:
-        process = Process(program, [program, *arguments], self._directory / f"{program}.log")
+        process = Process(program, [program, *arguments], self._directory / f"{program}.log", environment=_GO)
         self._processes.append(process)
         process.start()
         # SIGKILL, because a graceful stop waits for watches to end and the data is discarded anyway.
