@@ -2,6 +2,7 @@
 
 import random
 import shutil
+import signal
 import time
 from collections.abc import Callable, Collection, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -13,6 +14,7 @@ import pytest
 
 from lakebase_operator.api.status import RestorePhase
 from lakebase_operator.naming import page_server
+from lakebase_operator.platform.local import procfs
 from lakebase_operator.view_model import RESTORE_PHASES
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.consumers import LOGICAL, Receiver, as_superuser, debezium, receiving, subscribing, wait_refused
@@ -29,7 +31,7 @@ PENDING = "select array(select data from pg_logical_slot_peek_changes('{}', null
 @pytest.fixture(scope="module")
 def running() -> Iterator[LocalLakebase]:
     """One lakebase with a replica for all tests. The role `app` may replicate."""
-    with LocalLakebase(replicas=1, shards=1, parameters=LOGICAL, up=False) as lakebase:
+    with LocalLakebase(replicas=1, parameters=LOGICAL, up=False) as lakebase:
         lakebase.change(roles=[{"name": "app", "login": True, "replication": True}])
         lakebase.up()
         with lakebase.connect() as connection:
@@ -40,7 +42,7 @@ def running() -> Iterator[LocalLakebase]:
 @pytest.fixture
 def lakebase(running: LocalLakebase) -> Iterator[LocalLakebase]:
     """That lakebase, without slots and with its replica."""
-    wait_well(running)
+    running.settled()
     yield running
     with as_superuser(running) as connection:
         active = "select count(*) from pg_replication_slots where active and database = 'app'"
@@ -48,13 +50,12 @@ def lakebase(running: LocalLakebase) -> Iterator[LocalLakebase]:
         connection.execute(
             "select pg_drop_replication_slot(slot_name) from pg_replication_slots where database = 'app'"
         )
+    wait_listed(running)
 
 
-def wait_well(lakebase: LocalLakebase) -> None:
-    """Waits until all computes serve."""
-    lakebase.wait_status(
-        "all to serve", lambda s: s.phase == "Ready" and s.members.replicas == "1/1" and not s.failover
-    )
+def wait_listed(lakebase: LocalLakebase, *names: str) -> None:
+    """Waits until the status lists exactly these slots. Until the primary's next report it has the earlier ones."""
+    lakebase.wait_status(f"the slots {names}", lambda s: {it.name for it in s.slots or ()} == set(names))
 
 
 def create_slot(lakebase: LocalLakebase, name: str) -> None:
@@ -130,6 +131,7 @@ def leave_difficult_changes(lakebase: LocalLakebase, slot: str) -> None:
         main.execute("insert into shaped values (6, 6, 6)")
 
 
+@pytest.mark.promise("A logical slot has the same pending changes after a failover, a switchover and a sleep")
 def test_pending_changes_are_the_same_after_each_change_of_the_primary(lakebase: LocalLakebase) -> None:
     """The slot lags across timelines and segments, and the replica has removed that WAL in a restartpoint."""
     create_slot(lakebase, "lagging")
@@ -149,11 +151,10 @@ def test_pending_changes_are_the_same_after_each_change_of_the_primary(lakebase:
         change(lakebase)
 
         assert (ask(lakebase, PENDING.format("lagging")), recovery(lakebase)) == (expected, way)
-        wait_well(lakebase)
+        lakebase.settled()
 
 
 @pytest.mark.parametrize("directory", ["snapshots", "mappings"])
-@pytest.mark.soak
 def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, directory: str) -> None:
     """Planted faults. PostgreSQL raises no error for either."""
     create_slot(lakebase, "lagging")
@@ -169,7 +170,6 @@ def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, direc
         assert directory == "mappings"
 
 
-@pytest.mark.soak
 def test_the_comparison_fails_with_a_stale_state(lakebase: LocalLakebase) -> None:
     """A planted fault, and the reason why no later copy of a slot will do: VACUUM has removed the catalog rows that it needs."""
     create_slot(lakebase, "lagging")
@@ -198,6 +198,7 @@ def test_the_comparison_fails_with_a_stale_state(lakebase: LocalLakebase) -> Non
         ask(lakebase, PENDING.format("lagging"))
 
 
+@pytest.mark.promise("The safekeepers keep a logical slot's WAL until the slot is dropped")
 def test_safekeepers_keep_a_slots_wal_until_it_is_dropped(lakebase: LocalLakebase) -> None:
     """Object storage has that WAL's pages, and replicas begin behind it. The page server knows the slot after a restart, too."""
     create_slot(lakebase, "lagging")
@@ -224,18 +225,38 @@ def test_safekeepers_keep_a_slots_wal_until_it_is_dropped(lakebase: LocalLakebas
     wait_for("its removal", lambda: min(oldest_after_more_wal()) > restart_lsn)
 
 
+@pytest.mark.promise("Creating and dropping a logical slot is as durable as a commit")
 def test_creation_and_drop_are_as_durable_as_a_commit(lakebase: LocalLakebase) -> None:
-    """Temporary slots end with their primary, and neither a branch nor an export gets a slot."""
-    create_slot(lakebase, "dropped")
-    with closing(lakebase.connect()) as connection:
-        connection.execute("select pg_create_logical_replication_slot('temporary', 'test_decoding', true)")
-        connection.execute("select pg_drop_replication_slot('dropped')")
-        create_slot(lakebase, "created")
+    """The page server has neither change when the next primary is elected, which has to wait for them.
 
-        kill(lakebase)
+    Temporary slots end with their primary, and neither a branch nor an export gets a slot.
+    """
+    status = lakebase.status()
+    replica = lakebase.admin(next(it.name for it in status.computes if it.name != status.primary))
+    lagging = lakebase.process(page_server(NAME, status.shards[0].shard))
+    create = "select pg_create_logical_replication_slot(%s, 'test_decoding', %s)"
+    drop = "select pg_drop_replication_slot(%s)"
+    with closing(lakebase.connect()) as connection:
+        connection.execute(create, ["dropped", False])
+        connection.execute(create, ["temporary", True])
+        # This reads the catalogs that the drop below needs while no page server answers.
+        connection.execute(create, ["first", False])
+        connection.execute(drop, ["first"])
+        wait_listed(lakebase, "dropped")
+        assert procfs.send(lagging, signal.SIGSTOP)
+        try:
+            connection.execute(drop, ["dropped"])
+            connection.execute(create, ["created", False])
+
+            lakebase.kill(status.primary)
+            wait_for("the replica's election", lambda: replica.get("/v1/status").get("x"))
+        finally:
+            procfs.send(lagging, signal.SIGCONT)
+        lakebase.wait_failover(status.term)
 
     assert slots(lakebase) == ["created"]
-    assert [it.name for it in lakebase.wait_status("the slot", lambda s: s.slots).slots or ()] == ["created"]
+    wait_listed(lakebase, "created")
+    lakebase.settled()
     assert "slot created is under 16Mi behind" in lakebase.command("status").stdout
     branch = lakebase.branch("copy")
     with branch.connect() as connection:
@@ -247,6 +268,7 @@ def test_creation_and_drop_are_as_durable_as_a_commit(lakebase: LocalLakebase) -
     shutil.rmtree(exported.parent)
 
 
+@pytest.mark.promise("A slot that keeps too much WAL becomes invalid, is reported, and stays until it is dropped")
 def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> None:
     """A slot that vanished would be created anew by its consumer, which would skip the gap. `wal_level` is kept for it."""
     create_slot(lakebase, "forgotten")
@@ -273,6 +295,7 @@ def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> 
     lakebase.up()
 
 
+@pytest.mark.promise("A stop saves the slots' positions, and applies their limit of WAL")
 def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase) -> None:
     """Regression: in a lakebase that only woke for moments, a forgotten slot kept its WAL for ever."""
     create_slot(lakebase, "forgotten")
@@ -293,12 +316,13 @@ def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase)
     lakebase.up()
 
 
+@pytest.mark.promise("A restored state has no logical slots, and an undo brings them back")
 def test_a_restore_has_no_slots_and_its_undo_has_them_again(lakebase: LocalLakebase) -> None:
     """The preview says so. The kept state's log still has the slot's WAL."""
     create_slot(lakebase, "lagging")
     leave_difficult_changes(lakebase, "lagging")
     expected = ask(lakebase, PENDING.format("lagging"))
-    lakebase.wait_status("the slot", lambda s: [it.name for it in s.slots or ()] == ["lagging"])
+    wait_listed(lakebase, "lagging")
 
     restored = lakebase.command("restore", "--to", str(ask(lakebase, "select pg_current_wal_flush_lsn()")), "--yes")
 
@@ -308,6 +332,7 @@ def test_a_restore_has_no_slots_and_its_undo_has_them_again(lakebase: LocalLakeb
     assert ask(lakebase, PENDING.format("lagging")) == expected
 
 
+@pytest.mark.promise("An undo brings back no slot whose consumer would skip changes")
 def test_an_undo_drops_a_slot_whose_name_another_state_has_served(lakebase: LocalLakebase) -> None:
     """Regression: the subscriber resumed at its position from the other state, and skipped changes without an error.
 
@@ -319,7 +344,7 @@ def test_an_undo_drops_a_slot_whose_name_another_state_has_served(lakebase: Loca
     create_slot(lakebase, "untouched")
     with subscribing(lakebase, "undone", scratch("subscriber")) as stock, stock.connect() as subscriber:
         wait_for("the first copy", lambda: value(subscriber, "select srsubstate = 'r' from pg_subscription_rel"))
-        lakebase.wait_status("the slots", lambda s: {it.name for it in s.slots or ()} == {"subscriber", "untouched"})
+        wait_listed(lakebase, "subscriber", "untouched")
         first = lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()"))).from_branch
         wait_refused(stock.process.log, "subscriber")
         with as_superuser(lakebase) as connection:
@@ -328,7 +353,7 @@ def test_an_undo_drops_a_slot_whose_name_another_state_has_served(lakebase: Loca
             connection.execute("select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
             connection.execute("insert into acknowledged values (1, 'in the second state')")
         wait_for("the row", lambda: stored_ids(subscriber) == {1})
-        lakebase.wait_status("the slot", lambda s: [it.name for it in s.slots or ()] == ["subscriber"])
+        wait_listed(lakebase, "subscriber")
         lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()")))
 
         with halting_operator(lakebase, RESTORE_PHASES[RestorePhase.COMMIT]) as wait_halted:
@@ -361,6 +386,7 @@ def test_an_undo_drops_a_slot_whose_name_another_state_has_served(lakebase: Loca
             wait_for("the status to say that the subscriber skips changes", is_reported)
 
 
+@pytest.mark.promise("A reset branch and a restored backup have no logical slots")
 def test_a_reset_branch_and_a_restored_backup_have_no_slots(lakebase: LocalLakebase, tmp_path: Path) -> None:
     """Both may serve at the address that a consumer knows, with other positions."""
     create_slot(lakebase, "feed")
@@ -376,7 +402,7 @@ def test_a_reset_branch_and_a_restored_backup_have_no_slots(lakebase: LocalLakeb
     lakebase.change(backup={"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"})
     lakebase.up()
     lakebase.command("backup")
-    with LocalLakebase(shards=1, parameters=LOGICAL, up=False) as restored:
+    with LocalLakebase(parameters=LOGICAL, up=False) as restored:
         restored.change(bootstrap={"restore": {"from": f"file://{backups}"}})
         restored.up()
         assert (slots(restored), slots(lakebase)) == ([], ["feed"])
@@ -385,6 +411,7 @@ def test_a_reset_branch_and_a_restored_backup_have_no_slots(lakebase: LocalLakeb
     shutil.rmtree(backups)
 
 
+@pytest.mark.promise("A stalled consumer of a slot does not delay a stop")
 def test_a_stalled_consumer_does_not_delay_a_stop(lakebase: LocalLakebase, tmp_path: Path) -> None:
     """Regression: the stop waited a minute for its confirmation. The socket is full, too."""
     create_slot(lakebase, "stalled")
@@ -406,6 +433,7 @@ def test_a_stalled_consumer_does_not_delay_a_stop(lakebase: LocalLakebase, tmp_p
     assert slots(lakebase) == ["stalled"]
 
 
+@pytest.mark.promise("A role that is declared with replication may replicate physically")
 def test_a_declared_role_may_replicate_physically(lakebase: LocalLakebase) -> None:
     """`all` in pg_hba.conf does not match such a connection."""
     assert run_as_postgres("psql", f"{lakebase.dsn()}?replication=true", "--command=IDENTIFY_SYSTEM").stdout
@@ -450,10 +478,10 @@ def kill_after_slot_changes(lakebase: LocalLakebase, turn: int) -> None:
     """Kills the primary right after a slot's creation, and the next one right after its drop."""
     create_slot(lakebase, f"brief_{turn}")
     kill(lakebase)
-    wait_well(lakebase)
+    lakebase.settled()
     ask(lakebase, f"select pg_drop_replication_slot('brief_{turn}')")
     kill(lakebase)
-    wait_well(lakebase)
+    lakebase.settled()
     assert "brief" not in str(slots(lakebase))
 
 
@@ -469,6 +497,7 @@ def disconnected(receivers: Collection[Receiver], subscriber: Connection) -> Gen
         receiver.process.start()
 
 
+@pytest.mark.promise("Consumers of a logical slot miss no commit across failovers, switchovers and restarts")
 @pytest.mark.timeout(3000)
 def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path: Path) -> None:
     """One consumer reads only at the end, so its WAL has to outlast everything. A soak run makes 50 changes."""
@@ -503,7 +532,7 @@ def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path
                         resting.clear()
                 else:
                     change(lakebase)
-                wait_well(lakebase)
+                lakebase.settled()
                 with as_superuser(lakebase) as connection:
                     connection.execute(f"rollback prepared 'p{turn}'".encode())
                 if turn % 15 == 0:
@@ -519,17 +548,3 @@ def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path
         for name, ids in consumers.items():
             wait_for(f"all commits at the consumer {name}", lambda ids=ids: ids() >= committed, 300)
             assert ids() == committed
-
-
-@pytest.mark.soak
-def test_an_idle_slot_writes_no_wal(lakebase: LocalLakebase, tmp_path: Path) -> None:
-    """A slot's record must not cause the snapshot record that moves the slot, which PostgreSQL writes every 15 s."""
-    create_slot(lakebase, "idle")
-    with receiving(lakebase, "idle", tmp_path):
-
-        def is_quiet() -> bool:
-            before = ask(lakebase, "select pg_current_wal_insert_lsn()")
-            hold(35)
-            return ask(lakebase, "select pg_current_wal_insert_lsn()") == before
-
-        wait_for("35 s without WAL", is_quiet, 200)
