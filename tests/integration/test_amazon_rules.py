@@ -77,6 +77,7 @@ def test_front_answers_as_amazon_does() -> None:
     assert after_signing(**{"Content-Type": "changed"}) == "SignatureDoesNotMatch"
 
 
+@pytest.mark.promise("A large layer arrives whole in a bucket that throttles")
 @pytest.mark.parametrize("variables", [{}, pytest.param({"AWS_CHECKSUM_ALGORITHM": "SHA256"}, marks=pytest.mark.soak)])
 def test_large_layer_arrives_whole_in_a_busy_bucket(tmp_path: Path, variables: dict[str, str]) -> None:
     """After a conflict (409) Amazon drops the parts, so they must be sent again. The join has a condition, which is signed."""
@@ -135,6 +136,7 @@ def test_list_of_several_pages_goes_on_behind_a_failed_page(tmp_path: Path) -> N
     assert stored_keys(url) == []
 
 
+@pytest.mark.promise("A store that ignores conditional writes gets no lakebase")
 def test_store_that_ignores_conditions_gets_no_lakebase_but_backups_with_a_warning(tmp_path: Path) -> None:
     """Regression: it was taken in silence, and claims and branch lists had no fence."""
     own, backups = f"file://{tmp_path}/own", f"file://{tmp_path}/backups"

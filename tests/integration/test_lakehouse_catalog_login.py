@@ -56,6 +56,7 @@ def test_no_token_is_sent_without_a_secret(client: Client, front: CatalogFront) 
     assert client({}).load(_KEY) is None
 
 
+@pytest.mark.promise("The mirror gets a new token when its catalog refuses the old one")
 @pytest.mark.parametrize("status", [401, 419, 403])
 def test_expired_token_is_replaced(client: Client, front: CatalogFront, status: int) -> None:
     """Regression: the request for a new token bore the expired one, and after a 403 none was made."""
@@ -68,6 +69,7 @@ def test_expired_token_is_replaced(client: Client, front: CatalogFront, status: 
     assert catalog.load(_KEY) is None
 
 
+@pytest.mark.promise("A wrong secret for the catalog is explained, and never shown")
 @pytest.mark.parametrize(
     ("secret", "words"),
     [

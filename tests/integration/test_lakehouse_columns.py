@@ -75,6 +75,7 @@ def _columns(world: Scene, table: str) -> tuple[str, ...]:
     return in_lake(str(world.directory(table)))[0]
 
 
+@pytest.mark.promise("A column that is left out never reaches the lake, whatever is renamed")
 @pytest.mark.parametrize("entry", ["public.users.email", "*.users.*mail"])
 def test_excluded_column_stays_out_whatever_is_renamed(world: Scene, entry: str) -> None:
     """Each change happens while no mirror runs. The last one exchanges two names."""
@@ -136,6 +137,7 @@ def test_renamed_column_stays_out_when_a_restore_brings_its_table_back() -> None
         assert found.names.get(7, set[str]()) == set(names)
 
 
+@pytest.mark.promise("A column that is left out later leaves all files of the lake")
 def test_column_that_is_left_out_later_leaves_all_files(world: Scene) -> None:
     """That takes `keepFor`, and no further change. Manifests have the least and the greatest value of each file."""
     world.settle()

@@ -61,6 +61,7 @@ def _check(world: Scene, catalog: HostedCatalog) -> None:
     assert not difference(in_lake(catalog.files["t"]), in_postgres(world.connection, "t"))
 
 
+@pytest.mark.promise("The mirror keeps to the published rules of Glue, S3 Tables and Lakekeeper")
 @pytest.mark.parametrize("service", ["glue", "s3tables", "lakekeeper"])
 def test_table_is_created_changed_and_taken_over(world: Scene, use: Use, service: Service) -> None:
     """Regression: the first two refuse a staged table, and the third a UUID of the client's choice."""

@@ -64,6 +64,7 @@ def _counts_as_of(metadata: str, time_ms: int) -> list[int | None]:
     return [*map(count, (duckdb, pyiceberg, lambda: in_clickhouse(metadata, iceberg_timestamp_ms=time_ms)[1].total()))]
 
 
+@pytest.mark.promise("A query of the lake as of an earlier time gets the rows of that time, or an error")
 @pytest.mark.parametrize("has_tag", [False, True])
 def test_query_as_of_an_earlier_time_gets_its_rows_or_an_error(world: Scene, has_tag: bool) -> None:
     """Regression: it got those of the last snapshot before a gap."""
@@ -129,6 +130,7 @@ def test_manifests_name_the_schema_that_they_have(world: Scene) -> None:
     assert headers == {("data", "1", 1), ("deletes", "1", 1)}
 
 
+@pytest.mark.promise("The mirror goes on with a lake that an earlier release has written")
 def test_lake_of_format_1_goes_on_and_becomes_readable_for_clickhouse(
     world: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:

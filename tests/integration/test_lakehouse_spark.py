@@ -26,7 +26,7 @@ from lakebase_testing.process import Process
 from lakebase_testing.s3 import s3_url
 from lakebase_testing.waiting import wait_for
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.soak(tool="Spark")
 
 Spark = Callable[[str], str]
 """Runs a statement, and returns the values of its first row with spaces between them, or `failed: ` and the reason."""

@@ -71,6 +71,7 @@ async def store(context: ssl.SSLContext) -> AsyncGenerator[tuple[str, list[str]]
         await runner.cleanup()
 
 
+@pytest.mark.promise("Object storage is reached with a company's certificate authority and a role of the cloud")
 @pytest.mark.parametrize("is_trusted", [True, False])
 def test_the_engine_trusts_the_companys_authority_and_uses_the_operators_role(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_trusted: bool

@@ -192,6 +192,7 @@ def gs(directory: Path) -> tuple[Kinds, Kinds]:
     return ours, theirs
 
 
+@pytest.mark.promise("Requests to S3, Azure and Google differ from those of their own clients only for known reasons")
 @pytest.mark.parametrize("cloud", [s3, az, gs])
 def test_each_difference_from_the_clouds_own_client_is_explained(
     cloud: Callable[[Path], tuple[Kinds, Kinds]], tmp_path: Path

@@ -1,6 +1,7 @@
 """Another version of ICU or glibc may sort text differently, so that index scans miss rows: the status must warn people."""
 
 import psycopg
+import pytest
 
 from lakebase_operator.platform.bootstrap_database import ask
 from lakebase_operator.platform.sort_order import sorted_otherwise
@@ -41,6 +42,7 @@ def test_databases_with_outdated_collations_of_indexes_are_found() -> None:
         server.stop()
 
 
+@pytest.mark.promise("The status warns of indexes that were built with another sort order")
 def test_the_status_warns_of_outdated_collations_after_a_failover() -> None:
     """The operator checks each new primary, since its image may have another version of ICU or glibc."""
     with LocalLakebase(shards=1) as lakebase:

@@ -27,6 +27,7 @@ def ask(lakebase: LocalLakebase, query: str) -> int:
         return number(connection, query)
 
 
+@pytest.mark.promise("Statistics survive a sleep")
 def test_statistics_survive_a_sleep_and_do_not_return_after_a_crash(lakebase: LocalLakebase) -> None:
     """Regressions: a short wake never vacuumed, pg_stat_statements was emptied, and a crash brought old counters back."""
     counter = "select {} from pg_stat_user_tables where relname = 'counted'"
@@ -50,6 +51,7 @@ def test_statistics_survive_a_sleep_and_do_not_return_after_a_crash(lakebase: Lo
     assert ask(lakebase, counter.format("n_tup_del")) == 0
 
 
+@pytest.mark.promise("Rows of an unlogged table keep a lakebase awake, unless their loss is allowed")
 def test_rows_of_an_unlogged_table_keep_it_awake_unless_their_loss_is_allowed(lakebase: LocalLakebase) -> None:
     """Users expect that loss from a crash, and not from being idle. An empty table does not count."""
     with lakebase.connect() as connection:
@@ -65,6 +67,7 @@ def test_rows_of_an_unlogged_table_keep_it_awake_unless_their_loss_is_allowed(la
     assert ask(lakebase, "select count(*) from scratch") == 0
 
 
+@pytest.mark.promise("Autovacuum comes for rows that died before a failover")
 def test_autovacuum_comes_for_rows_that_died_before_a_failover() -> None:
     """A promotion zeroes PostgreSQL's counters. A table for which autovacuum is off is left alone."""
     with LocalLakebase(replicas=1, shards=1, parameters={"autovacuum_naptime": "1h"}) as lakebase:

@@ -54,6 +54,7 @@ def server() -> Iterator[StockServer]:
     shutil.rmtree(server.directory)
 
 
+@pytest.mark.promise("An upgrade names the indexes and columns that have to be rebuilt")
 @pytest.mark.parametrize(
     ("locale", "indexes", "others"),
     [
