@@ -1,24 +1,22 @@
-"""The operator, the job and the page servers are killed in each step of an upgrade, while clients commit."""
+"""Upgrades that meet trouble: objections of the rehearsal, and kills in each step while clients commit."""
 
 import signal
 import time
-import uuid
-from contextlib import suppress
+from collections.abc import Iterator
 
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 
-from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.api.status import RestorePhase
-from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import OPERATOR
-from lakebase_operator.platform.local.state_files import read_request, swap_request
 from lakebase_operator.view_model import RESTORE_PHASES
 from lakebase_testing.clients import create_table
+from lakebase_testing.consumers import LOGICAL, as_superuser
 from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.halting_operator import halting_operator
-from lakebase_testing.local import NAME, LocalLakebase, load
-from lakebase_testing.majors import upgradable_environment
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load
+from lakebase_testing.majors import ask_for_upgrade, kill_page_servers, major, outcome, upgradable_environment
 from lakebase_testing.waiting import wait_for
 
 STEPS = (
@@ -28,41 +26,6 @@ STEPS = (
 )
 JOB_STEPS = ("old/global/pg_control", "new/PG_VERSION", "old/global/pg_control.old")
 """Files that tell how far the job is: it has exported, runs `initdb`, and has let `pg_upgrade` link the tables."""
-
-
-def ask(lakebase: LocalLakebase, limit_ms: int = 0) -> str:
-    """Asks for an upgrade without a rehearsal, as the command does after it; returns the request's identifier."""
-    request = Request(
-        str(uuid.uuid4()), RequestKind.UPGRADE, "18", asked_ms=time.time_ns() // 1_000_000, limit_ms=limit_ms
-    )
-    assert swap_request(lakebase.directory, read_request(lakebase.directory), request)
-    return request.id
-
-
-def outcome(lakebase: LocalLakebase, request: str) -> RestoreRecord:
-    """Waits for the end of an upgrade, and asserts that the major that serves is the one that its record says."""
-    status = lakebase.wait_status(
-        "the end of the upgrade",
-        lambda it: it.restores and it.restores[0].request == request and it.phase == "Ready" and not it.reopening,
-        180,
-    )
-    with lakebase.connect() as connection:
-        assert (
-            connection.info.server_version // 10_000
-            == status.postgres_major
-            == (17 if status.restores[0].problem else 18)
-        )
-    print(status.restores[0].problem or "upgraded")
-    return status.restores[0]
-
-
-def kill_page_servers(lakebase: LocalLakebase) -> None:
-    """Kills those of both states."""
-    for name in lakebase.directory.supervisor.member_states():
-        if name.startswith(f"{NAME}-ps-"):
-            # It may have ended, or not have started yet.
-            with suppress(AssertionError):
-                lakebase.kill(name)
 
 
 def kill_operator(lakebase: LocalLakebase) -> None:
@@ -84,49 +47,86 @@ def await_job(lakebase: LocalLakebase, file: str) -> None:
         time.sleep(0.002)
 
 
-def started() -> LocalLakebase:
-    """A lakebase of 17 with a replica."""
-    return LocalLakebase(replicas=1, environment=upgradable_environment(), major=17)
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """A lakebase with a replica. Each test leaves it on 17."""
+    with LocalLakebase(
+        replicas=1, shards=2 if IS_SOAK else 1, parameters=LOGICAL, environment=upgradable_environment(), major=17
+    ) as made:
+        with made.connect() as connection:
+            create_table(connection)
+        yield made
 
 
+@pytest.mark.promise("An upgrade outlives kills of its operator and its page servers, and no commit is lost")
 @pytest.mark.timeout(1200)
 @pytest.mark.soak
 @pytest.mark.parametrize("victim", ["operator", "page servers"])
-def test_a_kill_between_the_steps_loses_no_commit(victim: str) -> None:
+def test_a_kill_between_the_steps_loses_no_commit(lakebase: LocalLakebase, victim: str) -> None:
     """Each upgrade goes on to its end, and is undone for the next."""
-    with started() as lakebase:
-        with lakebase.connect() as connection:
-            create_table(connection)
-        for step in STEPS:
-            with load(lakebase):
-                with halting_operator(lakebase, step) as wait_halted:
-                    request = ask(lakebase)
-                    halted = wait_halted()
-                    if victim == "page servers":
-                        kill_page_servers(lakebase)
-                        procfs.send(halted, signal.SIGCONT)
-                        outcome(lakebase, request)
-                assert not outcome(lakebase, request).problem, step
-            lakebase.undo()
+    for step in STEPS:
+        with load(lakebase):
+            with halting_operator(lakebase, step) as wait_halted:
+                request = ask_for_upgrade(lakebase)
+                halted = wait_halted()
+                if victim == "page servers":
+                    kill_page_servers(lakebase)
+                    procfs.send(halted, signal.SIGCONT)
+                    outcome(lakebase, request)
+            assert not outcome(lakebase, request).problem, step
+        lakebase.undo()
 
 
+@pytest.mark.promise("An upgrade that fails or takes too long is given up, and the old major serves every commit")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize(
     "victim", ["job", *(pytest.param(it, marks=pytest.mark.soak) for it in ("operator", "page servers"))]
 )
-def test_a_kill_while_the_job_runs_loses_no_commit(victim: str) -> None:
+def test_a_kill_while_the_job_runs_loses_no_commit(lakebase: LocalLakebase, victim: str) -> None:
     """Without its job an upgrade is given up, and 17 serves again. Nothing is left of it."""
-    with started() as lakebase:
-        with lakebase.connect() as connection:
-            create_table(connection)
-        for file in JOB_STEPS if IS_SOAK else JOB_STEPS[:1]:
-            with load(lakebase):
-                request = ask(lakebase)
-                await_job(lakebase, file)
-                {"job": kill_job, "operator": kill_operator, "page servers": kill_page_servers}[victim](lakebase)
-                assert bool(outcome(lakebase, request).problem) == (victim != "page servers"), file
-            if victim == "page servers":
-                lakebase.undo()
-            wait_for("the job's files to go", lambda: not any(lakebase.directory.jobs.glob("upgrade*")))
+    for file in JOB_STEPS if IS_SOAK else JOB_STEPS[:1]:
         with load(lakebase):
-            assert "not ready after 0.5 s" in outcome(lakebase, ask(lakebase, limit_ms=500)).problem
+            request = ask_for_upgrade(lakebase)
+            await_job(lakebase, file)
+            {"job": kill_job, "operator": kill_operator, "page servers": kill_page_servers}[victim](lakebase)
+            assert bool(outcome(lakebase, request).problem) == (victim != "page servers"), file
+        if victim == "page servers":
+            lakebase.undo()
+        wait_for("the job's files to go", lambda: not any(lakebase.directory.jobs.glob("upgrade*")))
+    with load(lakebase):
+        assert "not ready after 0.5 s" in outcome(lakebase, ask_for_upgrade(lakebase, limit_ms=500)).problem
+
+
+@pytest.mark.promise("The rehearsal of an upgrade refuses what would fail, and names the way out")
+def test_the_rehearsal_refuses_what_would_fail_and_says_the_way_out(lakebase: LocalLakebase) -> None:
+    """Each cause is removed again, and in the end the rehearsal leaves a branch of 18. The primary never stops."""
+    causes = [
+        ("begin; create table p (); prepare transaction 'open'", "COMMIT PREPARED", "rollback prepared 'open'"),
+        (
+            "create function f() returns int language c as '$libdir/refint', 'check_primary_key'; "
+            "update pg_proc set probin = '$libdir/absent' where proname = 'f'",
+            "cannot load $libdir/absent, which the database app uses",
+            "drop function f",
+        ),
+        (
+            "select pg_create_logical_replication_slot('idle', 'test_decoding'); commit; create table later ()",
+            "the logical slot idle is behind, and no consumer is connected",
+            "select pg_drop_replication_slot('idle')",
+        ),
+        ("alter system set extension_destdir = '/of/debian'", "refuses a setting", "alter system reset all"),
+    ]
+    term = lakebase.settled().term
+    for cause, words, remedy in causes:
+        with as_superuser(lakebase) as superuser:
+            superuser.execute(cause.encode())
+            refused = lakebase.command("upgrade", "--to", "18", "--yes", check=False)
+            assert (refused.returncode, words in refused.stderr) == (1, True), refused.stderr
+            superuser.execute(remedy.encode())
+    assert "PostgreSQL 19 is not supported" in lakebase.command("upgrade", "--to", "19", check=False).stderr
+
+    rehearsed = lakebase.command("upgrade", "--to", "18", "--rehearse")
+    assert "No objections to PostgreSQL 18. Writes would wait for about" in rehearsed.stdout
+    password = conninfo_to_dict(LocalBranch(lakebase, f"{NAME}-pg18").dsn())["password"]
+    assert str(password) not in rehearsed.stdout + rehearsed.stderr
+    assert (major(LocalBranch(lakebase, f"{NAME}-pg18")), major(lakebase), lakebase.status().term) == (18, 17, term)
+    assert [entry.name for entry in lakebase.status().branches] == [f"{NAME}-pg18"]

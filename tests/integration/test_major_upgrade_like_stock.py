@@ -37,6 +37,7 @@ def dump(dsn: str, cwd: Path) -> list[str]:
     return [line for line in lines if not line.startswith(("\\restrict", "\\unrestrict"))]
 
 
+@pytest.mark.promise("A major upgrade keeps tables, sequences, large objects, users and statistics")
 @pytest.mark.soak
 @pytest.mark.timeout(1500)
 def test_the_regression_database_dumps_like_after_a_stock_upgrade() -> None:
@@ -64,7 +65,7 @@ def test_the_regression_database_dumps_like_after_a_stock_upgrade() -> None:
         run(old / "pg_ctl", "stop", "--pgdata=old", cwd=root)
 
     with LocalLakebase(
-        parameters={"autovacuum": "off"}, environment=upgradable_environment(), major=17, up=False
+        shards=2, parameters={"autovacuum": "off"}, environment=upgradable_environment(), major=17, up=False
     ) as lakebase:
         lakebase.change(bootstrap={"import": {"from": {"path": str(root / "old")}}})
         lakebase.up()

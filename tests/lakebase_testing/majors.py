@@ -1,18 +1,24 @@
-"""The installations of PostgreSQL between which tests upgrade."""
+"""The installations of PostgreSQL between which tests upgrade, and the steps that those tests have in common."""
 
 import os
 import subprocess
+import time
+import uuid
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from unittest.mock import patch
 
+import psycopg
 import pytest
 
+from lakebase_operator.api.branch_status import RestoreRecord
+from lakebase_operator.plan.model import Request, RequestKind
+from lakebase_operator.platform.local.state_files import read_request, swap_request
 from lakebase_testing.documents import TOP
 from lakebase_testing.environment import environment
-from lakebase_testing.local import LocalLakebase, superuser_dsn
+from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import remove_templates
 
 _NOT_AVAILABLE = (66, 67)
@@ -76,3 +82,49 @@ def amcheck(lakebase: LocalLakebase) -> None:
     ]
     result = subprocess.run(command, capture_output=True, text=True, check=False)
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+def major(database: LocalLakebase | LocalBranch) -> int:
+    """The major that answers clients."""
+    return announced(database.dsn())
+
+
+def announced(dsn: str) -> int:
+    """The major that a new client is told."""
+    with psycopg.connect(dsn) as connection:
+        return connection.info.server_version // 10_000
+
+
+def ask_for_upgrade(lakebase: LocalLakebase, limit_ms: int = 0) -> str:
+    """Asks for an upgrade without a rehearsal, as the command does after it; returns the request's identifier."""
+    request = Request(
+        str(uuid.uuid4()), RequestKind.UPGRADE, "18", asked_ms=time.time_ns() // 1_000_000, limit_ms=limit_ms
+    )
+    assert swap_request(lakebase.directory, read_request(lakebase.directory), request)
+    return request.id
+
+
+def outcome(lakebase: LocalLakebase, request: str) -> RestoreRecord:
+    """Waits for the end of an upgrade, and asserts that the major that serves is the one that its record says."""
+    status = lakebase.wait_status(
+        "the end of the upgrade",
+        lambda it: it.restores and it.restores[0].request == request and it.phase == "Ready" and not it.reopening,
+        180,
+    )
+    with lakebase.connect() as connection:
+        assert (
+            connection.info.server_version // 10_000
+            == status.postgres_major
+            == (17 if status.restores[0].problem else 18)
+        )
+    print(status.restores[0].problem or "upgraded")
+    return status.restores[0]
+
+
+def kill_page_servers(lakebase: LocalLakebase) -> None:
+    """Kills the page servers of the old state and of the new one."""
+    for name in lakebase.directory.supervisor.member_states():
+        if name.startswith(f"{NAME}-ps-"):
+            # It may have ended, or not have started yet.
+            with suppress(AssertionError):
+                lakebase.kill(name)
