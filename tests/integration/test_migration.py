@@ -6,7 +6,6 @@ import signal
 import subprocess
 from collections.abc import Iterator
 from contextlib import closing
-from pathlib import Path
 
 import psycopg
 import pytest
@@ -16,25 +15,24 @@ from lakebase_testing.clients import Inserters, stored_ids
 from lakebase_testing.environment import TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.migration import (
-    PASSWORD,
+    SMALL,
     Application,
     allow_subscriptions,
     cleared,
     contents,
     inside,
     interrupt,
+    kill_at,
     migrate,
+    more,
     owner_dsn,
     run_inside,
     source,
+    storing,
 )
 from lakebase_testing.pgbouncer import PgBouncer
 from lakebase_testing.postgres import value
-from lakebase_testing.waiting import hold, wait_for
-
-SMALL = (
-    "create table acknowledged (id bigserial primary key, note text not null); insert into acknowledged values (0, '')"
-)
+from lakebase_testing.waiting import wait_for
 
 
 @pytest.fixture(scope="module")
@@ -51,12 +49,9 @@ def lakebase(shared: LocalLakebase) -> Iterator[LocalLakebase]:
         yield shared
 
 
-def more(inserters: Inserters) -> None:
-    """Waits for further commits."""
-    wanted = inserters.count() + 20
-    wait_for("20 more ids", lambda: inserters.count() >= wanted)
-
-
+@pytest.mark.promise("A database moves in whole, with its rows, sequences and schema")
+@pytest.mark.promise("A database moves in and back while clients write, and no commit is lost")
+@pytest.mark.promise("A migration goes on after a kill of its command or of the primary, and no commit is lost")
 @pytest.mark.parametrize(
     "major",
     [
@@ -66,10 +61,14 @@ def more(inserters: Inserters) -> None:
     ],
 )
 def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major: int) -> None:
-    """Clients try both sides all the time, and each acknowledged row is on both at the end."""
+    """Clients try both sides all the time, and each acknowledged row is on both at the end.
+
+    The first `finish` loses the primary just before the move is decided, and the second is killed just after it.
+    """
+    finish = ("finish", "--yes", "--keep-source-current")
     with source(major) as old:
         application = Application(old.url)
-        with Inserters(application) as inserters:
+        with Inserters(application, threads=2) as inserters:
             old.run("create role app; alter role app set work_mem = '7MB'")
             checked = migrate(lakebase, "check", "--from", old.url)
             assert old.traces() == []
@@ -89,7 +88,10 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
             if major < 16:
                 run_inside(lakebase, "alter role shop superuser")
 
-            moved = migrate(lakebase, "finish", "--yes", "--keep-source-current")
+            kill_at(lakebase, storing("compared"), "primary", *finish)
+            wait_for("the source to open again", old.is_open)
+            kill_at(lakebase, storing("moved"), "SIGKILL", *finish)
+            assert "takes the writes" in migrate(lakebase, *finish)
 
             assert not old.is_open()
             more(inserters)
@@ -120,7 +122,6 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
             '"public"."acknowledged_number_seq"'
         }
         assert old.traces() == []
-    print(checked, moved, returned)
     for part in (
         "no replica identity",
         "public.journal",
@@ -130,13 +131,13 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
         "No obstacles",
     ):
         assert part in checked
-    assert "Compared: 8 of 8 tables are equal in all rows" in moved
     assert "Compared: 8 of 8 tables are equal in all rows" in returned
     assert "s3cret" not in lakebase.command("logs").stdout
     with lakebase.connect() as connection:
         assert value(connection, "show work_mem") == "7MB"
 
 
+@pytest.mark.promise("The first copy of a migration goes on without its command, and admits no users")
 def test_the_copy_builds_its_keys_without_the_command(lakebase: LocalLakebase) -> None:
     """Until a key is back, an update stops the stream. Meanwhile the copy has a superuser's rights, so users are kept out."""
     schema = f"""{SMALL};
@@ -173,6 +174,7 @@ def test_the_copy_builds_its_keys_without_the_command(lakebase: LocalLakebase) -
         migrate(lakebase, "abort")
 
 
+@pytest.mark.promise("`migrate check` names each obstacle with its cure")
 def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> None:
     """`start` refuses the same, and neither leaves anything."""
     with source(TESTED_MAJOR, SMALL, "wal_level=replica", "max_replication_slots=2") as old:
@@ -211,6 +213,8 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
         )
 
 
+@pytest.mark.promise("If `migrate finish` fails, hangs or dies before the move, the source opens again by itself")
+@pytest.mark.promise("`migrate abort` leaves nothing at the source")
 def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebase: LocalLakebase) -> None:
     """The causes: DDL, a prepared transaction, rows that differ, and a command that hangs or dies while writes wait."""
     finish = ("finish", "--yes")
@@ -318,7 +322,7 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
         run_inside(lakebase, "grant insert on acknowledged to shop")
         assert "event triggers would write to public.ddl_log" in migrate(lakebase, *way_back, check=False)
         old.run("grant set on parameter session_replication_role to shop")
-        migrate(lakebase, *way_back)
+        assert re.search(r"Compared: (\d+) of \1 tables are equal in all rows", migrate(lakebase, *way_back))
         run_inside(lakebase, "insert into latin values (E'\\xfe'); select lo_put(7, 0, 'y')")
         with inside(lakebase) as connection:
             connection.execute("set client_encoding = UTF8")
@@ -338,6 +342,7 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
     assert "public.words" not in checked
 
 
+@pytest.mark.promise("A migration that cannot go on says why, and does not wait for ever")
 def test_finish_names_a_stalled_stream_and_a_view_that_stays_empty(lakebase: LocalLakebase) -> None:
     """Regression: it waited ten minutes for the stream, and closed the source although the view could not be read."""
     schema = f"{SMALL}; create materialized view share as select 1 / count(*) from acknowledged"
@@ -354,6 +359,7 @@ def test_finish_names_a_stalled_stream_and_a_view_that_stays_empty(lakebase: Loc
         migrate(lakebase, "abort")
 
 
+@pytest.mark.promise("The copy of a migration can be opened when its source is lost")
 def test_a_copy_without_its_source_names_the_sequences_that_may_be_behind(lakebase: LocalLakebase) -> None:
     """Regression: a sequence that the application calls itself gave duplicate keys on a branch, unannounced."""
     schema = (
@@ -372,7 +378,7 @@ def test_a_copy_without_its_source_names_the_sequences_that_may_be_behind(lakeba
         assert value(connection, "insert into debts default values returning id") == -6
 
 
-@pytest.mark.soak
+@pytest.mark.promise("`migrate abort` leaves nothing at the source")
 def test_abort_does_not_wait_for_the_build_of_a_key(lakebase: LocalLakebase) -> None:
     """A large key takes hours, during which the source would keep its WAL. Here a reader holds the build up."""
     with source(TESTED_MAJOR, SMALL) as old:
@@ -387,61 +393,7 @@ def test_abort_does_not_wait_for_the_build_of_a_key(lakebase: LocalLakebase) -> 
         assert old.traces() == []
 
 
-@pytest.mark.soak
-def test_a_branch_is_the_rehearsal(lakebase: LocalLakebase) -> None:
-    """It takes writes without duplicate keys, and the migration goes on."""
-    with source(TESTED_MAJOR, SMALL) as old:
-        migrate(lakebase, "start", "--from", old.url)
-        owner_dsn(lakebase)
-        old.run("insert into acknowledged (note) select 'later' from generate_series(1, 100)")
-        with inside(lakebase) as connection:
-            wait_for("the rows", lambda: len(stored_ids(connection)) == 101)
-        lakebase.branch("trial")
-        traces = old.traces()
-
-        assert "The source was not touched" in migrate(lakebase, "finish", "--branch", "trial")
-
-        insert = "insert into acknowledged (note) values ('tried') returning id"
-        where = ("--dir", str(lakebase.directory.root), "--branch=trial", "--superuser")
-        tried = subprocess.check_output(["lakebase", "psql", *where, "--", "-qAtd", "shop", "-c", insert], text=True)
-        assert (tried, old.traces(), old.is_open()) == ("101\n", traces, True)
-        lakebase.command("branch", "delete", "trial")
-        migrate(lakebase, "finish", "--yes", "--compare=all")
-        assert contents(inside(lakebase)) == contents(old.server.connect("shop"))
-        assert (old.traces(), old.is_open()) == ([], False)
-
-
-@pytest.mark.soak
-def test_a_restore_ends_the_migration(lakebase: LocalLakebase) -> None:
-    """A restore to a moment during an earlier migration brings its record back, without the changes since.
-
-    Regression: the commands sent the person to each other, and advised a new start, which would lose the writes since the move.
-    """
-    with source(TESTED_MAJOR, SMALL) as old:
-        migrate(lakebase, "start", "--from", old.url)
-        with inside(lakebase, "postgres") as connection:
-            connection.execute("select pg_create_restore_point('following')")
-        old.run("insert into acknowledged (note) values ('later')")
-        migrate(lakebase, "finish", "--yes")
-        lakebase.restore("following")
-        lakebase.wait_status("the condition", lambda it: it.reason("MigrationInterrupted"))
-        with inside(lakebase) as connection:
-            name = value(connection, "select subname from pg_subscription")
-        run_inside(lakebase, f"alter subscription {name} enable")
-
-        status = migrate(lakebase, "status")
-        finish = migrate(lakebase, "finish", "--yes", "--compare=none", check=False)
-        abort = migrate(lakebase, "abort", check=False)
-
-        assert "interrupted by a restore" in finish
-        assert "next:" not in status
-        assert all("restore --undo" in it for it in (status, finish, abort))
-        lakebase.command("restore", "--undo", "--yes")
-        with inside(lakebase) as connection:
-            assert len(stored_ids(connection)) == 2
-
-
-@pytest.mark.soak
+@pytest.mark.promise("`migrate abort` drops no database that was filled in another way")
 def test_abort_keeps_a_database_that_was_filled_otherwise(lakebase: LocalLakebase) -> None:
     """After a failed `start`, a person may load a dump under the same name."""
     with source(TESTED_MAJOR, SMALL) as old:
@@ -455,7 +407,7 @@ def test_abort_keeps_a_database_that_was_filled_otherwise(lakebase: LocalLakebas
             assert stored_ids(connection) == {0}
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A migration that cannot go on says why, and does not wait for ever")
 def test_a_lost_slot_and_a_failing_copy_are_named(lakebase: LocalLakebase) -> None:
     """PostgreSQL would repeat both attempts for ever."""
     failing = f"{SMALL}; alter table acknowledged add check (current_database() = 'shop')"
@@ -475,7 +427,7 @@ def test_a_lost_slot_and_a_failing_copy_are_named(lakebase: LocalLakebase) -> No
         assert old.traces() == []
 
 
-@pytest.mark.soak
+@pytest.mark.soak(tool="Wagtail")
 def test_a_django_application_moves_whole(lakebase: LocalLakebase, tmp_path_factory: pytest.TempPathFactory) -> None:
     """Wagtail's migrations make a schema that we did not write. Afterwards the application finds nothing to migrate."""
     site = tmp_path_factory.mktemp("site")
@@ -503,42 +455,3 @@ def test_a_django_application_moves_whole(lakebase: LocalLakebase, tmp_path_fact
     assert len(moved) > 80
     manage(new := owner_dsn(lakebase), "migrate", "--check")
     manage(new, "createsuperuser", "--no-input", "--username=ben", "--email=ben@example.org")
-
-
-@pytest.mark.soak
-def test_a_migration_beside_the_pooler_sleep_a_split_and_a_backup(tmp_path: Path) -> None:
-    """Asleep, the lakebase would fill the source's disk. A restored backup has the record, and must leave the source alone.
-
-    Regression: PgBouncer learned that the copy was read-only, and kept its clients so after the move.
-    """
-    backups = f"file://{tmp_path}"
-    with source(TESTED_MAJOR, SMALL) as old, LocalLakebase(shards=1, up=False) as lakebase:
-        lakebase.change(pooler={}, backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
-        lakebase.change_compute(sleepAfter="5s")
-        lakebase.up()
-        lakebase.wait_asleep()
-        application = Application(old.url)
-        with Inserters(application) as inserters:
-            migrate(lakebase, "start", "--from", old.url)
-            owner_dsn(lakebase)
-            pooled = make_conninfo(lakebase.dsn(pooler=True), user="shop", password=PASSWORD, dbname="shop")
-            term = lakebase.status().term
-            hold(15)
-            assert (lakebase.status().sleep, lakebase.status().term) == (None, term)
-            application.addresses.append(pooled)
-            lakebase.reshard(2)
-            lakebase.command("backup", "--prove")
-            with LocalLakebase(shards=1, up=False) as restored:
-                restored.change(bootstrap={"restore": {"from": backups}})
-                restored.up()
-                traces = old.traces()
-                assert "The source was not touched" in migrate(restored, "abort")
-                assert old.traces() == traces
-
-            migrate(lakebase, "finish", "--yes", "--compare=all")
-
-            more(inserters)
-        lakebase.wait_asleep()
-        with psycopg.connect(pooled) as connection:
-            assert not inserters.ids() - stored_ids(connection)
-        assert (old.traces(), old.is_open()) == ([], False)

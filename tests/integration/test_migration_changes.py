@@ -130,6 +130,7 @@ def moves_under_changes(lakebase: LocalLakebase, old: Source, random: Random, ch
     raise AssertionError("refused although both sides had the same changes")
 
 
+@pytest.mark.promise("`migrate finish` refuses after changes of schema, rights or roles, or leaves both sides equal")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 22), marks=pytest.mark.soak)], ids=["few", "many"])
 def test_finish_refuses_random_changes_or_leaves_both_sides_equal(shared: LocalLakebase, seeds: range) -> None:
@@ -159,6 +160,7 @@ def test_finish_refuses_random_changes_or_leaves_both_sides_equal(shared: LocalL
     assert refusals > 0
 
 
+@pytest.mark.promise("A table that is altered on both sides during a migration ends with the same rows")
 def test_a_table_with_the_same_ddl_on_both_sides_gets_the_same_rows(lakebase: LocalLakebase) -> None:
     """Regression: after a new column with a random default, all old rows differed. The sample saw only the streamed ones.
 
@@ -201,6 +203,7 @@ def test_a_table_with_the_same_ddl_on_both_sides_gets_the_same_rows(lakebase: Lo
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))
 
 
+@pytest.mark.promise("`migrate finish` refuses after changes of schema, rights or roles, or leaves both sides equal")
 @pytest.mark.parametrize("major", [TESTED_MAJOR, *_OLDER])
 def test_each_kind_of_change_is_named_until_it_is_made_in_the_lakebase(lakebase: LocalLakebase, major: int) -> None:
     """Regression: `finish` missed all of these, so that revoked rights and old passwords worked in the lakebase."""
@@ -283,6 +286,7 @@ def test_only_a_lasting_change_just_before_the_pause_stops_the_move(lakebase: Lo
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))
 
 
+@pytest.mark.promise("A migration that an earlier release has begun can be finished or aborted")
 @pytest.mark.parametrize("form", [FINISH, ("abort",)], ids=["finish", "abort"])
 def test_a_migration_of_an_earlier_release_ends(lakebase: LocalLakebase, form: tuple[str, ...]) -> None:
     """Its record does not say which tables were changed, so all are compared. The two roles `app` may differ."""

@@ -12,20 +12,15 @@ from lakebase_testing.migration import (
     contents,
     health,
     inside,
-    interrupt,
+    kill_at,
     migrate,
     owner_dsn,
     source,
+    storing,
 )
 from lakebase_testing.waiting import wait_for
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(1800)]
-
-
-def storing(step: str) -> str:
-    """A part of the statement that stores a step."""
-    return f'"step":"{step}"'
-
 
 START = (
     *(
@@ -66,17 +61,11 @@ BACK = (
 def each_step(lakebase: LocalLakebase, victim: str, steps: tuple[str, ...], *arguments: str) -> None:
     """Runs a command again and again, each time up to the next statement, and then to its end."""
     for text in steps:
-        term = lakebase.status().term
-        with interrupt(lakebase, text, victim, *arguments) as command:
-            if victim == "primary":
-                lakebase.wait_failover(term)
-                # A command that goes on would pass the next statements.
-                command.kill()
-            command.communicate()
-        lakebase.wait_status("a primary", lambda status: status.holds("Available"))
+        kill_at(lakebase, text, victim, *arguments)
     migrate(lakebase, *arguments)
 
 
+@pytest.mark.promise("A migration goes on after a kill of its command or of the primary, and no commit is lost")
 @pytest.mark.parametrize("victim", ["SIGKILL", "primary"], ids=["command", "primary"])
 def test_no_kill_loses_a_commit(victim: str) -> None:
     """Clients try both sides all the time."""

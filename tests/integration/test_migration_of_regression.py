@@ -22,6 +22,7 @@ def schema(dsn: str) -> list[str]:
     return sorted(it.removesuffix(",") for it in lines if "restrict " not in it)
 
 
+@pytest.mark.promise("A database moves in whole, with its rows, sequences and schema")
 @pytest.mark.soak
 @pytest.mark.timeout(1500)
 def test_the_regression_database_moves_whole() -> None:

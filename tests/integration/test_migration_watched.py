@@ -1,14 +1,41 @@
-"""The operator beside a real `migrate`: what it reports, and what it refuses until the way back has ended."""
+"""The operator beside a real `migrate`: what it reports and refuses, and its branches, restores, sleep and backups."""
+
+from collections.abc import Iterator
+from pathlib import Path
 
 import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.platform.migration_poll import is_migrated
-from lakebase_testing.environment import TESTED_MAJOR
+from lakebase_testing.clients import Inserters, stored_ids
+from lakebase_testing.environment import IS_SOAK, TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase
-from lakebase_testing.migration import allow_subscriptions, inside, migrate, source
+from lakebase_testing.migration import (
+    PASSWORD,
+    SMALL,
+    Application,
+    allow_subscriptions,
+    cleared,
+    contents,
+    inside,
+    migrate,
+    more,
+    owner_dsn,
+    run_inside,
+    source,
+)
 from lakebase_testing.postgres import value
+from lakebase_testing.waiting import hold, wait_for
 
 LIMIT = "select datconnlimit from pg_database where datname = 'shop'"
+
+
+@pytest.fixture(scope="module")
+def lakebase() -> Iterator[LocalLakebase]:
+    """One lakebase for all tests."""
+    with LocalLakebase(shards=1, parameters={"wal_level": "logical"}) as made:
+        yield made
 
 
 def refused_restore(lakebase: LocalLakebase) -> str:
@@ -20,12 +47,10 @@ def refused_restore(lakebase: LocalLakebase) -> str:
     return " ".join(result.stderr.split())
 
 
-def test_nothing_that_the_operator_does_breaks_a_migration() -> None:
+@pytest.mark.promise("The operator reports a migration, and refuses what would break it")
+def test_nothing_that_the_operator_does_breaks_a_migration(lakebase: LocalLakebase) -> None:
     """Regression: a restore ended the stream, an entry in `spec.databases` opened half a copy, and nothing told of a stall."""
-    with (
-        LocalLakebase(shards=1, parameters={"wal_level": "logical"}) as lakebase,
-        source(TESTED_MAJOR, "create table t (id int primary key)") as old,
-    ):
+    with cleared(lakebase), source(TESTED_MAJOR, "create table t (id int primary key)") as old:
         migrate(lakebase, "start", "--from", old.url)
         lakebase.kill("operator")
 
@@ -70,3 +95,91 @@ def test_nothing_that_the_operator_does_breaks_a_migration() -> None:
                 create schema lakebase_migration authorization app;
                 create table lakebase_migration.migrations as select 'shop' as database, '{}'::jsonb as record""")
             assert not is_migrated(connection, "shop")
+            connection.execute("drop schema lakebase_migration cascade")
+        lakebase.change(databases=[])
+        lakebase.up()
+
+
+@pytest.mark.promise("A migration can be rehearsed on a branch, which never touches the source")
+@pytest.mark.promise("After a restore into an earlier migration, the commands name the undo that brings all back")
+def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: LocalLakebase) -> None:
+    """The branch takes writes without duplicate keys, and the migration goes on.
+
+    A restore to a moment during that migration brings its record back, without the changes since.
+    Regression: the commands sent the person to each other, and advised a new start, which would lose the writes since the move.
+    """
+    with cleared(lakebase), source(TESTED_MAJOR, SMALL) as old:
+        migrate(lakebase, "start", "--from", old.url)
+        with inside(lakebase, "postgres") as connection:
+            connection.execute("select pg_create_restore_point('following')")
+        old.run("insert into acknowledged (note) select 'later' from generate_series(1, 100)")
+        with inside(lakebase) as connection:
+            wait_for("the rows", lambda: len(stored_ids(connection)) == 101)
+        trial, traces = lakebase.branch("trial"), old.traces()
+
+        assert "The source was not touched" in migrate(lakebase, "finish", "--branch", "trial")
+
+        with psycopg.connect(trial.superuser("shop")) as connection:
+            tried = value(connection, "insert into acknowledged (note) values ('tried') returning id")
+        assert (tried, old.traces(), old.is_open()) == (101, traces, True)
+        trial.delete()
+        migrate(lakebase, "finish", "--yes", "--compare=all")
+        assert contents(inside(lakebase)) == contents(old.server.connect("shop"))
+        assert (old.traces(), old.is_open()) == ([], False)
+
+        lakebase.restore("following")
+
+        lakebase.wait_status("the condition", lambda it: it.reason("MigrationInterrupted"))
+        with inside(lakebase) as connection:
+            name = value(connection, "select subname from pg_subscription")
+        run_inside(lakebase, f"alter subscription {name} enable")
+        status = migrate(lakebase, "status")
+        finish = migrate(lakebase, "finish", "--yes", "--compare=none", check=False)
+        abort = migrate(lakebase, "abort", check=False)
+        assert "interrupted by a restore" in finish
+        assert "next:" not in status
+        assert all("restore --undo" in it for it in (status, finish, abort))
+        lakebase.undo()
+        with inside(lakebase) as connection:
+            assert len(stored_ids(connection)) == 101
+
+
+@pytest.mark.promise("A lakebase stays awake during a migration, and its pooler takes writes after the move")
+@pytest.mark.promise("A backup that was made during a migration never touches the source")
+def test_a_migration_beside_the_pooler_sleep_a_split_and_a_backup(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """Asleep, the lakebase would fill the source's disk. A restored backup has the record, and must leave the source alone.
+
+    Regression: PgBouncer learned that the copy was read-only, and kept its clients so after the move.
+    This test leaves the lakebase asleep, so it is the last.
+    """
+    backups = tmp_path.as_uri()
+    lakebase.change(pooler={}, backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
+    lakebase.change_compute(sleepAfter="5s")
+    lakebase.up()
+    lakebase.wait_asleep()
+    with source(TESTED_MAJOR, SMALL) as old:
+        application = Application(old.url)
+        with Inserters(application, threads=2) as inserters:
+            migrate(lakebase, "start", "--from", old.url)
+            owner_dsn(lakebase)
+            pooled = make_conninfo(lakebase.dsn(pooler=True), user="shop", password=PASSWORD, dbname="shop")
+            term = lakebase.status().term
+            hold(15)
+            assert (lakebase.status().sleep, lakebase.status().term) == (None, term)
+            application.addresses.append(pooled)
+            lakebase.reshard(2)
+            lakebase.command("backup", *(["--prove"] if IS_SOAK else []))
+            with LocalLakebase(shards=1, up=False) as restored:
+                restored.change(bootstrap={"restore": {"from": backups}})
+                restored.up()
+                traces = old.traces()
+                assert "The source was not touched" in migrate(restored, "abort")
+                assert old.traces() == traces
+
+            migrate(lakebase, "finish", "--yes", "--compare=all")
+
+            more(inserters)
+        with psycopg.connect(pooled) as connection:
+            assert not inserters.ids() - stored_ids(connection)
+        assert (old.traces(), old.is_open()) == ([], False)
+    lakebase.wait_asleep()

@@ -16,18 +16,23 @@ import pytest
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
+from lakebase_testing.clients import Inserters
 from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, is_root, scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.majors import programs
 from lakebase_testing.ports import free_port
-from lakebase_testing.postgres import Connection, StockServer
+from lakebase_testing.postgres import Connection, StockServer, base_backup, copy_tree
 from lakebase_testing.process import Process
+from lakebase_testing.waiting import wait_for
 
 PASSWORD = "s3cret 'of' the:source@%"
 _ENCODED = "s3cret%20%27of%27%20the%3Asource%40%25"
 _SETTINGS = ("wal_level=logical", "fsync=off", "unix_socket_directories=", "max_prepared_transactions=4")
 _HBA = "host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 md5\n"
 
+SMALL = (
+    "create table acknowledged (id bigserial primary key, note text not null); insert into acknowledged values (0, '')"
+)
 SHOP = """
 create table acknowledged (id bigint primary key, note text not null, number bigserial);
 create table journal (id bigint, at timestamptz default now());
@@ -109,15 +114,12 @@ def source(major: int, schema: str = SHOP, *settings: str, encoding: str = "UTF8
     if not (bin_dir / "postgres").exists():
         pytest.skip(f"name a PostgreSQL {major} in LAKEBASE_PG{major}, or install micromamba before `make soak`")
     root, port = give_to_postgres(scratch("source")), free_port()
-    initdb = [
-        bin_dir / "initdb",
-        "--no-sync",
-        "--username=postgres",
-        f"--encoding={encoding}",
-        "--locale=C",
-        root / "data",
-    ]
-    subprocess.run([*as_ordinary_user(), *initdb], check=True, capture_output=True, cwd="/")
+    if (bin_dir, encoding) == (environment().postgres_bin, "UTF8"):
+        # A copy costs a fraction of `initdb`.
+        copy_tree(base_backup(), root / "data")
+    else:
+        initdb = [bin_dir / "initdb", "--no-sync", "--username=postgres", f"--encoding={encoding}", "--locale=C"]
+        subprocess.run([*as_ordinary_user(), *initdb, root / "data"], check=True, capture_output=True, cwd="/")
     (root / "data" / "pg_hba.conf").write_text(_HBA)
     options = [f"-c{it}" for it in (f"port={port}", "listen_addresses=127.0.0.1", *_SETTINGS, *settings)]
     process = Process(
@@ -208,6 +210,29 @@ def interrupt(lakebase: LocalLakebase, text: str, victim: str, *arguments: str) 
     return process
 
 
+def storing(step: str) -> str:
+    """Returns a part of the statement that stores a step, for `interrupt`."""
+    return f'"step":"{step}"'
+
+
+def kill_at(lakebase: LocalLakebase, text: str, victim: str, *arguments: str) -> None:
+    """Runs `migrate` up to a statement, and kills it, or the `primary` first. Returns when the lakebase serves again."""
+    before = lakebase.settled()
+    pid = lakebase.process(before.primary).pid
+
+    def is_replaced() -> bool:
+        """A replica takes over with a new term. An only primary starts again with its own."""
+        return lakebase.status().term > before.term or lakebase.state(before.primary).pid not in (None, pid)
+
+    with interrupt(lakebase, text, victim, *arguments) as command:
+        if victim == "primary":
+            wait_for("the next primary", is_replaced)
+            # A command that goes on would pass the next statements.
+            command.kill()
+        command.communicate()
+    lakebase.settled()
+
+
 def inside(lakebase: LocalLakebase, database: str = "shop") -> Connection:
     """Connects to the lakebase as the superuser."""
     return psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary, database), autocommit=True)
@@ -264,6 +289,12 @@ def contents(connection: Connection) -> dict[str, object]:
             "select oid, md5(lo_get(oid)), lomowner::regrole::text from pg_largeobject_metadata order by 1"
         )
         return {name: connection.execute(query.encode()).fetchall() for name, query in queries.items()}
+
+
+def more(inserters: Inserters) -> None:
+    """Waits for further commits."""
+    wanted = inserters.count() + 20
+    wait_for("20 more ids", lambda: inserters.count() >= wanted)
 
 
 class Application:
