@@ -13,12 +13,15 @@ from pyiceberg.table import StaticTable
 from lakebase_lakehouse.catalogs import VersionFiles
 from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_testing.local import LocalLakebase
+from lakebase_testing.mirror_scene import FaultyStore, scene, servers
 from lakebase_testing.ports import free_port
 from lakebase_testing.waiting import wait_for
 
-pytestmark = pytest.mark.soak
+pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A mirror that is dropped closes no files.
 
 _SERVER = Path(__file__).parents[2] / "scripts" / "azure-server"
+_LARGE_TABLE = "create table t as select id, sha512(int4send(id)) from generate_series(1, 100000) id"
+_CHANGES = ("delete from t where id % 10 > 0", "update t set id = -id where id = 10")
 
 
 @pytest.fixture(scope="module")
@@ -51,17 +54,40 @@ def test_write_to_a_missing_container_is_a_failure_of_the_store() -> None:
         Store("az://absent").put("az://absent/file", io.BytesIO())
 
 
-def test_rows_reach_azure_through_a_kill_and_old_files_go(store: Store) -> None:
+@pytest.mark.promise("A lake in Azure Blob Storage gets each row once, also through a restart of the mirror")
+def test_mirror_writes_to_azure_and_goes_on_after_a_restart(store: Store) -> None:
     """The first data file has more than 5 MiB, and so is uploaded in blocks. The second mirror reads ranges of it."""
+    with servers() as pair, scene(pair) as world:
+        world.store = FaultyStore(f"{store.url}-in-process")
+        world.catalog, world.keep_ms = VersionFiles(world.store), 1
+        world.restart()
+        world.run(_LARGE_TABLE)
+        world.settle()
+        first = set(world.store.names(f"{world.store.url}/public/t/data"))
+        world.restart()
+
+        for change in _CHANGES:
+            world.run(change)
+            world.settle()
+
+        assert first
+        assert first.isdisjoint(world.store.names(f"{world.store.url}/public"))
+        assert _rows(world.store) == world.connection.execute("select * from t order by id").fetchall()
+
+
+@pytest.mark.promise("A lake in Azure Blob Storage gets each row once, also through a restart of the mirror")
+@pytest.mark.soak
+def test_rows_reach_azure_through_a_kill_and_old_files_go(store: Store) -> None:
+    """The same with the mirror as a member of a lakebase."""
     with LocalLakebase(shards=1, up=False) as lakebase:
         lakebase.change(lakehouse={"to": {"url": store.url}, "every": "1s", "keepFor": "10s"})
         lakebase.up()
         with lakebase.connect() as connection:
-            connection.execute("create table t as select id, sha512(int4send(id)) from generate_series(1, 100000) id")
+            connection.execute(_LARGE_TABLE)
             lakebase.command("lakehouse", "sync")
             first = set(store.names(f"{store.url}/public/t/data"))
             lakebase.kill("demo-lakehouse")
-            for change in ("delete from t where id % 10 > 0", "update t set id = -id where id = 10"):
+            for change in _CHANGES:
                 connection.execute(change)
                 lakebase.command("lakehouse", "sync")
             assert first
