@@ -1,6 +1,6 @@
 """Random changes, schema changes and faults under a seed: after each round, three readers find PostgreSQL's rows.
 
-LAKEBASE_SEED=n replays one history, and LAKEBASE_WALKS=n runs more of them.
+LAKEBASE_SEED=n replays one history at its full length, and LAKEBASE_WALKS=n runs more of them.
 """
 
 import os
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")  # A killed p
 
 _SEED = os.environ.get("LAKEBASE_SEED")
 SEEDS = [int(_SEED)] if _SEED else range(int(os.environ.get("LAKEBASE_WALKS", 10 if IS_SOAK else 1)))
-STEPS = 60
+STEPS = 60 if IS_SOAK or _SEED else 20
 # Small, so that a few hundred rows need several rounds, many files and merges.
 _LIMITS = Limits(chunk_blocks=3, file_rows=150, pass_seconds=0)
 _TABLES = ("plain", "parted", "heirs")
@@ -264,6 +264,7 @@ def _run(pair: Servers, seed: int, patch: pytest.MonkeyPatch) -> History:
         return history
 
 
+@pytest.mark.promise("The lake has each table as PostgreSQL had it at one moment, whatever changes or fails")
 @pytest.mark.timeout(1200)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_duckdb_reads_the_rows_of_postgres_after_each_round(
@@ -326,6 +327,7 @@ _BUGS = {
 }
 
 
+@pytest.mark.promise("The lake has each table as PostgreSQL had it at one moment, whatever changes or fails")
 @pytest.mark.soak
 @pytest.mark.parametrize("bug", _BUGS)
 def test_planted_bug_is_found(pair: Servers, bug: str, monkeypatch: pytest.MonkeyPatch) -> None:
