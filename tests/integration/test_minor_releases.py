@@ -65,6 +65,7 @@ def said(status: ClusterStatus, reason: str) -> str:
     return found.message if found else ""
 
 
+@pytest.mark.promise("`check-postgres` passes a new minor release, or names how its WAL differs")
 @pytest.mark.parametrize(
     ("version", "planted", "expected"),
     [
@@ -104,7 +105,7 @@ def test_a_release_does_not_pass_by_the_work_of_its_replacement(postgres: Instal
     assert result.returncode == 1
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A minor release that fails its check is not rolled out, and the lakebase goes on serving")
 def test_rollout_waits_for_a_release_that_passes(postgres: Installation) -> None:
     """The planted record has a known shape: only the comparison of pages finds it, and in the log it would falsify a row."""
     postgres.install("17.12")
@@ -165,6 +166,7 @@ def test_rollout_waits_for_a_release_that_passes(postgres: Installation) -> None
         assert checks_again("unmarked")
 
 
+@pytest.mark.promise("No WAL record of an unknown shape is acknowledged, even from a release that was not checked")
 def test_unchecked_release_gets_no_unknown_record_acknowledged(postgres: Installation) -> None:
     """Without the flag no writer starts, and the status says why. With it, the writer still judges each record."""
     postgres.install("17.99", "flag")
