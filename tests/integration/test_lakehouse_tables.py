@@ -83,7 +83,7 @@ def pair() -> Iterator[Servers]:
 def world(pair: Servers) -> Iterator[Scene]:
     """A database with the table t, which is yet to be mirrored."""
     with scene(pair) as found:
-        found.run("create table t as select id, 0 as n from generate_series(1, 10000) id")
+        found.run("create table t as select id, 0 as n from generate_series(1, 2000) id")
         yield found
 
 
@@ -100,6 +100,7 @@ def blocks_read(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return seen
 
 
+@pytest.mark.promise("Values of every type arrive in the lake unchanged")
 def test_each_type_arrives_unchanged_also_in_an_array(world: Scene) -> None:
     """The database's own settings do not change the text of a value. All values also outlast a merge of their files."""
     world.run(f"alter database {world.database} set intervalstyle = 'iso_8601'")
@@ -120,6 +121,7 @@ def test_each_type_arrives_unchanged_also_in_an_array(world: Scene) -> None:
     assert [it.problem for it in world.mirror.verify()] == ["", ""]
 
 
+@pytest.mark.promise("A value that Iceberg cannot hold stops only its table, and the message names the column")
 @pytest.mark.parametrize(("kind", "text"), _MISFITS)
 def test_value_that_does_not_fit_stops_only_its_table(world: Scene, kind: str, text: str) -> None:
     """The message names the column, readers keep the last state, and both ways out that it names work."""
@@ -240,6 +242,7 @@ def test_locked_table_does_not_hold_up_the_others(world: Scene) -> None:
     world.check("busy")
 
 
+@pytest.mark.promise("Only one mirror writes to a table of the lake")
 def test_second_writer_is_refused(world: Scene) -> None:
     """The later process takes the table over. Another lakebase never does."""
     world.check("t")
@@ -559,6 +562,7 @@ def test_table_that_was_deleted_in_the_lake_comes_back(world: Scene, statement: 
     world.check("t")
 
 
+@pytest.mark.promise("`lakehouse verify` finds a damaged table, which is then copied again")
 def test_verify_finds_damage_and_repairs_it(world: Scene) -> None:
     """First a data file gets the contents of another with the same size and row count, then it is lost."""
     world.run("create table a as select 1 as id; create table b as select 2 as id")
@@ -614,6 +618,7 @@ def test_each_column_is_compressed(world: Scene) -> None:
     assert [group.column(it).compression for it in range(group.num_columns)] == ["SNAPPY", *["ZSTD"] * 5]
 
 
+@pytest.mark.promise("The mirror merges small files, and deletes those that it has replaced")
 def test_files_stay_few_and_replaced_ones_go(world: Scene) -> None:
     """An object of another table in the same directory stays."""
     world.keep_ms = 1
@@ -622,7 +627,7 @@ def test_files_stay_few_and_replaced_ones_go(world: Scene) -> None:
     (foreign := world.directory("t") / "data/0123456789ab-0000000001-x.parquet").touch()
 
     for n in range(30):
-        world.run(f"update t set n = n + 1 where id % 1000 = {n}; insert into t values (-1, {n})")
+        world.run(f"update t set n = n + 1 where id % 200 = {n}; insert into t values (-1, {n})")
         world.settle()
 
     world.check("t")
@@ -630,6 +635,7 @@ def test_files_stay_few_and_replaced_ones_go(world: Scene) -> None:
     assert len(list(world.directory("t").rglob("*.*"))) < 50
 
 
+@pytest.mark.promise("A query of the lake keeps its files for the time of `keepFor`")
 def test_query_that_has_begun_keeps_its_files(world: Scene) -> None:
     """Its snapshot is thinned out of the metadata long before `keepFor` is over."""
     world.check("t")
@@ -639,10 +645,10 @@ def test_query_that_has_begun_keeps_its_files(world: Scene) -> None:
     shutil.copy(world.report("t").metadata.removeprefix("file://"), copy)
 
     for _ in range(15):
-        world.run("update t set n = n + 1 where id < 2000")
+        world.run("update t set n = n + 1 where id < 400")
         world.settle()
     world.restart()
     world.settle()
 
     assert len(StaticTable.from_metadata(world.report("t").metadata).snapshots()) < 15
-    assert reader().execute("select count(*), sum(n) from iceberg_scan(?)", [str(copy)]).fetchall() == [(9999, 0)]
+    assert reader().execute("select count(*), sum(n) from iceberg_scan(?)", [str(copy)]).fetchall() == [(1999, 0)]
