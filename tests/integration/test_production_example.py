@@ -13,13 +13,14 @@ from botocore.exceptions import ClientError
 from lakebase_testing import other_s3_servers
 from lakebase_testing.amazon_rules import BUSY
 from lakebase_testing.clients import create_table, stored_ids
-from lakebase_testing.environment import scratch
+from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.local import NAME, LocalLakebase, load
 from lakebase_testing.postgres import value
 from lakebase_testing.s3 import amazons_client, s3_url, stored_keys
 from lakebase_testing.waiting import wait_for
 
+ORDERS = 200_000 if IS_SOAK else 10_000
 SUM = "select sum(hashtext(note)) from orders"
 
 
@@ -44,6 +45,8 @@ def scaled_down(url: str, **sections: object) -> LocalLakebase:
     spec["postgres"]["parameters"]["shared_buffers"] = "64MB"
     del spec["postgres"]["hba"]  # It demands TLS, which only Kubernetes offers to clients.
     spec["compute"]["cache"] = spec["pageServers"]["cache"] = {"size": "1Gi"}
+    if not IS_SOAK:
+        spec["compute"]["replicas"], spec["pageServers"]["shards"] = 1, 2
     spec["objectStorage"]["url"] = url
     lakebase = LocalLakebase(up=False, major=spec["postgres"]["majorVersion"])
     lakebase.manifest = {**manifest, "metadata": {"name": NAME}}
@@ -51,6 +54,7 @@ def scaled_down(url: str, **sections: object) -> LocalLakebase:
     return lakebase
 
 
+@pytest.mark.promise("The production example lives its whole life by Amazon's rules, and its removal leaves nothing")
 @pytest.mark.timeout(1200)
 def test_production_example_lives_on_the_store_and_leaves_nothing(bucket: str) -> None:
     """Regression: no lakebase could start on Amazon S3, which refuses a `Content-MD5` that is not signed."""
@@ -59,7 +63,9 @@ def test_production_example_lives_on_the_store_and_leaves_nothing(bucket: str) -
         first.up(f"--object-storage={own}")
         with first.connect() as connection:
             create_table(connection)
-            connection.execute("create table orders as select md5(i::text) note from generate_series(1, 200000) i")
+            connection.execute(
+                f"create table orders as select md5(i::text) note from generate_series(1, {ORDERS}) i".encode()
+            )
             orders = value(connection, SUM)
 
         with load(first) as inserters:
@@ -100,7 +106,8 @@ def test_production_example_lives_on_the_store_and_leaves_nothing(bucket: str) -
     assert stored_keys(other) == []
 
 
-@pytest.mark.soak
+@pytest.mark.promise("A store that ignores conditional writes gets no lakebase")
+@pytest.mark.soak(tool="Ceph")
 def test_versioned_bucket_of_ceph_is_refused_if_it_overwrites(tmp_path: Path) -> None:
     """Ceph 16 ignores the condition once a bucket has versioning. Amazon's client finds out what this release does."""
     with other_s3_servers.ceph(tmp_path) as variables, LocalLakebase(up=False, shards=1, environment=variables) as made:
