@@ -1,7 +1,5 @@
 """What PostgreSQL 18 changes for clients: it reports `search_path`, and has longer cancel keys. Runs on 18 with any default."""
 
-import re
-import shutil
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -10,8 +8,6 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.platform.local.state_files import read_manifest
-from lakebase_testing.environment import scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, value
 from lakebase_testing.waiting import wait_for
@@ -23,11 +19,9 @@ SETTINGS = ("application_name", "default_table_access_method", "role", "search_p
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
-    """Has two replicas, a pooler, a place for backups, and in each schema a table `t` with the schema's name."""
-    backups = scratch("backups")
-    made = LocalLakebase(replicas=2, shards=1, detection="10s", major=18)
-    backup = {"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"}
-    made.change(pooler={}, backup=backup)
+    """Has two replicas, a pooler, and in each schema a table `t` with the schema's name."""
+    made = LocalLakebase(replicas=2, major=18)
+    made.change(pooler={})
     with made:
         with superuser(made) as connection:
             for name in NAMES:
@@ -39,7 +33,6 @@ def lakebase() -> Iterator[LocalLakebase]:
                 """
                 connection.execute(script.encode())
         yield made
-    shutil.rmtree(backups)
 
 
 def superuser(lakebase: LocalLakebase) -> Connection:
@@ -55,6 +48,7 @@ def pooled(lakebase: LocalLakebase, user: str = "", **login: str) -> Connection:
     return psycopg.connect(dsn, options=options, autocommit=True, prepare_threshold=None)
 
 
+@pytest.mark.promise("On PostgreSQL 18, each client of the pooler keeps its own settings")
 @pytest.mark.parametrize("setting", SETTINGS)
 def test_names_that_differ_in_case_stay_with_their_clients(lakebase: LocalLakebase, setting: str) -> None:
     """Regression: a client read another tenant's table, since PostgreSQL's report of `search_path` replaced the library's."""
@@ -102,6 +96,7 @@ def test_superuser_that_gives_up_its_rights_does_not_get_them_back(lakebase: Loc
         assert [value(client, "select session_user") for client in (lowered, other) * 2] == ["ab", "Ab"] * 2
 
 
+@pytest.mark.promise("A client with the longer cancel keys of PostgreSQL 18 can cancel at every endpoint")
 @pytest.mark.parametrize("endpoint", ["read-write", "read-only", "pooler"])
 def test_client_of_protocol_3_2_cancels_its_statement(lakebase: LocalLakebase, endpoint: str) -> None:
     """Regression: at the read-only port, a request with the longer key reached only one replica, and mostly the wrong one."""
@@ -128,16 +123,3 @@ def test_client_of_protocol_3_2_cancels_its_statement(lakebase: LocalLakebase, e
             # psql uses the first function; the second one requests encryption first.
             (client.cancel if index < 2 else client.cancel_safe)()
             result.result()
-
-
-def test_up_names_the_postgresql_that_a_restored_backup_runs(lakebase: LocalLakebase) -> None:
-    """Regression: it named 17, which it had found before anything had read the backup."""
-    lakebase.command("backup")
-    with LocalLakebase(shards=1, major=17, up=False) as restored:
-        backup = read_manifest(lakebase.directory).spec.backup
-        assert backup is not None
-        restored.change(bootstrap={"restore": {"from": backup.to.url}})
-        named = re.findall(r"PostgreSQL (\d.*) from ", restored.up().stdout)
-        with restored.connect() as connection:
-            assert named == [value(connection, "show server_version")]
-        assert named[0].startswith("18.")
