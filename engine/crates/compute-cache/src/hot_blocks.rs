@@ -145,6 +145,14 @@ mod tests {
         HotBlocks::default().inherit(&hot.list().0).iter().map(|name| name.block).collect()
     }
 
+    #[test]
+    fn list_of_a_release_is_read() {
+        let listed = decode(include_bytes!("../../../../tests/compat/hot_blocks/v1.list")).unwrap();
+        let first = (5, BlockName { database: 0, relation: 1213, fork: 0, block: 0 });
+        let last = (2, BlockName { database: 16_385, relation: 16_402, fork: 0, block: 271 });
+        assert_eq!((4096, first, last), (listed.len(), listed[0], listed[4095]));
+    }
+
     /// The example of `docs/formats/hot-blocks.md`.
     #[test]
     fn list_has_the_hottest_blocks_first() {
