@@ -85,7 +85,7 @@ test: export LAKEBASE_SETUP_SUITES := $(if $(ONLY),browser integration)
 test: setup build-tests ## Set up, build, and run the Rust and unit tests, the simulator and one real lakebase (ONLY="rust pooler" for others)
 	@scripts/test $(ONLY)
 
-test-all: ## That, and a test on real processes for every promise
+test-all: ## That, and a test for every promise that needs no Kubernetes
 	@$(MAKE) test ONLY=all
 
 images: build ## Build the images lakebase/engine:dev, engine-postgis:dev, operator:dev and lakehouse:dev (docker)

@@ -493,6 +493,7 @@ def test_a_frozen_postgres_whose_agent_died_unsupervised_is_ended(unprivileged: 
 @pytest.mark.promise("Ctrl-C stops a lakebase that runs in the foreground, and keeps its data")
 def test_up_in_the_foreground_ends_with_everything(unprivileged: LocalLakebase) -> None:
     """Ctrl-C stops all processes; the data stays. No later test uses this lakebase."""
+    unprivileged.command("down")
     process = unprivileged.spawn("up", "-f", str(unprivileged.manifest_file), "--foreground")
     assert process.stdout is not None
     assert any("Ctrl-C stops everything" in line for line in process.stdout), process.communicate()

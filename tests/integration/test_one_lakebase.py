@@ -104,8 +104,8 @@ def test_a_backup_becomes_a_new_lakebase(lakebase: LocalLakebase, tmp_path: Path
 
 
 @pytest.mark.promise("The number of page servers changes without a restart, and without an error for clients")
-def test_a_page_server_splits_while_clients_write(lakebase: LocalLakebase) -> None:
-    """Two new page servers catch up beside the old one, and then take over its readers."""
+def test_page_servers_split_and_merge_while_clients_write(lakebase: LocalLakebase) -> None:
+    """New page servers catch up beside the old ones, and then take over their readers."""
     before = lakebase.settled()
     others = {it.name: lakebase.process(it.name) for it in (*before.computes, *before.safekeepers)}
     postmaster = lakebase.postmaster(before.primary)
@@ -114,6 +114,7 @@ def test_a_page_server_splits_while_clients_write(lakebase: LocalLakebase) -> No
         lakebase.change(pageServers={"shards": 2})
         lakebase.up()
         assert len(lakebase.status().shards) == 2, "`up` returns when the manifest is in force"
+        assert len(lakebase.reshard(1).shards) == 1
 
     assert clients.errors == []
     assert {name: lakebase.process(name) for name in others} == others

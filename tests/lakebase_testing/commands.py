@@ -4,6 +4,7 @@ import os
 import re
 import signal
 import subprocess
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -24,6 +25,7 @@ class Commands:
     """
 
     name: str
+    environment: Mapping[str, str]
     properties: list[tuple[str, object]]
     """Those of the test in pytest's report: they take the counts to `scripts/test`."""
 
@@ -52,7 +54,7 @@ class Commands:
 
     def _run(self, command: str, major: int | None) -> tuple[int, str]:
         # The command is not a part of this pytest run, and a program must not take itself for one (see SAVES_CPU).
-        variables = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
+        variables = {name: value for name, value in self.environment.items() if not name.startswith("PYTEST_")}
         variables |= {"LAKEBASE_TEST_MAJOR": str(major)} if major else {}
         LOGS.mkdir(parents=True, exist_ok=True)
         log = LOGS / f"{self.name}.log"

@@ -1,6 +1,7 @@
 """The suites that are programs of their own: Rust tests, simulations and random faults.
 
 Python tests are here if they need a process to themselves: for another PostgreSQL, or for servers that run until it ends.
+Suites that compile run under `nice`, so that the tests beside them keep their timeouts.
 """
 
 import re
@@ -25,18 +26,18 @@ def test_rust(run: Commands) -> None:
 @pytest.mark.promise("No commit and no page is lost when disks, network, clocks and object storage fail together")
 def test_sim(run: Commands) -> None:
     """The machines of the log and of page servers in a simulated world."""
-    run.program("make sim SEEDS=2000")
+    run.program("nice make sim SEEDS=2000")
 
 
 def test_interleavings(run: Commands) -> None:
     """The block map's protocol in every interleaving, and with planted mistakes that must be found."""
-    run.cargo("cd engine; cargo test --locked --workspace --features vfs-abi/loom --test interleavings")
+    run.cargo("cd engine; nice cargo test --locked --workspace --features vfs-abi/loom --test interleavings")
 
 
 @pytest.mark.promise("Damaged messages and files are refused, and crash no decoder")
 def test_fuzz(run: Commands) -> None:
     """A second for each decoder."""
-    run.program("make fuzz FUZZ_SECONDS=1")
+    run.program("nice make fuzz FUZZ_SECONDS=1")
 
 
 @pytest.mark.promise("Pages can be kept in S3 and in Azure's Blob Storage")

@@ -6,10 +6,13 @@ The Rust tests use the profile of `make test`: its hot code is optimised too, an
 import pytest
 
 from lakebase_testing.commands import Commands
+from lakebase_testing.failures import LOGS
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(6 * 3600)]
 
-CARGO = "cd engine; cargo test --locked"
+# Suites that compile or compute take turns, and yield to the tests that have timeouts.
+IN_TURN = f"nice flock --close {LOGS}/computing.lock"
+CARGO = f"cd engine; {IN_TURN} cargo test --locked"
 CHAOS = "PYTHONPATH=tests python -m chaos"
 TESTS = "tests/integration"
 # The integration tests that no other suite of this file has.
@@ -80,7 +83,7 @@ def test_soak_outage(run: Commands) -> None:
 
 def test_soak_upgrade(run: Commands) -> None:
     """Lakebases of the released commits, which are built from git, under today's programs and back."""
-    build = "for commit in bc584d94 85773778 7c589dac; do scripts/released $commit; done;"
+    build = f"for commit in bc584d94 85773778 7c589dac; do {IN_TURN} scripts/released $commit; done;"
     run.pytest("tests/upgrade", before=build)
 
 
@@ -91,7 +94,7 @@ def test_soak_git_url(run: Commands) -> None:
 
 def test_wheel_postgres(run: Commands) -> None:
     """The wheel of PostgreSQL is built, installed, moved, and run by an ordinary user."""
-    run.pytest("tests/wheel_postgres", before="scripts/wheel-postgres;")
+    run.pytest("tests/wheel_postgres", before=f"{IN_TURN} scripts/wheel-postgres;")
 
 
 def test_soak_chaos(run: Commands) -> None:
@@ -169,22 +172,22 @@ def test_soak_consensus(run: Commands) -> None:
 
 def test_soak_sim_pages(run: Commands) -> None:
     """The simulator plays splits, merges and removals of layers under a million seeds."""
-    run.program("make sim WORLD=pages SEEDS=1000000")
+    run.program(f"{IN_TURN} make sim WORLD=pages SEEDS=1000000")
 
 
 def test_soak_arm64(run: Commands) -> None:
     """The engine compiles for arm64, and qemu runs the tests that need no server."""
-    run.cargo("scripts/arm64 test")
+    run.cargo(f"{IN_TURN} scripts/arm64 test")
 
 
 def test_exhaustive_bugs(run: Commands) -> None:
     """The exhaustive check of consensus finds the bugs that are planted for it."""
-    run.program("sh engine/crates/consensus/planted-bugs.sh")
+    run.program(f"{IN_TURN} sh engine/crates/consensus/planted-bugs.sh")
 
 
 def test_planted_bugs(run: Commands) -> None:
     """The simulator finds each bug that is switched on."""
-    run.program("tests/sim/planted_bugs.sh")
+    run.program(f"{IN_TURN} tests/sim/planted_bugs.sh")
 
 
 def test_soak_18_rust(run: Commands) -> None:
