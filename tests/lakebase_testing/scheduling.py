@@ -34,9 +34,10 @@ def ports_of(worker: int, workers: int) -> str:
     return f"{first}-{first + share - 1}"
 
 
+@pytest.hookimpl(tryfirst=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Two workers for each processor, because most tests spend half their time waiting for disks or timers."""
-    return min(2 * len(os.sched_getaffinity(0)), _WORKERS_MAX)
+    """Three workers for two processors: tests wait for disks and timers, but each further lakebase costs CPU while it waits."""
+    return min((3 * len(os.sched_getaffinity(0)) + 1) // 2, _WORKERS_MAX)
 
 
 def pytest_configure(config: pytest.Config) -> None:
