@@ -4,6 +4,7 @@ A file runs whole on one worker, so that its tests can share a lakebase. In test
 """
 
 import os
+import signal
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any
@@ -45,6 +46,8 @@ def pytest_configure(config: pytest.Config) -> None:
     worker: dict[str, Any] | None = getattr(config, "workerinput", None)
     if worker is None:
         config.pluginmanager.register(_Progress(config))
+        # Ctrl-C reaches the workers, too. If it ended this process, they would be killed before they have ended their servers.
+        signal.signal(signal.SIGINT, lambda _number, _frame: None)
     else:
         os.environ["LAKEBASE_PORTS"] = ports_of(int(worker["workerid"].removeprefix("gw")), worker["workercount"])
 
