@@ -433,7 +433,7 @@ class LocalCluster:
         def new_lines(log: Path, text: str) -> list[str]:
             lines, seen = text.splitlines(), self._checked.get(log, 0)
             self._checked[log] = len(lines)
-            # A log that has become shorter was begun anew.
+            # A log that has become shorter is a new file.
             return lines[seen:] if seen <= len(lines) else lines
 
         trouble = [
