@@ -29,12 +29,12 @@ def template(*settings: str, chart: Path = CHART) -> str:
     return helm("template", *where, *_given(settings))
 
 
-def install(*settings: str, namespace: str = NAMESPACE) -> str:
+def install(*settings: str, namespace: str = NAMESPACE, chart: Path = CHART) -> str:
     """Installs the release, or changes it to exactly these settings; returns what helm says when the operator runs.
 
     Raises: CommandFailed.
     """
-    where = [RELEASE, str(CHART), "--namespace", namespace, "--create-namespace"]
+    where = [RELEASE, str(chart), "--namespace", namespace, "--create-namespace"]
     how = ["--reset-values", "--wait", f"--timeout={_INSTALL_SECONDS}s"]
     said = helm("upgrade", "--install", *where, *how, *_given(settings), seconds=_INSTALL_SECONDS + 20)
     rollout = ["rollout", "status", f"deployment/{RELEASE}", "--timeout=180s"]
