@@ -17,6 +17,9 @@ CARGO := cargo --locked
 ENGINE := cd engine &&
 WITH_ENV := source build/env.sh &&
 VENV := operator/.venv/bin
+COMPILE = $(CARGO) build --profile $(PROFILE) $(BUILT)
+# Set-up leaves a processor idle, so the engine is compiled meanwhile where the next step needs it.
+SETUP = scripts/setup $(if $(filter build demo test lint check,$(MAKECMDGOALS)),$(COMPILE))
 
 .PHONY: help setup build build-tests generate docs fmt lint quick check demo test test-all images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
 
@@ -24,11 +27,11 @@ help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 setup: ## Make this machine ready (Debian 12 or 13; idempotent, says what it does)
-	@scripts/setup
+	@$(SETUP)
 
 build: ## Build the engine (PROFILE=dev or release) and write build/env.sh
-	@grep -qs ^LAKEBASE_PG18= build/setup.env || scripts/setup
-	$(ENGINE) $(CARGO) build --profile $(PROFILE) $(BUILT)
+	@grep -qs ^LAKEBASE_PG18= build/setup.env || $(SETUP)
+	$(ENGINE) $(COMPILE)
 	@scripts/env $(PROFILE)
 
 # The tests are compiled before the suites start, so that suites with timeouts do not compete with the compiler.
