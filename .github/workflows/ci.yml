@@ -24,7 +24,7 @@ jobs:
       # The checkout belongs to the runner's user, not the container's, and tests run git in it.
       - run: git config --global --add safe.directory "$PWD"
       - run: make demo # first, as a new user would run it: the demo does its own set-up
-      - run: make test ONLY="all api-server"
+      - run: make test ONLY="all api-server soak-slice"
       - run: make lint
       - run: make docs
   e2e:

@@ -104,3 +104,8 @@ def test_browser(run: Commands) -> None:
 def test_api_server(run: Commands) -> None:
     """The operator on a real API server with simulated nodes. It needs root, so it runs only when it is named."""
     run.pytest("tests/api_server", before="scripts/kubernetes;")
+
+
+def test_soak_slice(run: Commands) -> None:
+    """The few tests of `make soak` whose turn it is. It runs only when it is named."""
+    run.pytest("-p lakebase_testing.soak_slice tests/integration --timeout 1200", before="LAKEBASE_SOAK=1")

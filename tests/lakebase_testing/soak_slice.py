@@ -1,0 +1,29 @@
+"""A plugin for pytest that keeps a few soak tests, and others each day, so that CI notices those that no longer pass.
+
+The day is that of the last commit, not today: a commit always gets the same tests, and `make test ONLY=soak-slice` repeats them.
+"""
+
+import subprocess
+from collections.abc import Sequence
+from typing import TypeVar
+
+import pytest
+
+_TESTS_A_DAY = 3
+_SECONDS_A_DAY = 86_400
+_Test = TypeVar("_Test")
+
+
+def slice_of(tests: Sequence[_Test], day: int) -> list[_Test]:
+    """Returns the tests of a day, in their order. The next day goes on behind them, and the first test follows the last."""
+    first = day * _TESTS_A_DAY
+    return [test for place, test in enumerate(tests) if (place - first) % len(tests) < _TESTS_A_DAY]
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Keeps the day's slice of the soak tests that need no slow tool."""
+    committed = subprocess.check_output(["git", "log", "-1", "--format=%ct"], cwd=config.rootpath, text=True)
+    soak = [item for item in items if (marker := item.get_closest_marker("soak")) and not marker.kwargs]
+    kept = slice_of(soak, int(committed) // _SECONDS_A_DAY)
+    config.hook.pytest_deselected(items=[item for item in items if item not in kept])
+    items[:] = kept
