@@ -57,7 +57,13 @@ def test_rounds_of_lakebases_with_the_same_start_spread_out(well: Observed) -> N
 @pytest.mark.parametrize(("lakebases", "expected"), [(1, 0.3), (180, 0.3), (300, 0.5), (600, 1.0), (5000, 1.0)])
 def test_glances_come_as_often_as_rounds_did_until_there_are_too_many(lakebases: int, expected: float) -> None:
     """The operator needs them to detect a lost primary in time."""
-    assert glance_seconds(USUAL, lakebases) == expected
+    assert glance_seconds(USUAL, lakebases, 1500) == expected
+
+
+@pytest.mark.parametrize(("detection_ms", "expected"), [(500, 0.15), (3000, 0.15), (6000, 0.3), (600_000, 0.5)])
+def test_a_long_detection_time_needs_fewer_glances(detection_ms: int, expected: float) -> None:
+    """Silence counts from the first glance without an answer, so it is late by a twentieth of the detection time at most."""
+    assert glance_seconds(0.15, 1, detection_ms) == expected
 
 
 def test_the_next_round_follows_at_once_after_a_step(well: Observed) -> None:
@@ -92,7 +98,16 @@ def test_a_long_wait_that_holds_up_no_writes_has_fewer_rounds(well: Observed) ->
     """A job may take minutes, and rounds at the usual pace would take a tenth of a processor from it."""
     waiting = replace(plan(cluster(), well), waiting=("a job runs",))
 
-    assert [seconds(well, still=still, decided=waiting) for still in (1, 3, 60)] == [USUAL, 0.4, 0.4]
+    assert [seconds(well, still=still, decided=waiting) for still in (1, 3, 60)] == [USUAL, 0.375, 0.4]
+
+
+@pytest.mark.parametrize(("phase", "expected"), [("Bootstrapping", [0.05, 0.25]), ("FailingOver", [0.05, 0.05])])
+def test_a_slow_first_writer_gets_fewer_rounds_than_a_later_one(phase: str, expected: list[float]) -> None:
+    """No client waits for the first writer, and on a busy machine the rounds would take the processor from its start."""
+    observed = changing()
+    decided = Plan(observed.status.but(phase=phase))
+
+    assert [seconds(observed, still=still, lakebases=1, decided=decided) for still in (0.2, 2)] == expected
 
 
 def test_who_waits_in_vain_for_long_leaves_the_operator_to_others(well: Observed) -> None:
@@ -158,4 +173,4 @@ def test_a_branch_does_not_poll_until_its_parent_has_made_it(
     observed = replace(well, stored=None, host=Host("demo", listing, DeclaredBranch("pr", "b")))
     waiting = Plan(ClusterStatus(phase="Bootstrapping"), waiting=("branch: waits",))
 
-    assert seconds(observed, still=1, decided=waiting) == expected
+    assert seconds(observed, still=0.5, decided=waiting) == expected

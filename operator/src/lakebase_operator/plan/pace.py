@@ -43,19 +43,22 @@ GLANCE_SECONDS_MAX = 1.0
 """The longest pause between glances, and so the most that many lakebases can delay noticing the loss of a primary."""
 PATIENCE_SECONDS = 300.0
 """A lakebase that has made no progress for this long gets fewer rounds: what it waits for is not coming soon."""
-LONG_WAIT_SECONDS = 3.0
-LONG_WAIT_PAUSE_SECONDS_MAX = 0.4
-"""A wait this long that holds up no writes, as for a job, gets a third of the usual rounds, with pauses up to this limit."""
+WAIT_PAUSE_SECONDS_MAX = 0.4
+"""In a wait that holds up no writes, as for a job, the pauses grow by `_RAMP` to three times the usual one, or to this limit."""
+GLANCES_PER_DETECTION = 20
+PATIENT_GLANCE_SECONDS_MAX = 0.5
+"""A lakebase with a long detection time needs fewer glances: so many in that time, with pauses up to this limit."""
 _RAMP = 8
 """A state that has lasted for a time is checked again after an eighth of that time, so timeouts fire an eighth late at most."""
 
 
-def glance_seconds(usual_seconds: float, lakebases: int) -> float:
+def glance_seconds(usual_seconds: float, lakebases: int, detection_ms: int) -> float:
     """Returns the time from a round or a glance to the next glance.
 
     usual_seconds: the pause between rounds of a changing lakebase. lakebases: how many this operator manages.
     """
-    return max(usual_seconds, min(lakebases / GLANCES_PER_SECOND, GLANCE_SECONDS_MAX))
+    patient = min(detection_ms / 1000 / GLANCES_PER_DETECTION, PATIENT_GLANCE_SECONDS_MAX)
+    return max(usual_seconds, patient, min(lakebases / GLANCES_PER_SECOND, GLANCE_SECONDS_MAX))
 
 
 def round_seconds(
@@ -80,12 +83,15 @@ def round_seconds(
         return max(usual_seconds, calm)
     is_new_branch = host is not None and status.phase == "Bootstrapping"
     is_urgent = is_new_branch or any(it.is_urgent(status) for it in REPORTERS)
+    ramp = (
+        0.0
+        if _holds_up_writes(observed, plan)
+        else min(still_seconds / _RAMP, 3 * usual_seconds, WAIT_PAUSE_SECONDS_MAX)
+    )
     if is_urgent and not plan.steps and still_seconds < CHANGE_PATIENCE_SECONDS:
-        return min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND))
+        return max(ramp, min(usual_seconds, max(CHANGE_SECONDS, lakebases / CHANGES_PER_SECOND)))
     if _is_changing(observed, plan) and still_seconds < PATIENCE_SECONDS:
-        if still_seconds < LONG_WAIT_SECONDS or _holds_up_writes(observed, plan):
-            return usual_seconds
-        return max(usual_seconds, min(3 * usual_seconds, LONG_WAIT_PAUSE_SECONDS_MAX))
+        return max(ramp, usual_seconds)
     report = observed.computes.get(plan.status.primary, LastReport[ComputeReport]()).now
     if plan.status.primary and report is None and plan.status.holds("WriteQuorum"):
         # The primary does not answer the operator, but may be writing. A glance could not tell that from its death.
@@ -112,10 +118,13 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
 
 
 def _holds_up_writes(observed: Observed, plan: Plan) -> bool:
-    """Whether clients may be waiting to write. Before the first term, a lakebase has no clients."""
+    """Whether clients may be waiting to write. A lakebase or a branch has no clients before its first start is complete."""
     status = plan.status
+    if status.phase == "Bootstrapping":
+        return False
     is_without_writer = status.term > 0 and not _is_served(observed, plan)
-    return is_without_writer or status.failover is not None or status.pause is not None
+    is_closed = status.is_waking or status.reopening is not None or status.phase == "Restoring"
+    return is_without_writer or is_closed or status.failover is not None or status.pause is not None
 
 
 def _is_served(observed: Observed, plan: Plan) -> bool:

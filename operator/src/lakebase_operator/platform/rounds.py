@@ -119,6 +119,7 @@ class Rounds:
         self._last_steps: tuple[Step, ...] = ()
         self._waiting: tuple[str, ...] = ()
         self._is_first = True
+        self._detection_ms = 0
         self._observed: Observed | None = None
         # The primary's name, and its report in the last round.
         self._primary = ""
@@ -139,7 +140,7 @@ class Rounds:
             self._round_at = await self._run_round(read) + time.monotonic()
         elif not await self._glance():
             self._round_at = 0.0
-        glance_seconds = pace.glance_seconds(self._round_seconds, self._share.lakebases())
+        glance_seconds = pace.glance_seconds(self._round_seconds, self._share.lakebases(), self._detection_ms)
         left_seconds = self._round_at - time.monotonic()
         is_dormant = self._observed is not None and self._observed.status.is_without_safekeepers
         await wait_until(self._woken, left_seconds if is_dormant else min(glance_seconds, left_seconds))
@@ -166,6 +167,7 @@ class Rounds:
             return self._round_seconds
         del self._outcomes[: len(outcomes)]
         self.log_once("unplanned", "")
+        self._detection_ms = cluster.spec.failover.detection
         plan = self._planner(cluster, observed)
         self._metrics.planned(observed, plan)
         for line in plan.waiting:

@@ -65,6 +65,8 @@ from lakebase_operator.ui.routes_and_headers import PATH
 
 _UI_OPTION = "--ui"
 _POLL_SECONDS = 0.05
+# Checking the processes reads a dozen files. While the status stays unavailable and unchanged, so many polls go without it.
+_QUIET_POLLS = 8
 _START_SECONDS = 30.0
 # How long StartFails may last before `up` gives up. Bad settings stay bad, but a full disk or a busy machine may recover.
 _START_FAILS_SECONDS = 30.0
@@ -415,7 +417,10 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
                 raise NotReady(f"available, but {lacks}; it goes on, and {see}")
             why = progress.waits_for or last_line(directory.logs / "operator.log")
             raise NotReady(f"not available {within}: {why}; {see}")
-        time.sleep(_POLL_SECONDS)
+        for _ in range(1 if is_usable or status.holds("Available") else _QUIET_POLLS):
+            time.sleep(_POLL_SECONDS)
+            if read_status(directory) is not stored:
+                break
 
 
 def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
