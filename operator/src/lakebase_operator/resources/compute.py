@@ -1,6 +1,7 @@
 """Renders compute.toml (`docs/reference/configuration.md`)."""
 
 from collections.abc import Mapping, Sequence
+from functools import lru_cache
 
 from lakebase_operator.api.cluster import ClusterSpec, Declared
 from lakebase_operator.api.engine_config import KEYS, POSTGRES_MAJOR
@@ -8,7 +9,16 @@ from lakebase_operator.api.members import Compute, ComputeSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
-from lakebase_operator.resources.member_manifest import Manifest, Value, digest, listen, table, tables, tls
+from lakebase_operator.resources.member_manifest import (
+    RENDERED_MAX,
+    Manifest,
+    Value,
+    digest,
+    listen,
+    table,
+    tables,
+    tls,
+)
 from lakebase_operator.resources.pg_hba import hba, ident
 from lakebase_operator.resources.postgres_metrics import metrics_files
 from lakebase_operator.resources.preloads import CRON, LIBRARIES, libraries_of, preload_settings
@@ -122,10 +132,7 @@ def compute(
         role=Role.COMPUTE,
         place=place,
         cluster=identity.cluster,
-        resource=Compute(
-            metadata=Metadata(name=grant.name),
-            spec=ComputeSpec(cluster=cluster.metadata.name, writer=grant.writer),
-        ),
+        resource=_resource(cluster.metadata.name, grant.name, grant.writer),
         files=files,
         labels={"branch": identity.branch, "writer": grant.writer, **({SPARE: "true"} if grant.is_spare else {})},
         revision=digest(*before, at_start, *behind, *restarting),
@@ -149,6 +156,11 @@ def has_scheduled_jobs(spec: ClusterSpec) -> bool:
     parameters = {name.lower(): value for name, value in spec.postgres.parameters.items()}
     is_declared = any(CRON in libraries_of(database) for database in spec.databases)
     return is_declared or CRON in parameters.get(LIBRARIES, "") or not parameters.keys().isdisjoint(_NO_JOBS)
+
+
+@lru_cache(maxsize=RENDERED_MAX)
+def _resource(cluster: str, name: str, writer: str) -> Compute:
+    return Compute(metadata=Metadata(name=name), spec=ComputeSpec(cluster=cluster, writer=writer))
 
 
 def _restarting(name: str, entries: Mapping[str, Value]) -> list[str]:

@@ -32,6 +32,9 @@ STOP_SECONDS: Mapping[Role, int] = {
 safekeepers and page servers stop within moments. Poolers and doors wait for their clients.
 """
 
+RENDERED_MAX = 1024
+"""Every plan renders the files of all members, so the parts that seldom change are cached, for this many members."""
+
 DIGEST_CHARACTERS = 16
 """64 bits: enough to tell versions of one file from each other."""
 
@@ -89,11 +92,13 @@ def tables(header: str, rows: Sequence[Mapping[str, Value]]) -> str:
     return "\n".join(table(row, f"[[{header}]]") for row in rows)
 
 
+@lru_cache(maxsize=RENDERED_MAX)
 def listen(place: Place, *ports: Port) -> str:
     """Returns the `[listen]` table of a member of the engine: these ports, and those that every member has."""
     return table({port.value: place.listen(port) for port in (*ports, Port.ADMIN, Port.METRICS)}, "[listen]")
 
 
+@lru_cache(maxsize=RENDERED_MAX)
 def tls(place: Place) -> str:
     """Returns the `[tls]` table, which every member has."""
     return table(

@@ -2,13 +2,14 @@
 
 import json
 from collections.abc import Sequence
+from functools import lru_cache
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.members import PageServerShard, PageServerShardSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.status import Identity, SafekeeperGrant, ShardGrant
-from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tables, tls
+from lakebase_operator.resources.member_manifest import RENDERED_MAX, Manifest, digest, listen, table, tables, tls
 from lakebase_operator.resources.site import Port, Role, Site
 
 STORE_ACCESS = "store-access"
@@ -73,16 +74,7 @@ def page_server(
         role=Role.PAGE_SERVER,
         place=place,
         cluster=identity.cluster,
-        resource=PageServerShard(
-            metadata=Metadata(name=name),
-            spec=PageServerShardSpec(
-                cluster=cluster.metadata.name,
-                shard=shard.shard,
-                begin=shard.begin,
-                end=shard.end,
-                generation=shard.generation,
-            ),
-        ),
+        resource=_resource(cluster.metadata.name, name, shard.shard, shard.begin, shard.end, shard.generation),
         files={"pageserver.toml": text},
         labels={
             "branch": identity.branch,
@@ -95,3 +87,9 @@ def page_server(
         reads_backup=bool(keys),
         kms_key=kms_key,
     )
+
+
+@lru_cache(maxsize=RENDERED_MAX)
+def _resource(cluster: str, name: str, shard: int, begin: int, end: int, generation: int) -> PageServerShard:
+    spec = PageServerShardSpec(cluster=cluster, shard=shard, begin=begin, end=end, generation=generation)
+    return PageServerShard(metadata=Metadata(name=name), spec=spec)

@@ -1,11 +1,13 @@
 """Renders safekeeper.toml (`docs/reference/configuration.md`)."""
 
+from functools import lru_cache
+
 from lakebase_operator.api.members import Safekeeper, SafekeeperSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.status import Identity, SafekeeperGrant
 from lakebase_operator.api.survival import Apart, Survives
-from lakebase_operator.resources.member_manifest import Manifest, digest, listen, table, tls
-from lakebase_operator.resources.site import Port, Role, Site
+from lakebase_operator.resources.member_manifest import RENDERED_MAX, Manifest, digest, listen, table, tls
+from lakebase_operator.resources.site import Place, Port, Role, Site
 
 _OWN_NODE = Apart(across=Survives.NODE, most=1)
 
@@ -15,23 +17,14 @@ def safekeeper(
 ) -> Manifest:
     """Returns the manifest of a safekeeper. It has no membership configuration, because the log itself stores that."""
     place = site.place(grant.name, Role.SAFEKEEPER)
-    text = "\n".join(
-        [
-            table({"member": grant.member, "data_dir": place.data_dir}),
-            listen(place, Port.APPEND, Port.REPLICATION),
-            tls(place),
-            table({"object_storage": site.object_storage_url}, "[archive]"),
-        ]
-    )
+    text = _text(grant.member, place, site.object_storage_url)
     keys = [kms_key] if kms_key else []
     return Manifest(
         name=grant.name,
         role=Role.SAFEKEEPER,
         place=place,
         cluster=identity.cluster,
-        resource=Safekeeper(
-            metadata=Metadata(name=grant.name), spec=SafekeeperSpec(cluster=cluster, member=grant.member)
-        ),
+        resource=_resource(cluster, grant.name, grant.member),
         files={"safekeeper.toml": text},
         labels={"branch": identity.branch, "member": str(grant.member)},
         # Each granted restart gets a new revision. Without such a restart, the revision depends only on the file and the key.
@@ -41,3 +34,20 @@ def safekeeper(
         # A safekeeper that has joined the log already has a disk, and must run on that disk's node.
         apart=None if grant.disk else _OWN_NODE if grant.is_stand_in else grant.apart,
     )
+
+
+@lru_cache(maxsize=RENDERED_MAX)
+def _text(member: int, place: Place, storage_url: str) -> str:
+    return "\n".join(
+        [
+            table({"member": member, "data_dir": place.data_dir}),
+            listen(place, Port.APPEND, Port.REPLICATION),
+            tls(place),
+            table({"object_storage": storage_url}, "[archive]"),
+        ]
+    )
+
+
+@lru_cache(maxsize=RENDERED_MAX)
+def _resource(cluster: str, name: str, member: int) -> Safekeeper:
+    return Safekeeper(metadata=Metadata(name=name), spec=SafekeeperSpec(cluster=cluster, member=member))

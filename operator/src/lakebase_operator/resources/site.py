@@ -1,7 +1,7 @@
 """Where members live: the addresses and paths in their configuration files. Each platform implements `Site`."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Protocol
 
@@ -67,7 +67,7 @@ class Place:
     """Name or address by which other members reach it."""
     listen_host: str
     """Address that the member binds to."""
-    ports: Mapping[Port, int]
+    ports: Mapping[Port, int] = field(hash=False)
     data_dir: str
     certificate: str
     key: str

@@ -165,7 +165,7 @@ def _route(draft: Draft, shared: str) -> None:
 
 
 def _last(draft: Draft, name: str) -> LastReport[DoorReport]:
-    return draft.observed.doors.get(name, LastReport[DoorReport]())
+    return draft.observed.doors.get(name) or LastReport()
 
 
 def _pooler(draft: Draft) -> Condition:

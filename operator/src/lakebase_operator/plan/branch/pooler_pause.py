@@ -124,7 +124,7 @@ def _poolers(draft: Draft) -> dict[str, LastReport[DoorReport]]:
     for name, member in sorted(draft.observed.members.items()):
         if member.role is not Role.POOLER or not member.running or member.start_problem:
             continue
-        last = draft.observed.doors.get(name, LastReport[DoorReport]())
+        last = draft.observed.doors.get(name) or LastReport[DoorReport]()
         pooler = last.report.pooler if last.report else None
         # An operator that has just started has no report yet.
         may_serve = pooler is None or pooler.state in (PoolerState.SERVING, *_HOLDING)

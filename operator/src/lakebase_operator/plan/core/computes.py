@@ -150,7 +150,7 @@ def is_lost(draft: Draft, name: str) -> bool:
 def silent_ms(draft: Draft, name: str) -> int:
     """How long the agent has not answered, counted from the start of its current process at the earliest."""
     member = draft.observed.members.get(name)
-    last = draft.observed.computes.get(name, LastReport[ComputeReport]())
+    last = draft.observed.computes.get(name) or LastReport[ComputeReport]()
     return min(last.silent_ms, member.running_ms) if member is not None else 0
 
 

@@ -152,7 +152,9 @@ class Draft:
     @_takes_fields_of(ClusterStatus)
     def note(self, **changes: object) -> None:
         """Changes the status for information only; the write may go together with other steps."""
-        self.status = self.status.model_copy(update=changes)
+        # Most plans note only what the status has already.
+        if any(getattr(self.status, name) != value for name, value in changes.items()):
+            self.status = self.status.model_copy(update=changes)
 
     def do(self, step: Step) -> None:
         """Adds a step that the stored status permits."""

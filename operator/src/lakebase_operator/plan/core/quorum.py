@@ -152,5 +152,7 @@ def all_members(configuration: Configuration | None) -> tuple[ConfigurationMembe
 def is_majority(configuration: Configuration, disks: Iterable[str]) -> bool:
     """Whether these disks are more than half of the members; of both sets, in a joint configuration."""
     chosen = set(disks)
-    sets = [configuration.members] + ([configuration.new_members] if configuration.new_members is not None else [])
-    return all(2 * sum(member.disk in chosen for member in members) > len(members) for members in sets)
+    for members in (configuration.members, configuration.new_members):
+        if members is not None and 2 * len([member for member in members if member.disk in chosen]) <= len(members):
+            return False
+    return True

@@ -8,7 +8,7 @@ from pathlib import Path
 from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
-from lakebase_operator.platform.local.files import read_bytes, write_durably
+from lakebase_operator.platform.local.files import below, read_bytes, write_durably
 from lakebase_operator.platform.programs import ProgramFailed, run
 
 OPERATOR = "operator"
@@ -25,15 +25,16 @@ class Authority:
         self._loopback = settings.loopback
         self._lock = lock or asyncio.Lock()
 
-    def seen(self, members: Iterable[str]) -> Certificates:
-        """Returns the renewal times of these members' certificates. The authority is valid for ten years, and is not rotated."""
-        found = {name: _validity(self._files(name)[0]) for name in members}
-        return Certificates({name: 1000 * validity[1] for name, validity in found.items() if validity is not None})
+    def seen(self, members: Iterable[str]) -> tuple[Certificates, set[str]]:
+        """Returns the renewal times of these members' certificates, and the members for which `ensure` has work.
 
-    def due(self, members: Iterable[str]) -> set[str]:
-        """Returns the members for which `ensure` has work: their certificate, or the operator's, is missing or old."""
+        It has work if a member's certificate, or the operator's, is missing or old. The authority is valid for ten years, and is
+        not rotated.
+        """
+        found = {name: _validity(self._files(name)[0]) for name in members}
         can_ask = (self._directory / "ca.pem").exists() and self._is_current(OPERATOR)
-        return {name for name in members if not (can_ask and self._is_current(name))}
+        due = {name for name, it in found.items() if not (can_ask and _is_usable(it, self._files(name)[1]))}
+        return Certificates({name: 1000 * it[1] for name, it in found.items() if it is not None}), due
 
     def forget(self) -> None:
         """Removes the authority and all certificates, but keeps the lakebase's UUID for the next authority."""
@@ -61,13 +62,11 @@ class Authority:
     def _files(self, name: str) -> tuple[Path, Path]:
         """Returns the certificate and the key of a member or the operator."""
         directory = self._directory if name == OPERATOR else self._lakebase_directory.certificates
-        return directory / f"{name}.pem", directory / f"{name}.key"
+        return below(directory, f"{name}.pem"), below(directory, f"{name}.key")
 
     def _is_current(self, name: str) -> bool:
         certificate, key = self._files(name)
-        # The two files are not written atomically: if either is missing, the pair is issued again.
-        validity = _validity(certificate)
-        return validity is not None and key.exists() and validity[0] <= time.time() < validity[1]
+        return _is_usable(_validity(certificate), key)
 
     async def _issue(self, role: str, name: str, branch: str = "") -> None:
         if self._is_current(name):
@@ -89,6 +88,11 @@ class Authority:
 
     async def _ca(self, verb: str, *arguments: str) -> None:
         await run([self._lakebase, "ca", verb, str(self._directory), *arguments])
+
+
+def _is_usable(validity: tuple[int, int] | None, key: Path) -> bool:
+    # The two files are not written atomically: if either is missing, the pair is issued again.
+    return validity is not None and key.exists() and validity[0] <= time.time() < validity[1]
 
 
 def _validity(certificate: Path) -> tuple[int, int] | None:

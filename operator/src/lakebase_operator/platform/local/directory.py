@@ -36,7 +36,15 @@ from lakebase_operator.naming import MEMBER_ENDS, compute
 from lakebase_operator.platform.local import invocation
 from lakebase_operator.platform.local.directory_fingerprint import is_same, make_mark, mark_of
 from lakebase_operator.platform.local.engine import Engine, NotReady
-from lakebase_operator.platform.local.files import adapter_of, locked, make_way, read_as, read_json, write_durably
+from lakebase_operator.platform.local.files import (
+    adapter_of,
+    below,
+    locked,
+    make_way,
+    read_as,
+    read_json,
+    write_durably,
+)
 from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
@@ -275,13 +283,13 @@ class Directory:
 
     def member(self, name: str) -> Path:
         """Configuration and log of a member."""
-        return self.members / name
+        return below(self.members, name)
 
     def volume(self, name: str) -> Path:
         """Disk of a member: `data` and `identity`."""
         if len(self.branch) > _VOLUME_NAME_CHARACTERS_MAX and owner_of(name) == self.branch:
             name = _shortened(self.branch) + name.removeprefix(self.branch)
-        return self.root / "volumes" / name
+        return below(self.root, f"volumes/{name}")
 
     def volumes(self) -> list[Path]:
         """Returns the disks of this branch's members, also of those that have no other files."""
@@ -515,4 +523,4 @@ class MemberNote:
     @classmethod
     def read(cls, directory: Path) -> "MemberNote | None":
         """Returns the note, or None if there is none."""
-        return read_as(directory / "member.json", cls)
+        return read_as(below(directory, "member.json"), cls)

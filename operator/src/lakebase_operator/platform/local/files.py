@@ -83,6 +83,12 @@ def locked(path: Path, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Generator[N
         os.close(descriptor)
 
 
+@lru_cache(maxsize=_PARSED_FILES_MAX)
+def below(directory: Path, name: str) -> Path:
+    """Returns `directory / name`, for paths that each round needs: to build and spell one takes as long as reading its file."""
+    return directory / name
+
+
 def read_bytes(path: Path | str) -> bytes:
     """Returns the contents of a small file, in a third of the time of `Path.read_text`. Raises: OSError."""
     with io.FileIO(path) as file:

@@ -16,7 +16,7 @@ from functools import cache
 from pathlib import Path
 
 from lakebase_operator.platform.local.confinement import Confinement
-from lakebase_operator.platform.local.files import publish, read_as, remove_durably, write_durably
+from lakebase_operator.platform.local.files import below, publish, read_as, remove_durably, write_durably
 from lakebase_operator.platform.local.wake import wake
 
 # An environment variable that names a member and its directory, so that a new supervisor finds the processes to adopt.
@@ -160,7 +160,7 @@ class MemberFiles:
 
         Raises: ValueError, naming the file, if it is damaged.
         """
-        return read_as(self.wanted / f"{name}.json", WantedMember)
+        return read_as(below(self.wanted, f"{name}.json"), WantedMember)
 
     def wanted_members(self) -> dict[str, WantedMember]:
         """Returns all members that are to run.
@@ -188,7 +188,7 @@ class MemberFiles:
 
         Raises: ValueError if the file is damaged.
         """
-        return read_as(self.states / f"{name}.json", MemberState)
+        return read_as(below(self.states, f"{name}.json"), MemberState)
 
     def member_states(self) -> dict[str, MemberState]:
         """Returns the supervisor's reports on all members.

@@ -74,10 +74,11 @@ class Observer:
             request=request,
         )
         forwarded = self._forwarded()
+        certificates, due = self._site.authority.seen(roles)
         return replace(
             polled,
-            members=self._members(roles),
-            certificates=self._site.authority.seen(roles),
+            members=self._members(roles, due),
+            certificates=certificates,
             jobs={} if branch else self._jobs.seen(),
             password_versions=None if branch else self._site.role_passwords.versions(cluster.spec),
             lacks_login=self._site.passwords.lacks(cluster.spec),
@@ -101,8 +102,8 @@ class Observer:
         notes = {path.name: MemberNote.read(path) for path in self._directory.members.iterdir()}
         return {name: note.role for name, note in notes.items() if note is not None}
 
-    def _members(self, roles: dict[str, Role]) -> dict[str, ObservedMember]:
-        supervised, due = running_supervisor(self._directory.supervisor) is not None, self._site.authority.due(roles)
+    def _members(self, roles: dict[str, Role], due: set[str]) -> dict[str, ObservedMember]:
+        supervised = running_supervisor(self._directory.supervisor) is not None
         return {
             name: self._member(name, role, supervised=supervised, is_due=name in due) for name, role in roles.items()
         }
@@ -111,7 +112,10 @@ class Observer:
         files = self._directory.supervisor
         wanted, state = files.wanted_member(name), files.state(name)
         note = MemberNote.read(self._directory.member(name))
-        identity = self._directory.volume(name) / "identity"
+        try:
+            disk = read_bytes(f"{self._directory.volume(name)}/identity").decode().strip()
+        except (FileNotFoundError, NotADirectoryError):
+            disk = None
         running = state is not None and state.is_live
         ended_ms = running_ms = 0
         if state is not None and running and state.started_at is not None:
@@ -122,7 +126,7 @@ class Observer:
             name=name,
             role=role,
             # A wanted member without a report may be starting right now, unless its disk is missing.
-            running=running or (state is None and wanted is not None and identity.exists()),
+            running=running or (state is None and wanted is not None and disk is not None),
             sighted=supervised and (state is not None or wanted is None),
             instance=state.instance if state is not None else "",
             running_ms=running_ms,
@@ -133,7 +137,7 @@ class Observer:
             # An empty digest makes the planner rewrite the member's files, which renews a certificate that is due.
             digest=note.digest if note is not None and not is_due else "",
             labels=note.labels if note is not None else {},
-            disk=read_bytes(identity).decode().strip() if identity.exists() else "",
+            disk=disk or "",
             start_problem=(state.error or "") if state is not None else "",
         )
 

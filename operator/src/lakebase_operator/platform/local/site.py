@@ -59,8 +59,11 @@ class LocalSite:
     @property
     def superusers(self) -> tuple[str, ...]:
         """The system users that may connect as the superuser: the current user, root, and PostgreSQL's user."""
-        me = getpass.getuser()
-        return tuple(dict.fromkeys([me, "root", self.postgres_user or me]))
+        return tuple(dict.fromkeys([self._user, "root", self.postgres_user or self._user]))
+
+    @cached_property
+    def _user(self) -> str:
+        return getpass.getuser()
 
     @property
     def forwarder(self) -> str:

@@ -191,7 +191,7 @@ def _activities(draft: Draft) -> dict[str, LastReport[ActivityReport]]:
 
 
 def _activity(draft: Draft, name: str) -> LastReport[ActivityReport]:
-    return draft.observed.activities.get(name, LastReport[ActivityReport]())
+    return draft.observed.activities.get(name) or LastReport()
 
 
 def _enter(draft: Draft, phase: SleepPhase) -> None:
