@@ -5,7 +5,6 @@ import os
 import re
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Generator, Mapping
 from contextlib import AbstractAsyncContextManager, closing, contextmanager
@@ -209,18 +208,18 @@ class LocalTarget(Target):
             raise CommandFailed(f"port {port}: {error}") from error
 
     def call_mirror(self, method: str, path: str, seconds: float | None) -> str:
-        from lakebase_operator.resources.lakehouse import CONFIG_FILE, PROGRAM
+        from http.client import HTTPException
+
+        from lakebase_operator.platform.mirror_call import call_mirror
+        from lakebase_operator.resources.lakehouse import CONFIG_FILE
 
         name = lakehouse(self.name)
-        file = self._directory.member(name) / CONFIG_FILE
-        command = [*self._directory.where(name).wrapper, sys.executable, *PROGRAM, file, method, path]
         try:
-            done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=seconds)
-        except subprocess.TimeoutExpired as error:
-            raise CommandFailed(f"{name}: no answer within {seconds:g} s") from error
-        if done.returncode:
-            raise CommandFailed(done.stderr.strip())
-        return done.stdout
+            return call_mirror(self._directory.member(name) / CONFIG_FILE, method, path, seconds)
+        except TimeoutError as error:
+            raise CommandFailed(f"{name}: no answer in time") from error
+        except (OSError, ValueError, HTTPException) as error:
+            raise CommandFailed(f"the mirror: {error}") from error
 
     def kill_compute(self, name: str) -> None:
         if (

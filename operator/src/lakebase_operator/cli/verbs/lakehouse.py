@@ -16,6 +16,8 @@ _TABLES, _VERDICTS = TypeAdapter(list[TableReport]), TypeAdapter(list[Verdict])
 _SYNCED = TypeAdapter[list[TableReport] | None](list[TableReport] | None)
 _REPORT = TypeAdapter(MirrorReport)
 _ANSWER_SECONDS = 60.0
+_RETRY_SECONDS = 0.25
+"""A mirror needs seconds to start, and frequent calls would slow it down."""
 _START_SECONDS = 120.0
 """After a change of the manifest or a wake, the mirror's pod may have to wait for its image."""
 
@@ -123,7 +125,9 @@ def _ask(target: Target, person: Person, call: str, answer: TypeAdapter[Answer],
             if person.seconds() > deadline:
                 raise CommandFailed(f"the mirror does not work: {why}") from error
             person.progress(f"waiting for the mirror: {why}")
-            person.pause()
+            again_at = person.seconds() + _RETRY_SECONDS
+            while person.seconds() < again_at:
+                person.pause()
 
 
 def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json: bool) -> None:
