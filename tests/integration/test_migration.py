@@ -16,6 +16,7 @@ from lakebase_testing.environment import TESTED_MAJOR
 from lakebase_testing.local import LocalLakebase
 from lakebase_testing.migration import (
     SMALL,
+    SOURCE_MAJORS,
     Application,
     allow_subscriptions,
     cleared,
@@ -28,6 +29,7 @@ from lakebase_testing.migration import (
     owner_dsn,
     run_inside,
     source,
+    store_as_earlier_release,
     storing,
 )
 from lakebase_testing.pgbouncer import PgBouncer
@@ -54,11 +56,7 @@ def lakebase(shared: LocalLakebase) -> Iterator[LocalLakebase]:
 @pytest.mark.promise("A migration goes on after a kill of its command or of the primary, and no commit is lost")
 @pytest.mark.parametrize(
     "major",
-    [
-        it if it == TESTED_MAJOR else pytest.param(it, marks=pytest.mark.soak)
-        for it in (13, 15, 17, 18)
-        if it <= TESTED_MAJOR
-    ],
+    SOURCE_MAJORS,
 )
 def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major: int) -> None:
     """Clients try both sides all the time, and each acknowledged row is on both at the end.
@@ -138,9 +136,14 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
 
 
 @pytest.mark.promise("The first copy of a migration goes on without its command, and admits no users")
-def test_the_copy_builds_its_keys_without_the_command(lakebase: LocalLakebase) -> None:
-    """Until a key is back, an update stops the stream. Meanwhile the copy has a superuser's rights, so users are kept out."""
+@pytest.mark.promise("The copy of a migration can be opened when its source is lost")
+def test_the_copy_builds_its_keys_without_the_command_and_opens_without_its_source(lakebase: LocalLakebase) -> None:
+    """Until a key is back, an update stops the stream. Meanwhile the copy has a superuser's rights, so users are kept out.
+
+    Regression: a sequence that the application calls itself gave duplicate keys on a branch, unannounced.
+    """
     schema = f"""{SMALL};
+        create sequence tickets; create table debts (id int generated always as identity (increment -1) primary key);
         create table "a b" (i int, j int, constraint "its key" primary key (j, i) with (fillfactor = 70));
         create table parents (i int primary key, t text); create table children (i int primary key references parents);
         create table grouped (i int primary key, t text); create view groups as select t from grouped group by i;
@@ -171,7 +174,14 @@ def test_the_copy_builds_its_keys_without_the_command(lakebase: LocalLakebase) -
                 "shop",
                 "shop",
             ]
-        migrate(lakebase, "abort")
+            there.execute("insert into debts select from generate_series(1, 5)")
+            wait_for("the rows", lambda: value(here, "select count(*) from debts") == 5)
+
+        said = migrate(lakebase, "finish", "--yes", "--source-is-gone")
+
+    assert "the sequences public.tickets fill no column" in said
+    with inside(lakebase) as connection:
+        assert value(connection, "insert into debts default values returning id") == -6
 
 
 @pytest.mark.promise("`migrate check` names each obstacle with its cure")
@@ -215,11 +225,27 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
 
 @pytest.mark.promise("If `migrate finish` fails, hangs or dies before the move, the source opens again by itself")
 @pytest.mark.promise("`migrate abort` leaves nothing at the source")
+@pytest.mark.promise("A migration that cannot go on says why, and does not wait for ever")
+@pytest.mark.promise("A migration that an earlier release has begun can be aborted")
 def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebase: LocalLakebase) -> None:
-    """The causes: DDL, a prepared transaction, rows that differ, and a command that hangs or dies while writes wait."""
+    """The causes: a stalled stream, a view that fails, DDL, a prepared transaction, rows that differ, and a command that hangs
+    or dies while writes wait.
+
+    Regression: it waited ten minutes for the stream, and closed the source although the view could not be read.
+    """
     finish = ("finish", "--yes")
-    with source(TESTED_MAJOR, SMALL) as old:
+    schema = f"{SMALL}; create materialized view share as select 1 / count(*) from acknowledged"
+    with source(TESTED_MAJOR, schema) as old:
         migrate(lakebase, "start", "--from", old.url, "--database", "app")
+        run_inside(lakebase, "insert into acknowledged values (1, 'here')", "app")
+        old.run("insert into acknowledged values (1, 'there'); delete from acknowledged")
+        assert "changes are not applied at present" in migrate(lakebase, *finish, check=False)
+
+        run_inside(lakebase, "delete from acknowledged where id = 1", "app")
+        assert "public.share cannot be refreshed" in migrate(lakebase, *finish, check=False)
+        assert old.is_open()
+        old.run("insert into acknowledged values (0, '')")
+
         old.run("create table later (i int primary key); alter table later owner to shop; insert into later values (1)")
         assert "schema of the source has changed (constraint public.later later_pkey, table" in migrate(
             lakebase, "status"
@@ -228,6 +254,7 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
         with inside(lakebase, "app") as connection:
             connection.execute("set default_transaction_read_only = off")
             connection.execute("create table later (i int primary key); alter table later owner to shop")
+            wait_for("the row", lambda: stored_ids(connection) == {0})
             connection.execute("update acknowledged set note = 'changed here'")
 
         old.run("begin; insert into later values (2); prepare transaction 'open'")
@@ -246,6 +273,7 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
                 command.send_signal(signal.SIGCONT)
                 assert how == "SIGKILL" or "writes have waited for 8 s" in command.communicate()[0]
 
+        store_as_earlier_release(lakebase)
         assert "Nothing is left at the source" in migrate(lakebase, "abort")
         assert (old.traces(), old.is_open()) == ([], True)
     with lakebase.connect() as connection:
@@ -340,42 +368,6 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
     ):
         assert part in checked, checked
     assert "public.words" not in checked
-
-
-@pytest.mark.promise("A migration that cannot go on says why, and does not wait for ever")
-def test_finish_names_a_stalled_stream_and_a_view_that_stays_empty(lakebase: LocalLakebase) -> None:
-    """Regression: it waited ten minutes for the stream, and closed the source although the view could not be read."""
-    schema = f"{SMALL}; create materialized view share as select 1 / count(*) from acknowledged"
-    with source(TESTED_MAJOR, schema) as old:
-        migrate(lakebase, "start", "--from", old.url)
-        run_inside(lakebase, "insert into acknowledged values (1, 'here')")
-        old.run("insert into acknowledged values (1, 'there'); delete from acknowledged")
-
-        assert "changes are not applied at present" in migrate(lakebase, "finish", "--yes", check=False)
-
-        run_inside(lakebase, "delete from acknowledged where id = 1")
-        assert "public.share cannot be refreshed" in migrate(lakebase, "finish", "--yes", check=False)
-        assert old.is_open()
-        migrate(lakebase, "abort")
-
-
-@pytest.mark.promise("The copy of a migration can be opened when its source is lost")
-def test_a_copy_without_its_source_names_the_sequences_that_may_be_behind(lakebase: LocalLakebase) -> None:
-    """Regression: a sequence that the application calls itself gave duplicate keys on a branch, unannounced."""
-    schema = (
-        "create sequence tickets; create table debts (id int generated always as identity (increment -1) primary key)"
-    )
-    with source(TESTED_MAJOR, schema) as old:
-        migrate(lakebase, "start", "--from", old.url)
-        old.run("insert into debts select from generate_series(1, 5)")
-        with inside(lakebase) as connection:
-            wait_for("the rows", lambda: value(connection, "select count(*) from debts") == 5)
-
-        said = migrate(lakebase, "finish", "--yes", "--source-is-gone")
-
-    assert "the sequences public.tickets fill no column" in said
-    with inside(lakebase) as connection:
-        assert value(connection, "insert into debts default values returning id") == -6
 
 
 @pytest.mark.promise("`migrate abort` leaves nothing at the source")

@@ -24,7 +24,9 @@ ORDERS = 200_000 if IS_SOAK else 10_000
 SUM = "select sum(hashtext(note)) from orders"
 
 
-@pytest.fixture(params=["amazon", *(pytest.param(it, marks=pytest.mark.soak) for it in other_s3_servers.NAMES)])
+@pytest.fixture(
+    params=["amazon", *(pytest.param(it, marks=pytest.mark.soak(tool=it)) for it in other_s3_servers.NAMES)]
+)
 def bucket(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """The URL of a bucket, whose keys are in the environment."""
     if request.param == "amazon":

@@ -17,11 +17,11 @@ from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
 from lakebase_testing.clients import Inserters
-from lakebase_testing.environment import as_ordinary_user, environment, give_to_postgres, is_root, scratch
+from lakebase_testing.environment import TESTED_MAJOR, as_ordinary_user, environment, give_to_postgres, is_root, scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.majors import programs
 from lakebase_testing.ports import free_port
-from lakebase_testing.postgres import Connection, StockServer, base_backup, copy_tree
+from lakebase_testing.postgres import Connection, StockServer, base_backup, copy_tree, value
 from lakebase_testing.process import Process
 from lakebase_testing.waiting import wait_for
 
@@ -29,6 +29,14 @@ PASSWORD = "s3cret 'of' the:source@%"
 _ENCODED = "s3cret%20%27of%27%20the%3Asource%40%25"
 _SETTINGS = ("wal_level=logical", "fsync=off", "unix_socket_directories=", "max_prepared_transactions=4")
 _HBA = "host all postgres 127.0.0.1/32 trust\nhost all all 127.0.0.1/32 md5\n"
+_EARLIER_RECORD = Path(__file__).parents[1] / "compat/migration/record.json"
+
+SOURCE_MAJORS = [
+    TESTED_MAJOR,
+    *(pytest.param(it, marks=pytest.mark.soak(tool="PostgreSQL 13 and 15")) for it in (13, 15)),
+    *([pytest.param(17, marks=pytest.mark.soak)] if TESTED_MAJOR > 17 else []),
+]
+"""The parameters of a test that runs with each major of a source."""
 
 SMALL = (
     "create table acknowledged (id bigserial primary key, note text not null); insert into acknowledged values (0, '')"
@@ -243,6 +251,14 @@ def run_inside(lakebase: LocalLakebase, statements: str, database: str = "shop")
     with inside(lakebase, database) as connection:
         connection.execute("set default_transaction_read_only = off; set event_triggers = off")
         connection.execute(statements.encode())
+
+
+def store_as_earlier_release(lakebase: LocalLakebase) -> None:
+    """Leaves in the record of the only migration the fields that an earlier release wrote."""
+    with inside(lakebase, "postgres") as connection:
+        stored = json.loads(str(value(connection, "select record::text from lakebase_migration.migrations")))
+        earlier = {key: stored.get(key, it) for key, it in json.loads(_EARLIER_RECORD.read_text()).items()}
+        connection.execute("update lakebase_migration.migrations set record = %s", [json.dumps(earlier)])
 
 
 @contextmanager
