@@ -122,25 +122,31 @@ def test_each_type_arrives_unchanged_also_in_an_array(world: Scene) -> None:
 
 
 @pytest.mark.promise("A value that Iceberg cannot hold stops only its table, and the message names the column")
-@pytest.mark.parametrize(("kind", "text"), _MISFITS)
-def test_value_that_does_not_fit_stops_only_its_table(world: Scene, kind: str, text: str) -> None:
+def test_value_that_does_not_fit_stops_only_its_table(world: Scene) -> None:
     """The message names the column, readers keep the last state, and both ways out that it names work."""
-    world.run(f"create table odd (id int, due {kind}); insert into odd values (1, null)")
-    world.check("odd")
-    before = world.lake("odd")
+    misfits = {f"odd{n}": it for n, it in enumerate(_MISFITS)}
+    for name, (kind, _) in misfits.items():
+        world.run(f"create table {name} (id int, due {kind}); insert into {name} values (1, null)")
+    world.settle()
 
-    world.run(f"insert into odd values (2, null), (3, '{text}'); update t set n = 1 where id = 1")
+    for name, (_, text) in misfits.items():
+        world.run(f"insert into {name} values (2, null), (3, '{text}')")
+    world.run("update t set n = 1 where id = 1")
     world.check("t")
 
-    report = world.report("odd")
-    assert (report.state, report.problem[:15], world.lake("odd")) == (TableState.STOPPED, "column due has ", before)
-    world.run("delete from odd where id = 3")
-    world.check("odd")
-    world.run(f"insert into odd values (3, '{text}')")
-    world.selection = replace(world.selection, as_text=("public.odd.due",))
-    world.restart()
+    for name in misfits:
+        report = world.report(name)
+        assert (report.state, report.problem[:15]) == (TableState.STOPPED, "column due has "), report
+        assert world.lake(name) == (("id", "due"), {(1, None): 1}), name
+        world.run(f"delete from {name} where id = 3")
     world.settle()
-    assert (3, text) in in_lake(str(world.directory("odd")))[1]
+    for name, (_, text) in misfits.items():
+        assert world.lake(name) == (("id", "due"), {(1, None): 1, (2, None): 1}), name
+        world.run(f"insert into {name} values (3, '{text}')")
+    world.select(as_text=tuple(f"public.{name}.due" for name in misfits))
+    world.settle()
+    for name, (_, text) in misfits.items():
+        assert (3, text) in in_lake(str(world.directory(name)))[1]
 
 
 def test_bytes_that_are_no_utf8_name_their_column(pair: Servers) -> None:

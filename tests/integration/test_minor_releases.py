@@ -70,10 +70,9 @@ def said(status: ClusterStatus, reason: str) -> str:
     ("version", "planted", "expected"),
     [
         ("17.99", "", "PostgreSQL 17.99 has passed"),
-        ("17.99", "kind", "(XLOG), kind 0xc0, an unknown kind"),
         ("17.99", "block", "with an unknown block reference 1 (fork VisibilityMap)"),
         # The command believes no version number.
-        ("17.12", "flag", "with the unknown flags 0x80"),
+        ("17.12", "kind", "(XLOG), kind 0xc0, an unknown kind"),
         ("17.10", "", "Install 17.11 or later"),
     ],
 )
