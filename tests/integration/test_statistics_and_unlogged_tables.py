@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.local import LocalLakebase, compute_spec
 from lakebase_testing.postgres import number
 from lakebase_testing.waiting import wait_for
 
@@ -12,19 +12,43 @@ STATEMENTS = "pg_stat_statements.stat"
 
 
 @pytest.fixture(scope="module")
-def lakebase() -> Iterator[LocalLakebase]:
-    """A lakebase without replicas that sleeps soon."""
+def shared() -> Iterator[LocalLakebase]:
+    """Not started yet: each test declares its computes."""
     with LocalLakebase(shards=1, up=False) as made:
         made.change(databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}])
-        made.change_compute(sleepAfter="5s")
-        made.up()
         yield made
+
+
+@pytest.fixture
+def lakebase(shared: LocalLakebase) -> LocalLakebase:
+    """That lakebase without replicas. It sleeps soon."""
+    shared.declare(compute=compute_spec(0, sleepAfter="5s"), postgres={"parameters": {"max_connections": "90"}})
+    return shared
 
 
 def ask(lakebase: LocalLakebase, query: str) -> int:
     """The answer to a query in a new session, which wakes the lakebase."""
     with lakebase.connect() as connection:
         return number(connection, query)
+
+
+@pytest.mark.promise("Autovacuum comes for rows that died before a failover")
+def test_autovacuum_comes_for_rows_that_died_before_a_failover(shared: LocalLakebase) -> None:
+    """A promotion zeroes PostgreSQL's counters. A table for which autovacuum is off is left alone."""
+    shared.declare(compute=compute_spec(1), postgres={"parameters": {"autovacuum_naptime": "1h"}})
+    with shared.connect() as connection:
+        for table, enabled in (("wanted", "on"), ("unwanted", "off")):
+            rows = "select generate_series(1, 40000) as i"
+            connection.execute(f"create table {table} with (autovacuum_enabled = {enabled}) as {rows}".encode())
+            connection.execute(f"delete from {table} where i % 2 = 0".encode())
+    shared.change(postgres={"parameters": {"autovacuum_naptime": "1s", "max_connections": "90"}})
+
+    shared.up()
+
+    counter = "select {} from pg_stat_user_tables where relname = '{}'"
+    assert ask(shared, counter.format("n_tup_del", "wanted")) == 0
+    wait_for("a vacuum", lambda: ask(shared, counter.format("autovacuum_count", "wanted")))
+    assert ask(shared, counter.format("analyze_count", "unwanted")) == 0
 
 
 @pytest.mark.promise("Statistics survive a sleep")
@@ -65,22 +89,3 @@ def test_rows_of_an_unlogged_table_keep_it_awake_unless_their_loss_is_allowed(la
     lakebase.up()
     lakebase.wait_asleep()
     assert ask(lakebase, "select count(*) from scratch") == 0
-
-
-@pytest.mark.promise("Autovacuum comes for rows that died before a failover")
-def test_autovacuum_comes_for_rows_that_died_before_a_failover() -> None:
-    """A promotion zeroes PostgreSQL's counters. A table for which autovacuum is off is left alone."""
-    with LocalLakebase(replicas=1, shards=1, parameters={"autovacuum_naptime": "1h"}) as lakebase:
-        with lakebase.connect() as connection:
-            for table, enabled in (("wanted", "on"), ("unwanted", "off")):
-                rows = "select generate_series(1, 40000) as i"
-                connection.execute(f"create table {table} with (autovacuum_enabled = {enabled}) as {rows}".encode())
-                connection.execute(f"delete from {table} where i % 2 = 0".encode())
-        lakebase.change(postgres={"parameters": {"autovacuum_naptime": "1s", "max_connections": "90"}})
-
-        lakebase.up()
-
-        counter = "select {} from pg_stat_user_tables where relname = '{}'"
-        assert ask(lakebase, counter.format("n_tup_del", "wanted")) == 0
-        wait_for("a vacuum", lambda: ask(lakebase, counter.format("autovacuum_count", "wanted")))
-        assert ask(lakebase, counter.format("analyze_count", "unwanted")) == 0
