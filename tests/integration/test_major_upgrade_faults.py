@@ -4,6 +4,7 @@ import signal
 import time
 from collections.abc import Iterator
 
+import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
@@ -17,6 +18,7 @@ from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.halting_operator import halting_operator
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load
 from lakebase_testing.majors import ask_for_upgrade, kill_page_servers, major, outcome, upgradable_environment
+from lakebase_testing.postgres import value
 from lakebase_testing.waiting import wait_for
 
 STEPS = (
@@ -130,3 +132,26 @@ def test_the_rehearsal_refuses_what_would_fail_and_says_the_way_out(lakebase: Lo
     assert str(password) not in rehearsed.stdout + rehearsed.stderr
     assert (major(LocalBranch(lakebase, f"{NAME}-pg18")), major(lakebase), lakebase.status().term) == (18, 17, term)
     assert [entry.name for entry in lakebase.status().branches] == [f"{NAME}-pg18"]
+
+
+@pytest.mark.promise("The status says why a logical slot is invalid")
+def test_the_status_names_the_idle_timeout_of_a_slot(lakebase: LocalLakebase) -> None:
+    """Regression: it said that the slot had lost its WAL. The setting exists from 18 on, so a rehearsal's branch has the slot."""
+    if not lakebase.status().branches:
+        lakebase.command("upgrade", "--to", "18", "--rehearse")
+    branch = LocalBranch(lakebase, f"{NAME}-pg18")
+    with psycopg.connect(branch.superuser(), autocommit=True) as superuser:
+        superuser.execute("alter system set idle_replication_slot_timeout = '1s'")
+        superuser.execute("select pg_reload_conf()")
+        superuser.execute("select pg_create_logical_replication_slot('idle', 'test_decoding')")
+
+        def is_invalid() -> object:
+            superuser.execute("checkpoint")
+            return value(superuser, "select invalidation_reason from pg_replication_slots")
+
+        reason = wait_for("the timeout", is_invalid)
+
+    condition = wait_for("the invalid slot", lambda: branch.status().reason("SlotInvalid"))
+
+    assert [slot.invalidation_reason for slot in branch.status().slots or ()] == [reason]
+    assert "longer than idle_replication_slot_timeout" in condition.message

@@ -1,4 +1,4 @@
-"""Settings about slots and standbys that a user brings along from plain PostgreSQL, and slots that are idle."""
+"""Settings about slots and standbys that a user brings along from plain PostgreSQL, and a slot that is idle."""
 
 import shutil
 import time
@@ -39,25 +39,6 @@ def lakebase(former_directory: Path) -> Iterator[LocalLakebase]:
         lakebase.change(bootstrap={"import": source}, roles=[{"name": "app", "login": True, "replication": True}])
         lakebase.up()
         yield lakebase
-
-
-@pytest.mark.promise("The status says why a logical slot is invalid")
-def test_the_status_names_the_idle_timeout_of_a_slot() -> None:
-    """Regression: it said that the slot had lost its WAL. The setting exists from 18 on."""
-    with LocalLakebase(parameters={**LOGICAL, "idle_replication_slot_timeout": "1s"}, major=18) as lakebase:
-        with as_superuser(lakebase) as superuser:
-            superuser.execute("select pg_create_logical_replication_slot('idle', 'test_decoding')")
-
-            def is_invalid() -> object:
-                superuser.execute("checkpoint")
-                return value(superuser, "select invalidation_reason from pg_replication_slots")
-
-            reason = wait_for("the timeout", is_invalid)
-
-        status = lakebase.wait_status("the invalid slot", lambda it: it.reason("SlotInvalid"))
-
-        assert [slot.invalidation_reason for slot in status.slots or ()] == [reason]
-        assert any("longer than idle_replication_slot_timeout" in it.message for it in status.conditions)
 
 
 @pytest.mark.promise("Settings for the standbys of a former server do not hold up the consumer of a slot")
