@@ -5,6 +5,7 @@ import gc
 import gzip
 import json
 import ssl
+import subprocess
 from asyncio.sslproto import SSLProtocol
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -14,16 +15,16 @@ from typing import TypeVar
 import pytest
 from pydantic import ValidationError
 
-from lakebase_operator.admin_clients import AdminClient, ComputeAgent, PageServer, Safekeeper
+from lakebase_operator.admin_clients import AdminClient, ComputeAgent, Credentials, PageServer, Safekeeper
 from lakebase_operator.api.quantities import NO_LSN
 from lakebase_operator.plan.model import DemoteReply
 from lakebase_operator.plan.reports import CallProblem, ShardRange, Standing, StorageTrouble, StoredShardMap
 from lakebase_operator.platform import CallFailed, admin_replies
-from lakebase_testing.self_signed import NAME, credentials
 
 Member = TypeVar("Member", bound=AdminClient)
 Report = TypeVar("Report")
 
+NAME = "demo-0"
 MIB = 1 << 20
 OLDEST_PAGE_SERVER: dict[str, object] = {
     **dict.fromkeys(("horizon_lsn", "ingested_lsn", "commit_lsn"), "0/1"),
@@ -33,6 +34,17 @@ OLDEST_PAGE_SERVER: dict[str, object] = {
     "lost_layers": {},
     "troubles": {},
 }
+
+
+def credentials(directory: Path, role: str) -> Credentials:
+    """Creates a self-signed certificate for a member of this role."""
+    key, certificate = directory / "key.pem", directory / "certificate.pem"
+    curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-keyout", str(key)]
+    names = ["-subj", f"/OU={role}/CN={NAME}", "-addext", "subjectAltName=IP:127.0.0.1"]
+    subprocess.run(
+        ["openssl", "req", "-x509", *curve, *names, "-out", str(certificate)], check=True, capture_output=True
+    )
+    return Credentials(certificate, certificate, key)
 
 
 def answered(

@@ -1,19 +1,19 @@
 """Clients of the members' admin ports: safekeepers, page servers, compute agents, doors, poolers and the mirror.
 
-Answers are parsed into typed reports here; `platform/member_http.py` carries them. Each call has one overall timeout. Retrying is
-left to the caller. Knows nothing about where members run. The calls are described in `docs/reference/admin-api.md`,
-`docs/reference/pageserver.md` and `docs/reference/compute.md`.
+HTTP with mutual TLS. Answers are parsed into typed reports here. Each call has one overall timeout. Retrying is left to the
+caller, except that a GET or PUT is resent once if its pooled connection was closed. Knows nothing about where members run. The
+calls are described in `docs/reference/admin-api.md`, `docs/reference/pageserver.md` and `docs/reference/compute.md`.
 """
 
 import asyncio
-import json
 import ssl
+from asyncio.sslproto import SSLProtocol
 from dataclasses import asdict, dataclass
-from http import HTTPStatus
 from pathlib import Path
 from typing import TypeVar
 from urllib.parse import quote, urlencode
 
+import aiohttp
 from pydantic import BaseModel, Field, RootModel, ValidationError
 from pydantic_core import from_json
 
@@ -45,7 +45,6 @@ from lakebase_operator.plan.reports import (
 from lakebase_operator.platform import CallFailed, CallRefused
 from lakebase_operator.platform import admin_replies as replies
 from lakebase_operator.platform.admin_replies import Reply
-from lakebase_operator.platform.member_http import MemberHttp
 from lakebase_operator.platform.stored_description import stored_shard_map
 
 # Timeout of a call, including the handshake. A status takes a millisecond; the rest is room for busy machines.
@@ -54,6 +53,14 @@ CALL_SECONDS = 2.0
 LONG_CALL_SECONDS = 30.0
 # Timeout of a pause, which a pooler answers after 2 s at the latest, and of a report that needs an SQL session.
 _SLOW_CALL_SECONDS = 5.0
+# Connections to one member: more than a plan has slow calls for it, so that a poll never waits behind them.
+_CONNECTIONS_MAX = 10
+# Members close a connection after 30 idle seconds. With aiohttp's 15 s, an operator of 300 lakebases would reconnect to every
+# member in half of its rounds.
+_IDLE_SECONDS = 25.0
+# asyncio allocates a 256 KiB buffer per TLS connection, and an operator with a thousand lakebases holds thousands of connections.
+# A TLS record is at most 16 KiB.
+SSLProtocol.max_size = 16 << 10
 # A status is a few kilobytes, plus a few hundred bytes per lost layer. Larger answers are rejected: users control their members,
 # and must not exhaust the memory of an operator that serves other lakebases too.
 _ANSWER_BYTES_MAX = 1 << 20
@@ -89,13 +96,22 @@ class AdminClient:
     """The role that the member's certificate must carry."""
 
     def __init__(self, context: ssl.SSLContext, address: str, name: str, server_name: str = "") -> None:
-        """The arguments are those of `MemberHttp`."""
+        """context: modified, so not to be shared; address: `host:port`; name: the member's name, which its certificate must
+        carry.
+
+        server_name: the host that the certificate is for, where `address` names another one.
+        """
         self._name = name
-        self._http = MemberHttp(context, address, self.role, name, server_name)
+        self._url = f"https://{address}"
+        self._server_name = server_name or None
+        context.sslobject_class = _verifying_peer(self.role, name)
+        self._context = context
+        self._session: aiohttp.ClientSession | None = None
 
     async def close(self) -> None:
-        """Closes all connections."""
-        await self._http.close()
+        """Closes idle connections."""
+        if self._session is not None:
+            await self._session.close()
 
     async def _call(
         self,
@@ -106,20 +122,58 @@ class AdminClient:
         seconds: float = CALL_SECONDS,
         bytes_max: int = _ANSWER_BYTES_MAX,
     ) -> T:
-        sent = b"" if body is None else json.dumps(body).encode()
         try:
-            async with asyncio.timeout(seconds):
-                status, content = await self._http.request(method, path, sent, bytes_max)
+            async with (
+                asyncio.timeout(seconds),
+                self._http().request(
+                    method, self._url + path, json=body, allow_redirects=False, server_hostname=self._server_name
+                ) as response,
+            ):
+                content = await self._read(response, bytes_max)
         except TimeoutError:
             raise CallFailed(CallProblem.TIMEOUT, f"{self._name}: no answer within {seconds:g} s") from None
+        except aiohttp.ClientSSLError as error:
+            raise CallFailed(CallProblem.TLS, f"{self._name}: {error}") from error
+        except aiohttp.ClientConnectorError as error:
+            is_refused = isinstance(error.os_error, ConnectionRefusedError)
+            trouble = CallProblem.REFUSED if is_refused else CallProblem.UNREACHABLE
+            raise CallFailed(trouble, f"{self._name}: {error}") from error
+        except aiohttp.ClientError as error:
+            raise CallFailed(CallProblem.OTHER, f"{self._name}: {type(error).__name__}: {error}") from error
         try:
-            if status < HTTPStatus.BAD_REQUEST:
+            if response.ok:
                 return answer.model_validate(from_json(content))
             failure = replies.Failure.model_validate(from_json(content))
         except ValueError as error:
-            why = f"{self._name}: {method} {path}: {status}: {_problem(error)}"
-            raise CallFailed(CallProblem.OTHER, why) from error
-        raise CallRefused(status, failure.error, f"{self._name}: {failure.message}")
+            raise CallFailed(
+                CallProblem.OTHER, f"{self._name}: {method} {path}: {response.status}: {_problem(error)}"
+            ) from error
+        raise CallRefused(response.status, failure.error, f"{self._name}: {failure.message}")
+
+    def _http(self) -> aiohttp.ClientSession:
+        """Returns the HTTP session, created on first use because it binds to the running event loop."""
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(
+                    ssl=self._context, limit=_CONNECTIONS_MAX, keepalive_timeout=_IDLE_SECONDS
+                ),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                # No session timeout: each call sets its own.
+                timeout=aiohttp.ClientTimeout(),
+                # No compression: it would defeat the limit on the answer's size.
+                headers={"Accept-Encoding": "identity"},
+                auto_decompress=False,
+            )
+        return self._session
+
+    async def _read(self, response: aiohttp.ClientResponse, bytes_max: int) -> bytes:
+        """Returns the response body. Raises: CallFailed if it exceeds the size limit."""
+        content = bytearray()
+        async for part in response.content.iter_any():
+            content += part
+            if len(content) > bytes_max:
+                raise CallFailed(CallProblem.OTHER, f"{self._name}: the answer has more than {bytes_max} bytes")
+        return bytes(content)
 
 
 class Safekeeper(AdminClient):
@@ -328,6 +382,24 @@ def _problem(error: ValueError) -> str:
         return str(error)
     problem = error.errors()[0]
     return f"{'.'.join(map(str, problem['loc']))}: {problem['msg']}"
+
+
+def _verifying_peer(role: str, name: str) -> type[ssl.SSLObject]:
+    """Returns an `SSLObject` class whose handshake fails unless the peer's certificate has this role and name.
+
+    A valid signature from the authority is not enough: a compute must not pass for a safekeeper.
+    """
+
+    class Session(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            super().do_handshake()
+            peer = self.getpeercert() or {}
+            subject = {key: value for part in peer.get("subject", ()) for key, value in part}
+            found = (subject.get("organizationalUnitName"), subject.get("commonName"))
+            if found != (role, name):
+                raise ssl.SSLCertVerificationError(f"the certificate is that of {found[0]} {found[1]}")
+
+    return Session
 
 
 # --- From the engine's replies to the planner's reports ---

@@ -5,6 +5,7 @@ import logging
 import os
 from pathlib import Path
 
+from lakebase_operator.cli.local.aiohttp_import import import_aiohttp_for_members
 from lakebase_operator.platform.local.engine import NotReady
 
 
@@ -28,6 +29,7 @@ def run_background(verb: str, root: Path, *, ui: bool = False) -> None:
 
         asyncio.run(forward(existing(root)))
     else:
+        import_aiohttp_for_members()
         from lakebase_operator.plan.planner import plan
         from lakebase_operator.platform.local.loop import Operator
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
+from lakebase_operator.cli.local.aiohttp_import import import_aiohttp_for_members
 from lakebase_operator.cli.local.up import ui_address
 from lakebase_operator.cli.views.status import json_of, picture, show
 from lakebase_operator.plan.model import Observed
@@ -38,6 +39,7 @@ def status(directory: Directory, *, as_json: bool, watch: bool) -> int:
 
 def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool) -> None:
     # Imported late: the members' clients take longer to load than `--json` takes to run.
+    import_aiohttp_for_members()
     from lakebase_operator.platform.local.local_platform import LocalPlatform
 
     family = Family(directory)
