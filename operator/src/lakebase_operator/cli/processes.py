@@ -52,6 +52,7 @@ def operate() -> int:
 
 def run_door(config: Path, *, reconnects: bool = False) -> None:
     """Runs a pooler or a door, or has the running pooler renew its connections."""
+    import_aiohttp_for_members()
     from lakebase_operator.door import agent
     from lakebase_operator.door.config import ConfigInvalid, read_config
     from lakebase_operator.door.console import ConsoleError, reconnect

@@ -1,4 +1,4 @@
-"""Imports aiohttp in a third less time, for local processes that talk only to members."""
+"""Imports aiohttp in a third less time, for processes that talk only to members or to the operator."""
 
 import os
 from importlib import import_module
