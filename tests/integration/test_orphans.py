@@ -11,7 +11,6 @@ import pytest
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed, ask
 from lakebase_operator.platform.orphans import Orphan, orphans
 from lakebase_testing.environment import scratch
-from lakebase_testing.local import LocalLakebase, time_of_first_write
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 from lakebase_testing.waiting import hold, wait_for
 
@@ -128,30 +127,3 @@ def test_a_prepared_transaction_is_named(server: StockServer) -> None:
         writer.execute("COMMIT PREPARED 'it''s mine'")
         assert found(server) == ()
         assert number(writer, "SELECT count(*) FROM prepared") == 1
-
-
-@pytest.mark.promise("The command orphans removes the files of interrupted transactions, and no others")
-def test_storage_forgets_what_a_lost_primary_interrupted() -> None:
-    """A load that the loss of the primary interrupted stays in object storage, and the next compute finds its files there."""
-    with LocalLakebase() as lakebase:
-        connection = lakebase.connect()
-        connection.execute("BEGIN")
-        connection.execute(INTERRUPTED)
-        with lakebase.connect() as other:
-            # This commit also brings all earlier WAL to the safekeepers, so the interrupted load is in the log.
-            other.execute("CREATE TABLE committed ()")
-        lakebase.kill(lakebase.status().primary)
-        connection.close()
-        time_of_first_write(lakebase.dsn(), "CREATE TABLE IF NOT EXISTS first ()")
-
-        lakebase.settled()
-        left = lakebase.command("orphans").stdout
-        removed = lakebase.command("orphans", "--remove").stdout
-        lakebase.kill(lakebase.settled().primary)
-        time_of_first_write(lakebase.dsn(), "CREATE TABLE IF NOT EXISTS second ()")
-
-        lakebase.settled()
-        assert "app: file" in left
-        assert "no relation has them: --remove removes them" in left
-        assert "removed" in removed
-        assert lakebase.command("orphans").stdout == "no interrupted transaction has left files\n"

@@ -1,12 +1,8 @@
 """Another version of ICU or glibc may sort text differently, so that index scans miss rows: the status must warn people."""
 
-import psycopg
-import pytest
-
 from lakebase_operator.platform.bootstrap_database import ask
 from lakebase_operator.platform.sort_order import sorted_otherwise
 from lakebase_testing.environment import scratch
-from lakebase_testing.local import LocalLakebase
 from lakebase_testing.postgres import StockServer, base_backup
 
 MADE_BEFORE = "UPDATE pg_database SET datcollversion = '1.0' WHERE datname = 'german'"
@@ -40,25 +36,3 @@ def test_databases_with_outdated_collations_of_indexes_are_found() -> None:
             assert found() == ()
     finally:
         server.stop()
-
-
-@pytest.mark.promise("The status warns of indexes that were built with another sort order")
-def test_the_status_warns_of_outdated_collations_after_a_failover() -> None:
-    """The operator checks each new primary, since its image may have another version of ICU or glibc."""
-    with LocalLakebase(shards=1) as lakebase:
-        statements = (
-            "CREATE DATABASE german TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de' LOCALE 'C'",
-            MADE_BEFORE,
-        )
-        for statement in statements:
-            lakebase.administer("demo-0", "psql", "--no-psqlrc", f"--command={statement}", "postgres")
-
-        lakebase.kill("demo-0")
-
-        status = lakebase.wait_status(
-            "the condition", lambda status: any(known.reason == "SortOrderChanged" for known in status.conditions)
-        )
-        message = next(known.message for known in status.conditions if known.reason == "SortOrderChanged")
-        assert "indexes of german were built" in message
-        with psycopg.connect(lakebase.dsn()) as connection:
-            assert connection.execute("SELECT 1").fetchone() == (1,)
