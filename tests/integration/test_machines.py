@@ -32,37 +32,23 @@ def smoke(cluster: LocalCluster) -> None:
 
 
 @pytest.mark.promise("The engine works where io_uring is forbidden, as in containers")
-def test_with_io_uring_forbidden() -> None:
-    """The safekeeper probes io_uring at its start, and reports the driver that it uses; a seccomp filter forbids io_uring as
-    container runtimes do.
-    """
-    with LocalCluster(wrapper=without_io_uring()) as cluster:
-        assert {safekeeper.status()["driver"] for safekeeper in cluster.safekeepers} == {"polling"}
-        smoke(cluster)
-
-
-@pytest.mark.promise("The engine needs no privileges")
-def test_as_an_ordinary_user_with_segments_of_sixty_four_megabytes() -> None:
-    """All members and PostgreSQL run as one unprivileged user; 64 MiB is the segment size of new clusters."""
-    with LocalCluster(user=environment().postgres_user if is_root() else None, segment_mib=64) as cluster:
-        smoke(cluster)
-
-
-def test_with_tls_switched_off_on_purpose() -> None:
-    """TLS is off only with the explicit development flag."""
-    with LocalCluster(tls=False) as cluster:
-        smoke(cluster)
-
-
 @pytest.mark.promise("With five safekeepers, commits go on while two are down")
-def test_with_five_safekeepers() -> None:
-    """With five safekeepers, two may be down."""
-    with LocalCluster(members=5) as cluster:
-        # The machine itself may forbid io_uring.
-        assert {safekeeper.status()["driver"] for safekeeper in cluster.safekeepers} in ({"io_uring"}, {"polling"})
+def test_five_safekeepers_with_io_uring_forbidden() -> None:
+    """A seccomp filter forbids io_uring as container runtimes do. Safekeepers probe it, and report their driver."""
+    with LocalCluster(members=5, wrapper=without_io_uring()) as cluster:
+        assert {safekeeper.status()["driver"] for safekeeper in cluster.safekeepers} == {"polling"}
         absent = cluster.safekeepers.pop()
         absent.kill()
         smoke(cluster)
         absent.start()
         cluster.safekeepers.append(absent)
         cluster.wait_caught_up()
+
+
+@pytest.mark.promise("The engine needs no privileges")
+def test_as_an_ordinary_user_without_tls_and_with_large_segments() -> None:
+    """All members and PostgreSQL run as one unprivileged user; 64 MiB is the segment size of new clusters."""
+    with LocalCluster(user=environment().postgres_user if is_root() else None, tls=False, segment_mib=64) as cluster:
+        # The machine itself may forbid io_uring.
+        assert {safekeeper.status()["driver"] for safekeeper in cluster.safekeepers} in ({"io_uring"}, {"polling"})
+        smoke(cluster)
