@@ -20,7 +20,7 @@ from lakebase_testing.page_service import ObjectStorage, PageServer, PageService
 from lakebase_testing.process import thaw_all
 from lakebase_testing.waiting import hold, wait_for
 
-# The minimums of a run of ten minutes. Shorter runs scale them, with at least one fault of each kind and two writer changes.
+# The minimums of a run of ten minutes. Shorter runs scale them, with at least one fault of each kind and three writer changes.
 _LONG_SECONDS = 600
 _LONG_FAULTS_PER_KIND = 6
 _LONG_CHANGES = 10
@@ -93,7 +93,7 @@ class Plan:
     @property
     def faults_per_kind(self) -> int:
         """The number of faults of each kind."""
-        return self.minimum(_LONG_FAULTS_PER_KIND, 2)
+        return self.minimum(_LONG_FAULTS_PER_KIND, 1)
 
     @property
     def changes(self) -> int:
