@@ -36,7 +36,7 @@ def unnoticed(lakebase: LocalLakebase) -> Generator[Tellers]:
 
 
 @pytest.mark.promise("Clients of the pooler get no error from a switchover")
-@pytest.mark.parametrize("count", [2, pytest.param(20, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [1, pytest.param(20, marks=pytest.mark.soak)])
 def test_switchovers_cost_no_error(lakebase: LocalLakebase, count: int) -> None:
     """Clients keep their connections and their prepared statements."""
     term = lakebase.status().term
@@ -46,21 +46,6 @@ def test_switchovers_cost_no_error(lakebase: LocalLakebase, count: int) -> None:
             switch_over(lakebase, tellers)
 
     assert lakebase.status().term >= term + count
-
-
-@pytest.mark.promise("Clients of the pooler get no error from a setting that needs a restart")
-@pytest.mark.parametrize("replicas", [0, 1])
-def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, replicas: int) -> None:
-    """Without a replica the only compute restarts, and clients wait for its cold start."""
-    lakebase.change_compute(replicas=replicas)
-    lakebase.up()
-    size = f"{40 + replicas}MB"
-
-    with unnoticed(lakebase):
-        lakebase.change(postgres={"parameters": {"shared_buffers": size}})
-        lakebase.up()
-
-    assert lakebase.command("psql", "--pooler", "-Atc", "show shared_buffers").stdout.strip() == size
 
 
 @pytest.mark.promise("Clients of the pooler get no error from an update of engine and operator")
@@ -97,6 +82,21 @@ def test_killed_primary_fails_only_open_transactions(lakebase: LocalLakebase) ->
             busy.execute("select 1")
     assert tellers.unexplained(deaths) == []
     tellers.check_stored()
+
+
+@pytest.mark.promise("Clients of the pooler get no error from a setting that needs a restart")
+@pytest.mark.parametrize("replicas", [pytest.param(1, marks=pytest.mark.soak), 0])
+def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, replicas: int) -> None:
+    """Without a replica the only compute restarts, and clients wait for its cold start. No later test needs the replica."""
+    lakebase.change_compute(replicas=replicas)
+    lakebase.up()
+    size = f"{40 + replicas}MB"
+
+    with unnoticed(lakebase):
+        lakebase.change(postgres={"parameters": {"shared_buffers": size}})
+        lakebase.up()
+
+    assert lakebase.command("psql", "--pooler", "-Atc", "show shared_buffers").stdout.strip() == size
 
 
 def test_pooler_keeps_its_address(lakebase: LocalLakebase) -> None:
