@@ -16,7 +16,7 @@ from lakebase_operator.api.status import FailoverCause, FailoverPhase, Signal
 from lakebase_operator.platform.local import procfs
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.halting_operator import halting_operator
-from lakebase_testing.local import SHORT_DETECTION, LocalLakebase, compute_spec, load, time_of_first_write
+from lakebase_testing.local import SHORT_DETECTION, LocalLakebase, compute_spec, load
 from lakebase_testing.postgres import number, value
 from lakebase_testing.waiting import PATIENCE_SECONDS, hold, wait_for
 
@@ -105,15 +105,6 @@ def test_a_short_freeze_causes_no_failover(lakebase: LocalLakebase) -> None:
     after = lakebase.settled()
 
     assert (before.term, before.primary) == (after.term, after.primary)
-
-
-@pytest.mark.promise("Commits continue after PostgreSQL is killed, and none is lost")
-def test_commits_continue_after_a_kill_of_postgresql(lakebase: LocalLakebase) -> None:
-    """Either the agent recovers PostgreSQL in the next attempt of its term, or a replica takes over: no commit is lost."""
-    before = lakebase.status()
-    with load(lakebase):
-        procfs.send(lakebase.postmaster(before.primary), signal.SIGKILL)
-        time_of_first_write(lakebase.dsn(), "insert into acknowledged values (-2, 'after') on conflict do nothing")
 
 
 @pytest.mark.promise("Failovers in quick succession lose no commit")

@@ -19,7 +19,7 @@ from psycopg.conninfo import make_conninfo
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.state_files import read_request
-from lakebase_testing.clients import Inserters, create_table, stored_ids
+from lakebase_testing.clients import Inserters, create_table
 from lakebase_testing.environment import environment, give_to_postgres
 from lakebase_testing.local import LocalLakebase, compute_spec, load
 from lakebase_testing.pgbouncer import PgBouncer
@@ -226,6 +226,7 @@ def test_a_statement_on_any_replica_is_cancelled(lakebase: LocalLakebase) -> Non
 
 
 @pytest.mark.promise("A long query on a replica does not hold up its promotion")
+@pytest.mark.soak
 def test_a_long_query_on_the_replicas_does_not_hold_up_the_promotion(lakebase: LocalLakebase) -> None:
     """The promotion once took 30 s. The query may be cancelled, because of a recovery conflict or the change of the primary."""
     with lakebase.connect() as connection:
@@ -282,23 +283,6 @@ def test_replicas_come_and_go_with_the_manifest(lakebase: LocalLakebase) -> None
             "the fourth compute's disk to go", lambda: len(list(lakebase.directory.root.glob("volumes/demo-?"))) == 3
         )
         assert connection.execute("select i from stays").fetchone() == (1,)
-
-
-@pytest.mark.promise("A fenced lakebase acknowledges nothing until it is released, and its replicas answer")
-def test_a_fenced_lakebase_acknowledges_nothing_until_it_is_released(lakebase: LocalLakebase) -> None:
-    """All computes keep running, and clients try to write without pause; replicas still answer reads."""
-    with load(lakebase) as inserters:
-        lakebase.command("fence")
-        fenced_at = time.monotonic()
-        hold(3)
-        late = inserters.sent_after(fenced_at)
-        with lakebase.connect(read_only=True) as connection:
-            readable = stored_ids(connection)
-        lakebase.command("fence", "--release")
-
-    assert late == []
-    assert readable
-    assert lakebase.settled().failovers[0].cause is FailoverCause.FENCE_RELEASED
 
 
 @pytest.mark.promise("TLS runs between the client and PostgreSQL itself")

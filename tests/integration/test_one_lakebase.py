@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from lakebase_operator.api.status import FailoverCause
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.local import LocalBranch, LocalLakebase, load
 from lakebase_testing.postgres import value
@@ -44,17 +45,22 @@ def test_a_replica_replaces_a_killed_primary(lakebase: LocalLakebase) -> None:
     assert failover.to.primary != before.primary
 
 
-@pytest.mark.promise("A fenced lakebase acknowledges no commit until it is released")
+@pytest.mark.promise("A fenced lakebase acknowledges nothing until it is released, and its replicas answer")
 def test_a_fence_stops_commits_until_it_is_released(lakebase: LocalLakebase) -> None:
     """The safekeepers refuse the writer, while its clients keep trying."""
+    lakebase.settled()
     with load(lakebase) as clients:
         lakebase.command("fence")
         fenced_at = time.monotonic()
         hold(2)
         acknowledged_behind_the_fence = clients.sent_after(fenced_at)
+        with lakebase.connect(read_only=True) as reader:
+            readable = stored_ids(reader)
         lakebase.command("fence", "--release")
 
     assert acknowledged_behind_the_fence == []
+    assert readable
+    assert lakebase.settled().failovers[0].cause is FailoverCause.FENCE_RELEASED
 
 
 @pytest.mark.promise("A branch has every commit that was acknowledged before it, and its writes are its own")

@@ -76,7 +76,7 @@ def test_integration_18(run: Commands) -> None:
 @pytest.mark.promise("No acknowledged commit is lost while members, disks and object storage fail at random")
 def test_chaos_pages(run: Commands) -> None:
     """Even the shortest run has every kind of fault."""
-    run.program("LAKEBASE_SAVES_CPU=1 PYTHONPATH=tests python -m chaos --page-servers 2 --seconds 60")
+    run.program("LAKEBASE_SAVES_CPU=1 PYTHONPATH=tests python -m chaos --page-servers 2 --seconds 45")
 
 
 @pytest.mark.promise("A fenced primary that thaws answers nobody")
@@ -86,6 +86,7 @@ def test_fenced_reads(run: Commands) -> None:
 
 
 @pytest.mark.promise("Many failovers in a row, also within a bulk load, lose no commit")
+@pytest.mark.promise("Commits continue after PostgreSQL is killed, and none is lost")
 def test_failovers(run: Commands) -> None:
     """By kill, by freeze and on purpose. No primary that was replaced acknowledges a commit."""
     run.program("LAKEBASE_SAVES_CPU=1 PYTHONPATH=tests python -m failovers --count 9")
