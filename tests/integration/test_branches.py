@@ -48,13 +48,13 @@ def lakebase(shared: LocalLakebase) -> LocalLakebase:
     return shared
 
 
-def insert(database: LocalLakebase | LocalBranch, row: int) -> tuple[str, str]:
-    """Commits a row; returns a position and a time behind that commit."""
+def insert(database: LocalLakebase | LocalBranch, row: int) -> str:
+    """Commits a row; returns a time behind that commit."""
     with database.connect() as connection:
         connection.execute("insert into t values (%s)", [row])
         time = value(connection, "select clock_timestamp()")
         assert isinstance(time, datetime)
-        return str(value(connection, "select pg_current_wal_lsn()")), time.isoformat()
+        return time.isoformat()
 
 
 def rows(database: LocalLakebase | LocalBranch) -> object:
@@ -95,31 +95,31 @@ def wait_no_branch_is_left(lakebase: LocalLakebase) -> None:
 
 @pytest.mark.promise("A branch begins at the chosen time or position, and outlives its parent")
 def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: LocalLakebase) -> None:
-    """Now, a time, a position, and a branch of a branch. None sees what another one writes."""
-    position, _ = insert(lakebase, 2)
-    _, time = insert(lakebase, 3)
+    """Now, a time, and a branch of a branch. None sees what another one writes. `test_restores.py` has positions."""
+    insert(lakebase, 2)
+    time = insert(lakebase, 3)
     insert(lakebase, 4)
 
     # The longest name does not fit into the path of a socket, and `demo-0` is the name of a compute, too.
     now = lakebase.branch("a-branch-with-a-name-of-forty-characters")
-    by_time, by_position = lakebase.branch(f"{NAME}-0", "--at", time), lakebase.branch("position", "--at", position)
+    by_time = lakebase.branch(f"{NAME}-0", "--at", time)
     insert(lakebase, 5)
     insert(now, 6)
     child = lakebase.branch("child", "--from", now.name)
     insert(child, 7)
 
-    expected = {lakebase: [1, 2, 3, 4, 5], now: [1, 2, 3, 4, 6], by_time: [1, 2, 3], by_position: [1, 2]}
+    expected = {lakebase: [1, 2, 3, 4, 5], now: [1, 2, 3, 4, 6], by_time: [1, 2, 3]}
     assert {database: rows(database) for database in expected} == expected
     assert by_time.command("psql", "-Atc", "select count(*) from t").stdout == "3\n"
     assert "child-ps-0" in child.command("status").stdout
-    assert {now.name, "position", "child"} <= set(lakebase.command("branch").stdout.split())
+    assert {now.name, "child"} <= set(lakebase.command("branch").stdout.split())
     parents_login = make_conninfo(lakebase.dsn(), port=now.directory.endpoint(READ_WRITE))
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(parents_login)
     assert "there is a branch child already" in refusal(lakebase, "branch", "--name", "child")
 
     port = now.directory.endpoint(READ_WRITE)
-    for branch in (now, by_time, by_position):
+    for branch in (now, by_time):
         branch.delete()
     lakebase.wait_status("the removal", lambda status: len(status.branches) == 1 and not status.removing)
     wait_for("its port to be free", lambda: is_free(port))
@@ -281,7 +281,7 @@ def commit_until_cut_off(connection: Connection) -> int:
 @pytest.mark.promise("A restore asks first, keeps address and password, and leaves branches alone")
 def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None:
     """The address and the password stay, old connections end, and a branch of the state that is left goes on."""
-    _, time = insert(lakebase, 2)
+    time = insert(lakebase, 2)
     insert(lakebase, 3)
     branch, ports = lakebase.branch("beside"), len(lakebase.directory.ports.all())
 

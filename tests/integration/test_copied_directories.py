@@ -176,7 +176,6 @@ def test_one_directory_under_two_names_is_one_lakebase(running: LocalLakebase) -
             other.command("down")
             assert f"--dir {running.directory.root}" in other.up().stdout
             assert whose_rows(running) == {"both": ROWS}
-            other.command("down")
         finally:
             subprocess.run(["umount", "--lazy", other.directory.root], check=True)
 

@@ -186,6 +186,7 @@ class Journey:
 
 
 @pytest.mark.promise("Branches, restores and undos under load have exactly the data of their position")
+@pytest.mark.promise("A branch begins at the chosen time or position, and outlives its parent")
 def test_branches_restores_and_undos_equal_exports_at_the_same_positions() -> None:
     """Under TPC-B, inserts and changes of the schema. Afterwards no object is without a name, and none is missing."""
     random = Random(SEED)
