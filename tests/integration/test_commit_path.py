@@ -11,7 +11,7 @@ import pytest
 from lakebase_testing import procfs
 from lakebase_testing.clients import Inserters, Pgbench, stored_ids, tpcb_sums
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
-from lakebase_testing.environment import environment, is_root
+from lakebase_testing.environment import IS_SOAK, environment, is_root
 from lakebase_testing.postgres import Connection, parse_lsn
 from lakebase_testing.waiting import wait_for
 
@@ -69,7 +69,7 @@ def test_after_a_killed_agent_everything_acknowledged_is_found(cluster: LocalClu
     """PostgreSQL ends with its agent: a backend that outlived it could still answer its client."""
     cluster.expect_log("WARN")
     with Inserters(writer.dsn) as inserters:
-        for _ in range(3):
+        for _ in range(3 if IS_SOAK else 1):
             inserters.wait_more(100)
             postgres = writer.postgres_pids()
             assert len(postgres) >= 5, "checkpointer, background writer, WAL writer, the backends, the postmaster"

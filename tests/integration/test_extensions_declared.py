@@ -89,7 +89,9 @@ def assert_no_job_ran(copy: LocalLakebase | LocalBranch) -> None:
 
 
 @pytest.mark.promise("Extensions' indexes and jobs survive failovers, and copies have the indexes but run no job")
-@pytest.mark.parametrize("indexed", [VECTOR, pytest.param(POSTGIS, marks=pytest.mark.soak)], ids=["vector", "postgis"])
+@pytest.mark.parametrize(
+    "indexed", [VECTOR, pytest.param(POSTGIS, marks=pytest.mark.soak(tool="PostGIS"))], ids=["vector", "postgis"]
+)
 def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
     indexed: Indexed, tmp_path: Path
 ) -> None:

@@ -69,7 +69,7 @@ def waits_for_hot_rows(writer: Writer) -> int:
 
 
 @pytest.mark.promise("A new primary first fetches the blocks that the last one read most")
-@pytest.mark.parametrize("change", ["promotion", "cold start"])
+@pytest.mark.parametrize("change", ["promotion", pytest.param("cold start", marks=pytest.mark.soak)])
 def test_hot_rows_are_local_on_the_next_primary(change: str) -> None:
     """The hot blocks stay in the shared buffers, so the disk sees one read of each. The rest of the table stays away."""
     with LocalCluster(members=1, page_service=PageServiceSettings(shards=2)) as cluster:

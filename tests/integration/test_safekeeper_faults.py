@@ -193,6 +193,7 @@ def test_a_safekeeper_whose_device_fails_is_left_behind() -> None:
 
 
 @pytest.mark.promise("Commits go on when the disk of one safekeeper fails")
+@pytest.mark.soak
 def test_a_safekeeper_whose_disk_fails_is_left_behind() -> None:
     """One safekeeper gets EIO from its disk: it stops acknowledging, the others continue, and nothing is lost."""
     with LocalCluster() as cluster:

@@ -12,6 +12,7 @@ import pytest
 from lakebase_testing.admin import Json
 from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.postgres import write_wal
 from lakebase_testing.waiting import hold, wait_for
 from lakebase_testing.wal import assert_safekeepers_equal, segment_files
@@ -47,11 +48,11 @@ def test_reads_go_on_when_the_quorum_returns_in_time(cluster: LocalCluster, writ
 
 @pytest.mark.promise("A new writer has every commit that an earlier one has acknowledged")
 def test_the_next_writer_finds_everything_acknowledged(cluster: LocalCluster, writer: Writer) -> None:
-    """The writer changes three times under load while the old one runs; clients reconnect when their connections are cut."""
+    """The writer changes under load while the old one runs; clients reconnect when their connections are cut."""
     cluster.expect_log("WARN", "ERROR.*fenced")
     current = [writer]
     with Inserters(lambda: current[0].dsn()) as inserters:
-        for _ in range(3):
+        for _ in range(3 if IS_SOAK else 1):
             inserters.wait_more(100)
             old = current[0]
             current[0] = cluster.start_writer()
