@@ -34,23 +34,28 @@ def pictures() -> Path:
     return path
 
 
-@pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:
-    """An empty page in a new browser profile.
-
-    It fails the test when a script has an error, when the page's own policy refuses something, or when the page sends a request
-    to anything but loopback. Requests without an answer are allowed: some tests stop the server.
-    """
+@pytest.fixture(scope="session")
+def tab(browser: Browser) -> Page:
+    """One tab for all tests, because Chromium takes seconds to open one. Each test has its own server, and so its own origin."""
     # Without animations, a screenshot does not depend on its moment.
-    context = browser.new_context(
+    found = browser.new_page(
         viewport={"width": 1280, "height": 900},
         locale="en-GB",
         timezone_id="UTC",
         reduced_motion="reduce",
         color_scheme="light",
     )
-    context.set_default_timeout(_PATIENCE_MS)
-    page = context.new_page()
+    found.set_default_timeout(_PATIENCE_MS)
+    return found
+
+
+@pytest.fixture
+def page(tab: Page) -> Iterator[Page]:
+    """An empty page.
+
+    It fails the test when a script has an error, when the page's own policy refuses something, or when the page sends a request
+    to anything but loopback. Requests without an answer are allowed: some tests stop the server.
+    """
     complaints: list[str] = []
     asked: list[str] = []
 
@@ -58,11 +63,12 @@ def page(browser: Browser) -> Iterator[Page]:
         if message.type in ("error", "warning") and "Failed to load resource: net::" not in message.text:
             complaints.append(message.text)
 
-    page.on("console", heard)
-    page.on("pageerror", lambda error: complaints.append(str(error)))
-    page.on("request", lambda request: asked.append(request.url))
-    yield page
-    context.close()
+    # These listeners stay, but nothing reads their lists after this test.
+    tab.on("console", heard)
+    tab.on("pageerror", lambda error: complaints.append(str(error)))
+    tab.on("request", lambda request: asked.append(request.url))
+    yield tab
+    tab.goto("about:blank")
     assert complaints == []
     assert asked, "nothing was opened"
     assert [url for url in asked if not url.startswith("http://127.0.0.1:")] == []

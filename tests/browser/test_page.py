@@ -2,8 +2,10 @@
 
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
+from typing import Literal
 
 import pytest
 from axe_playwright_python.base import AXE_SCRIPT
@@ -40,7 +42,7 @@ class Seen(Server):
         """Replaces what the operator observes."""
         self.looks = {observed.name: Snapshot(observed, events)}
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Stops the server, as if the operator had ended."""
         if self._thread.is_alive():
             self.shutdown()
@@ -54,7 +56,7 @@ def seen() -> Iterator[Seen]:
     seen = Seen()
     seen.show(observations.well())
     yield seen
-    seen.end()
+    seen.close()
 
 
 def row(page: Page, table: str, name: str) -> Locator:
@@ -177,34 +179,39 @@ def test_the_page_says_that_the_operator_does_not_answer(page: Page, seen: Seen)
     page.goto(seen.address)
     expect(page.get_by_role("status")).to_contain_text("demo-0 is the primary")
 
-    seen.end()
+    seen.close()
 
     expect(page.get_by_role("status")).to_have_text("The operator does not answer. This is what it said last.")
     expect(row(page, "Computes", "demo-0")).to_be_visible()
 
 
-@pytest.mark.parametrize("scheme", ["light", "dark"])
-@pytest.mark.parametrize("width", [1280, 390])
-def test_the_page_is_accessible(browser: Browser, seen: Seen, pictures: Path, scheme: str, width: int) -> None:
-    """axe finds no problem in light and dark colours, on a laptop and on a phone, where the page is not wider than the screen."""
+@pytest.fixture(scope="module")
+def with_axe(browser: Browser) -> Iterator[Page]:
+    """The page during a failover, with branches and history. The checker axe is loaded into it."""
     changing, restoring = observations.changing(), observations.restoring().stored
     assert changing.stored is not None
     assert restoring is not None
     past = {field: getattr(restoring.status, field) for field in ("history", "branches", "kept")}
-    seen.show(replace(changing, stored=replace(changing.stored, status=changing.stored.status.model_copy(update=past))))
     # axe is a script, which the page's own policy would refuse.
-    context = browser.new_context(
-        bypass_csp=True,
-        viewport={"width": width, "height": 900},
-        reduced_motion="reduce",
-        color_scheme="dark" if scheme == "dark" else "light",
-    )
-    context.set_default_timeout(PATIENCE_SECONDS * 1000)
-    page = context.new_page()
-    page.goto(seen.address)
-    expect(page.get_by_role("status")).to_contain_text("demo-1 takes over")
+    with closing(Seen()) as seen, browser.new_page(bypass_csp=True, reduced_motion="reduce") as page:
+        stored = replace(changing.stored, status=changing.stored.status.model_copy(update=past))
+        seen.show(replace(changing, stored=stored))
+        page.set_default_timeout(PATIENCE_SECONDS * 1000)
+        page.goto(seen.address)
+        expect(page.get_by_role("status")).to_contain_text("demo-1 takes over")
+        page.evaluate(AXE_SCRIPT)
+        yield page
+
+
+@pytest.mark.parametrize("scheme", ["light", "dark"])
+@pytest.mark.parametrize("width", [1280, 390])
+def test_the_page_is_accessible(with_axe: Page, pictures: Path, scheme: Literal["light", "dark"], width: int) -> None:
+    """axe finds no problem in light and dark colours, on a laptop and on a phone, where the page is not wider than the screen."""
+    page = with_axe
+    page.set_viewport_size({"width": width, "height": 900})
+    page.emulate_media(color_scheme=scheme)
+
     page.screenshot(path=pictures / f"{scheme}-{width}.png", full_page=True)
-    page.evaluate(AXE_SCRIPT)
     found = page.evaluate(
         """async () => {
             const { violations, passes } = await axe.run();
@@ -212,7 +219,6 @@ def test_the_page_is_accessible(browser: Browser, seen: Seen, pictures: Path, sc
             return { told, passes: passes.length, width: document.documentElement.scrollWidth };
         }"""
     )
-    context.close()
 
     assert found["told"] == []
     assert found["passes"] > 20
