@@ -6,6 +6,7 @@ The tests of `many` branches come last, because the very last one deletes them a
 import base64
 import json
 import time
+from collections.abc import Iterator
 
 import pytest
 import yaml
@@ -24,6 +25,13 @@ _READY_SECONDS = 500
 _QUIET_SECONDS = 12
 # Twice the rate that `plan/pace.py` aims for, because some branches may still be settling.
 _ROUNDS_PER_SECOND_MAX = 40
+
+
+@pytest.fixture(scope="module", autouse=True)
+def no_branch_stays(lakebase: Lakebase) -> Iterator[None]:
+    """The next module takes the lakebase over, also if the last test here has not run."""
+    yield
+    lakebase.namespace.kubectl("delete", Branch.resource, "--all")
 
 
 @pytest.fixture(scope="module")

@@ -28,14 +28,31 @@ def uid(lakebase: Lakebase, which: str) -> str:
     return "" if found is None or "deletionTimestamp" in found["metadata"] else str(found["metadata"]["uid"])
 
 
+@pytest.fixture(scope="module")
+def quiet(lakebase: Lakebase, simulation: Simulation) -> None:
+    """A third party has added to a Service, and then the operator has been quiet for long."""
+    added = {"/spec/ports/-": {"name": "more", "port": 9187, "protocol": "TCP"}, "/metadata/annotations/note": "x"}
+    patch = json.dumps([{"op": "add", "path": path, "value": value} for path, value in added.items()])
+    lakebase.namespace.kubectl("patch", "service/demo-sk-1", "--type=json", "--patch", patch)
+    simulation.wait_quiet(_QUIET_SECONDS)
+
+
+@pytest.mark.promise("An object that was edited by hand is put right, and what others add to it stays")
+@pytest.mark.usefixtures("quiet")
+def test_fields_added_by_third_parties_are_kept(lakebase: Lakebase) -> None:
+    """The operator leaves alone the fields that it never set, such as an extra port or a load balancer's annotation."""
+    path = "jsonpath={.spec.ports[*].name} {.metadata.annotations.note}"
+    assert {"more", "x"} <= set(lakebase.namespace.kubectl("get", "service/demo-sk-1", "-o", path).split())
+
+
 @pytest.mark.promise("A new or restarted operator restarts no member")
 @pytest.mark.promise("An idle lakebase causes no writes to the API server")
+@pytest.mark.usefixtures("quiet")
 def test_an_idle_lakebase_is_not_written_even_by_a_restarted_operator(
     lakebase: Lakebase, api_server: ApiServer, simulation: Simulation, operator: OperatorProcess
 ) -> None:
     """A thousand idle lakebases must not keep an API server busy, and an operator's upgrade must not affect them."""
     assert any(write.endswith("/demo/status") for write in list(simulation.proxy.writes)), "writes are not noticed"
-    simulation.wait_quiet(_QUIET_SECONDS)
     before, present = simulation.proxy.written_at, lakebase.pods()
 
     assert operator.process.stop() == 0
@@ -68,12 +85,12 @@ def test_an_idle_lakebase_is_not_written_even_by_a_restarted_operator(
         "networkpolicy/demo-members",
     ],
 )
-def test_deleted_object_is_recreated(lakebase: Lakebase, namespace: DirectNamespace, which: str) -> None:
+def test_deleted_object_is_recreated(lakebase: Lakebase, shared: DirectNamespace, which: str) -> None:
     """A user or a pruning tool may delete any object. Recreating the object restarts no pod."""
     before, present = uid(lakebase, which), lakebase.pods()
     assert before
 
-    namespace.remove(*which.split("/"))
+    shared.remove(*which.split("/"))
 
     wait_for(f"another {which}", lambda: uid(lakebase, which) not in ("", before), 60)
     lakebase.wait_ready()
@@ -112,22 +129,9 @@ def test_edited_object_is_reverted(lakebase: Lakebase, simulation: Simulation, w
     assert lakebase.pods() == present
 
 
-@pytest.mark.promise("An object that was edited by hand is put right, and what others add to it stays")
-def test_fields_added_by_third_parties_are_kept(lakebase: Lakebase, simulation: Simulation) -> None:
-    """The operator leaves alone the fields that it never set, such as an extra port or a load balancer's annotation."""
-    added = {"/spec/ports/-": {"name": "more", "port": 9187, "protocol": "TCP"}, "/metadata/annotations/note": "x"}
-    patch = json.dumps([{"op": "add", "path": path, "value": value} for path, value in added.items()])
-
-    lakebase.namespace.kubectl("patch", "service/demo-sk-0", "--type=json", "--patch", patch)
-
-    simulation.wait_quiet(_QUIET_SECONDS)
-    path = "jsonpath={.spec.ports[*].name} {.metadata.annotations.note}"
-    assert {"more", "x"} <= set(lakebase.namespace.kubectl("get", "service/demo-sk-0", "-o", path).split())
-
-
 @pytest.mark.promise("On Kubernetes, certificates and their authority are renewed without a restart")
 def test_certificate_authority_is_rotated_without_a_restart(
-    lakebase: Lakebase, namespace: DirectNamespace, operator: OperatorProcess
+    lakebase: Lakebase, shared: DirectNamespace, operator: OperatorProcess
 ) -> None:
     """The old authority stays trusted until every member has loaded the new authority.
 
@@ -138,7 +142,7 @@ def test_certificate_authority_is_rotated_without_a_restart(
 
     def trusted(secret: str) -> int:
         """Returns the number of certificates in a Secret's `ca.crt`."""
-        found = base64.b64decode(str(namespace.get("secret", secret)["data"]["ca.crt"])).decode()
+        found = base64.b64decode(str(shared.get("secret", secret)["data"]["ca.crt"])).decode()
         return found.count("BEGIN CERTIFICATE")
 
     def change() -> None:
@@ -154,7 +158,7 @@ def test_certificate_authority_is_rotated_without_a_restart(
     assert trusted("demo-ca") == 2
     for name in present:
         old = uid(lakebase, f"pod/{name}")
-        namespace.remove("pod", name)
+        shared.remove("pod", name)
         wait_for(f"{name} has ended", lambda old=old: old not in " ".join(lakebase.pods().values()), 60)
         lakebase.wait_ready()
     wait_for("the old one is forgotten", lambda: trusted("demo-ca") == 1, 60)
@@ -193,11 +197,11 @@ def test_a_mistake_that_the_api_server_does_not_see_is_in_the_status(lakebase: L
 
 @pytest.mark.promise("A member whose pod is deleted comes back with its volume")
 @pytest.mark.parametrize("member", ["demo-sk-1", "demo-ps-0"])
-def test_a_deleted_pod_comes_back_with_its_volume(lakebase: Lakebase, namespace: DirectNamespace, member: str) -> None:
+def test_a_deleted_pod_comes_back_with_its_volume(lakebase: Lakebase, shared: DirectNamespace, member: str) -> None:
     """The new pod is the same member, because it has the same volume."""
     pod, volume = uid(lakebase, f"pod/{member}"), uid(lakebase, f"pvc/{member}")
 
-    namespace.remove("pod", member)
+    shared.remove("pod", member)
 
     wait_for(f"another pod {member}", lambda: uid(lakebase, f"pod/{member}") not in ("", pod), 60)
     lakebase.wait_ready()

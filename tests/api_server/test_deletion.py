@@ -1,6 +1,7 @@
 """Nothing blocks a deletion: there are no finalizers, and the garbage collector removes what a lakebase owns."""
 
 import json
+from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
@@ -61,21 +62,47 @@ def manifest(lakebase: Lakebase) -> Found:
     return lakebase.namespace.get("lakebase", "demo")
 
 
-@pytest.mark.promise("A deleted lakebase's data is found again when its manifest is applied again")
-def test_volumes_are_kept_when_the_policy_changes_back_to_retain(lakebase: Lakebase) -> None:
-    """Regression: once the policy had been `Delete`, volumes were deleted regardless, with commits not yet in the bucket."""
-    identity = lakebase.status()["identity"]
+@dataclass(frozen=True)
+class Deletion:
+    """What was there before and after a lakebase was deleted."""
+
+    identity: object
+    kept: set[str]
+    service_before: Found
+    service_after: Found | None
+
+
+@pytest.fixture(scope="module")
+def deletion(lakebase: Lakebase) -> Deletion:
+    """Deletes the lakebase, and applies it again. Its policy has been `Delete`, and its Service demo-ro has another owner."""
+    namespace, identity = lakebase.namespace, lakebase.status()["identity"]
     declare(lakebase, "Delete")
     declare(lakebase, "Retain")
-    found = manifest(lakebase)
+    labels = {"app.kubernetes.io/managed-by": "somebody", "lakebase.dev/cluster": None}
+    namespace.patch("service", "demo-ro", {"metadata": {"ownerReferences": None, "labels": labels}})
+    found, service = manifest(lakebase), namespace.get("service", "demo-ro")
+    wait_for("the status names it", lambda: "Service demo-ro belongs to" in lakebase.condition("Degraded"), 60)
 
     lakebase.delete()
     wait_gone(lakebase)
-    kept = set(left(lakebase))
-    apply_again(lakebase, found)
 
-    assert kept >= KEPT
-    assert lakebase.status()["identity"] == identity
+    seen = Deletion(identity, set(left(lakebase)), service, namespace.find("service", "demo-ro"))
+    namespace.kubectl("delete", "service", "demo-ro", "--ignore-not-found")
+    apply_again(lakebase, found)
+    return seen
+
+
+@pytest.mark.promise("A deleted lakebase's data is found again when its manifest is applied again")
+def test_volumes_are_kept_when_the_policy_changes_back_to_retain(lakebase: Lakebase, deletion: Deletion) -> None:
+    """Regression: once the policy had been `Delete`, volumes were deleted regardless, with commits not yet in the bucket."""
+    assert deletion.kept >= KEPT
+    assert lakebase.status()["identity"] == deletion.identity
+
+
+@pytest.mark.promise("Another PostgreSQL's objects with the lakebase's names are left alone")
+def test_service_handed_to_another_owner_outlives_the_lakebase(deletion: Deletion) -> None:
+    """A user who migrates away from Lakebase keeps the Service that clients know."""
+    assert deletion.service_after == deletion.service_before
 
 
 def without_owner(lakebase: Lakebase) -> set[str]:

@@ -67,6 +67,8 @@ def test_api_errors_cause_no_failover_and_changes_are_applied_afterwards(
     wait_for("there is one more replica", lambda: lakebase.status()["replicas"] == replicas + 1, 60)
     lakebase.wait_ready()
     assert writer(lakebase) == before
+    lakebase.change(compute={"replicas": replicas})
+    lakebase.wait_ready()
 
 
 @pytest.mark.promise("The operator catches up with what its watches have missed")

@@ -50,18 +50,18 @@ def found(namespace: Namespace, which: str) -> Document:
 
 
 @pytest.fixture(scope="module")
-def others(namespace: Namespace) -> dict[str, Document]:
+def others(shared: Namespace) -> dict[str, Document]:
     """Creates the other installation's objects, and returns them as created."""
-    wait_for("the account that pods need", lambda: namespace.kubectl("get", "serviceaccount", "default"), 60)
+    wait_for("the account that pods need", lambda: shared.kubectl("get", "serviceaccount", "default"), 60)
     labels = {"app.kubernetes.io/managed-by": "somebody"}
     named = [{**each, "metadata": {"name": which.split("/")[1], "labels": labels}} for which, each in OTHERS.items()]
-    namespace.kubectl("create", "-f", "-", text="\n".join(map(json.dumps, named)))
-    return {which: found(namespace, which) for which in OTHERS}
+    shared.kubectl("create", "-f", "-", text="\n".join(map(json.dumps, named)))
+    return {which: found(shared, which) for which in OTHERS}
 
 
 @pytest.mark.promise("Another PostgreSQL's objects with the lakebase's names are left alone")
 def test_lakebase_leaves_foreign_objects_alone_and_starts_when_the_names_are_free(
-    simulation: Simulation, operator: OperatorProcess, namespace: Namespace, others: dict[str, Document]
+    simulation: Simulation, operator: OperatorProcess, shared: Namespace, others: dict[str, Document]
 ) -> None:
     """The status reports each conflicting name until that name is free.
 
@@ -70,7 +70,7 @@ def test_lakebase_leaves_foreign_objects_alone_and_starts_when_the_names_are_fre
     """
     del operator  # Requested only so that the operator runs.
     lakebase = Lakebase(
-        namespace, objectStorage={"url": simulation.object_storage}, compute={"replicas": 1}, pageServers={"shards": 1}
+        shared, objectStorage={"url": simulation.object_storage}, compute={"replicas": 1}, pageServers={"shards": 1}
     )
     left = dict(others)
 
@@ -82,22 +82,8 @@ def test_lakebase_leaves_foreign_objects_alone_and_starts_when_the_names_are_fre
 
     while left:
         which = wait_for("the status names one that is there", named, 60, tell=lambda: json.dumps(lakebase.status()))
-        assert {each: found(namespace, each) for each in left} == left
-        namespace.kubectl("delete", which, "--now", "--wait=false")
+        assert {each: found(shared, each) for each in left} == left
+        shared.kubectl("delete", which, "--now", "--wait=false")
         del left[which]
 
     lakebase.wait_ready()
-
-
-@pytest.mark.promise("Another PostgreSQL's objects with the lakebase's names are left alone")
-def test_service_handed_to_another_owner_outlives_the_lakebase(lakebase: Lakebase) -> None:
-    """A user who migrates away from Lakebase keeps the Service that clients know."""
-    labels = {"app.kubernetes.io/managed-by": "somebody", "lakebase.dev/cluster": None}
-    given = json.dumps({"metadata": {"ownerReferences": None, "labels": labels}})
-    lakebase.namespace.kubectl("patch", "service", "demo-ro", "--type=merge", "--patch", given)
-    before = found(lakebase.namespace, "service/demo-ro")
-
-    wait_for("the status names it", lambda: "Service demo-ro belongs to" in lakebase.condition("Degraded"), 60)
-    lakebase.delete()
-
-    assert found(lakebase.namespace, "service/demo-ro") == before

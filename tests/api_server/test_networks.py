@@ -1,36 +1,28 @@
 """IPv6 and dual-stack clusters. The operator reaches the simulated members at their pods' and Services' addresses."""
 
 import json
-from collections.abc import Iterator
-from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from lakebase_operator.addresses import IpFamily, family_of
 from lakebase_testing.kubernetes import Lakebase, wait_for
-from simulated_nodes.api_server import ApiServer
 from simulated_nodes.operator_process import OperatorProcess
 from simulated_nodes.simulation import Simulation
 
 Families = list[IpFamily]
 _QUIET_SECONDS = 3.0
 
-
-@pytest.fixture(
-    scope="module",
-    params=["IPv4,IPv6", "IPv6", *(pytest.param(each, marks=pytest.mark.soak) for each in ("IPv6,IPv4", "IPv4"))],
+pytestmark = pytest.mark.parametrize(
+    "families",
+    [
+        # The default of `conftest.py`, so these tests share the lakebase of the other modules.
+        pytest.param(None, id="IPv4,IPv6"),
+        "IPv6",
+        *(pytest.param(each, marks=pytest.mark.soak) for each in ("IPv6,IPv4", "IPv4")),
+    ],
+    indirect=True,
 )
-def families(request: pytest.FixtureRequest) -> Families:
-    """The families of the cluster's pods and Services, the first one first."""
-    return [IpFamily(each) for each in request.param.split(",")]
-
-
-@pytest.fixture(scope="module")
-def api_server(api_server: ApiServer, families: Families) -> Iterator[ApiServer]:
-    """The session's API server if it has these families, and otherwise another one."""
-    with nullcontext(api_server) if api_server.families == families else ApiServer(families) as found:
-        yield found
 
 
 def read(lakebase: Lakebase, resource: str, name: str) -> Any:
@@ -129,5 +121,7 @@ def test_required_dual_stack_is_met_or_named_and_holds_no_failover_up(
         fail_over(lakebase, simulation)
         wanted = [(families[0], [read(lakebase, "pod", lakebase.primary())["status"]["podIP"]])]
         wait_for("the endpoint to follow", lambda: slices_of(lakebase, "demo-rw") == wanted, 60)
-        lakebase.change(services=None)
-    wait_led(lakebase, families)
+    else:
+        wait_led(lakebase, families)
+    lakebase.change(services=None)
+    wait_led(lakebase, families[:1])

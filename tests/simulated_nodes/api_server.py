@@ -1,20 +1,22 @@
 """A real control plane without nodes: etcd, kube-apiserver and kube-controller-manager, as a context manager.
 
-`scripts/kubernetes` provides the programs. `nodes.py` plays scheduler and kubelet, so no scheduler runs, and the node
-lifecycle and volume binder controllers are off.
+`scripts/kubernetes` provides the programs. `nodes.py` plays scheduler and kubelet, so no scheduler runs, and some
+controllers are off.
 """
 
+import http.client
 import json
 import os
 import secrets
 import shutil
 import ssl
 import subprocess
-import urllib.error
+import time
 import urllib.request
 from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cached_property
+from http import HTTPStatus
 from types import TracebackType
 from typing import Self, cast
 from unittest.mock import patch
@@ -23,7 +25,7 @@ import yaml
 
 from lakebase_operator.addresses import IpFamily
 from lakebase_operator.resources.kubernetes.meta import KINDS
-from lakebase_testing.environment import Unavailable, is_root, scratch
+from lakebase_testing.environment import SAVES_CPU, Unavailable, is_root, scratch
 from lakebase_testing.kubernetes import TOP, CommandFailed, Document, kubectl, wait_for
 from lakebase_testing.kubernetes_operator import NAME, NAMESPACE
 from lakebase_testing.ports import free_port
@@ -39,9 +41,20 @@ _SERVICES = {IpFamily.IPV4: "10.96.0.0/16", IpFamily.IPV6: "fd00:10:96::/112"}
 _CHART = TOP / "tests" / "e2e" / "golden" / "chart-default.yaml"
 _RIGHTS = ("ServiceAccount", "Role", "RoleBinding", "ClusterRole", "ClusterRoleBinding", "FlowSchema")
 # Go's default spends a fifth of the API server's processor time on collecting garbage. This takes up to 1 GB instead.
-_GO = {"GOGC": "400"}
+# With one thread, a Go program that has little to do wastes no time on waking others. Both hold for kubectl, too.
+_GO = {"GOGC": "400", **({"GOMAXPROCS": "1"} if SAVES_CPU else {})}
+_CONTROLLERS_OFF = (
+    "node-lifecycle-controller",
+    # There are no volumes, so it would keep writing warning events for every claim.
+    "persistentvolume-binder-controller",
+    # They write for each change of a pod, for the deprecated kind Endpoints, which the operator does not know.
+    "endpoints-controller",
+    "endpointslice-mirroring-controller",
+)
 _LOG_LINES = 20
 _REQUEST_SECONDS = 120
+# The API server closes a connection that has been idle for 90 s.
+_IDLE_SECONDS_MAX = 30
 
 
 class NotFound(CommandFailed):
@@ -58,6 +71,7 @@ class ApiServer:
         self._directory = scratch("api-server")
         self._port = free_port()
         self._token = secrets.token_hex()
+        self._asked_at = time.monotonic()
         self._processes: list[Process] = []
         self._inside = ExitStack()
 
@@ -67,9 +81,8 @@ class ApiServer:
             certificates = self._directory / "certificates"
             url = f"https://127.0.0.1:{self._port}"
             access = write_kubeconfig(self._directory / "kubeconfig", url, self._token, certificates / "apiserver.crt")
-            # A test may start a second API server beside that of the session.
             stack.enter_context(patch.dict(os.environ))
-            os.environ |= {"PATH": f"{self._programs}:{os.environ['PATH']}", "KUBECONFIG": str(access)}
+            os.environ |= {"PATH": f"{self._programs}:{os.environ['PATH']}", "KUBECONFIG": str(access), **_GO}
             try:
                 store = self._start_store(stack)
                 self._start_server(stack, store)
@@ -92,23 +105,30 @@ class ApiServer:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self._token}", "Content-Type": kind}
         data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(f"https://127.0.0.1:{self._port}{path}", data, headers, method=method)
+        if time.monotonic() - self._asked_at > _IDLE_SECONDS_MAX:
+            self._connection.close()  # The next request opens it again.
+        self._asked_at = time.monotonic()
         try:
-            with self._opener.open(request, timeout=_REQUEST_SECONDS) as answer:
-                return cast("Document", json.load(answer))
-        except urllib.error.HTTPError as error:
-            with error:
-                text = error.read().decode()
-            is_status = error.headers.get_content_type() == "application/json"
-            failure = NotFound if error.code == 404 else CommandFailed
-            raise failure(f"{method} {path}: {json.loads(text)['message'] if is_status else text}") from None
+            self._connection.request(method, path, data, headers)
+            answer = self._connection.getresponse()
+            text = answer.read().decode()
+        except BaseException:
+            # The next request would get the answer to this one.
+            self._connection.close()
+            raise
+        if answer.status < HTTPStatus.BAD_REQUEST:
+            return cast("Document", json.loads(text))
+        is_status = answer.headers.get_content_type() == "application/json"
+        failure = NotFound if answer.status == HTTPStatus.NOT_FOUND else CommandFailed
+        raise failure(f"{method} {path}: {json.loads(text)['message'] if is_status else text}")
 
     @cached_property
-    def _opener(self) -> urllib.request.OpenerDirector:
+    def _connection(self) -> http.client.HTTPSConnection:
+        """One connection for all requests, because a TLS handshake costs more than most of them."""
         context = ssl.create_default_context(cafile=self._directory / "certificates" / "apiserver.crt")
-        return urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
-        )
+        connection = http.client.HTTPSConnection("127.0.0.1", self._port, timeout=_REQUEST_SECONDS, context=context)
+        self._inside.callback(connection.close)
+        return connection
 
     def leader(self) -> str:
         """Returns the replica of the operator that holds the lease; empty if none does. Raises: CommandFailed."""
@@ -154,7 +174,7 @@ class ApiServer:
 
     def _start_server(self, stack: ExitStack, store: str) -> None:
         key, tokens = self._directory / "accounts.key", self._directory / "tokens"
-        subprocess.run(["openssl", "genrsa", "-out", str(key), "2048"], check=True, capture_output=True)
+        subprocess.run(["openssl", "ecparam", "-genkey", "-name", "prime256v1", "-noout", "-out", key], check=True)
         tokens.write_text(f'{self._token},admin,admin,"system:masters"\n')
         process = self._start(
             stack,
@@ -195,20 +215,16 @@ class ApiServer:
             f"--kubeconfig={self._directory / 'kubeconfig'}",
             f"--service-account-private-key-file={self._directory / 'accounts.key'}",
             f"--root-ca-file={self._directory / 'certificates' / 'apiserver.crt'}",
-            f"--cert-dir={self._directory / 'certificates-of-controllers'}",
-            "--bind-address=127.0.0.1",
-            f"--secure-port={free_port()}",
-            "--use-service-account-credentials",
+            "--secure-port=0",
             "--leader-elect=false",
-            # There are no volumes, so the volume binder would keep writing warning events for every claim.
-            "--controllers=*,-node-lifecycle-controller,-persistentvolume-binder-controller",
+            f"--controllers=*,{','.join(f'-{name}' for name in _CONTROLLERS_OFF)}",
             # A hundred lakebases leave thousands of objects to delete, and the default limit is 20 requests a second.
             "--kube-api-qps=1000",
             "--kube-api-burst=1000",
         )
 
     def _start(self, stack: ExitStack, program: str, *arguments: str) -> Process:
-        process = Process(program, [program, *arguments], self._directory / f"{program}.log", environment=_GO)
+        process = Process(program, [program, *arguments], self._directory / f"{program}.log")
         self._processes.append(process)
         process.start()
         # SIGKILL, because a graceful stop waits for watches to end and the data is discarded anyway.

@@ -23,12 +23,17 @@ _DRY_RUN = "?dryRun=All&fieldValidation=Strict"
 
 
 class DirectNamespace(Namespace):
-    """A namespace without an object store. `kubectl` still runs the program."""
+    """A namespace with the pod security policy `restricted`, and without an object store. `kubectl` still runs the program."""
 
-    def __init__(self, server: ApiServer, name: str) -> None:
-        """Creates the namespace."""
-        super().__init__(name, has_object_store=False)
+    def __init__(self, server: ApiServer, name: str) -> None:  # pyright: ignore[reportMissingSuperCall]  # That would delete it.
+        """Creates the namespace unless it exists."""
+        self.name = name
         self._server = server
+        try:
+            server.request("GET", f"/api/v1/namespaces/{name}")
+        except NotFound:
+            labels = {"pod-security.kubernetes.io/enforce": "restricted"}
+            server.request("POST", "/api/v1/namespaces", {"metadata": {"name": name, "labels": labels}})
 
     def find(self, resource: str, name: str) -> Found | None:
         """Returns an object, None where there is none. Raises: CommandFailed."""
