@@ -27,6 +27,16 @@ class Installation:
         """The virtual environment, which is not on PATH."""
         return self.home / "venv"
 
+    def install(self, *arguments: str, with_pip: bool = False) -> None:
+        """Installs packages. The user owns them afterwards, or Python would compile them again at each start."""
+        python = self.venv / "bin" / "python"
+        # Copies, because the change of owner below would reach uv's cache through hard links.
+        uv = ["uv", "pip", "install", "--python", python, "--link-mode", "copy"]
+        install = [python, "-m", "pip", "install"] if with_pip else uv
+        subprocess.run([*install, "--quiet", *arguments], cwd=self.home, check=True)
+        if is_root():
+            subprocess.run(["chown", "-R", "--no-dereference", f"{postgres_owner().pw_name}:", self.home], check=True)
+
     def shell(
         self, script: str, more: Mapping[str, str] | None = None, wrapper: Sequence[str] | None = None
     ) -> subprocess.CompletedProcess[str]:
@@ -65,7 +75,7 @@ def installed(requirement: str, *, with_pip: bool = False) -> Generator[Installa
     """
     installation = Installation(home := scratch("wheel"))
     try:
-        python, locked = installation.venv / "bin" / "python", home / "constraints.txt"
+        locked = home / "constraints.txt"
         subprocess.run(
             [sys.executable, "-m", "venv", *([] if with_pip else ["--without-pip"]), installation.venv], check=True
         )
@@ -82,14 +92,9 @@ def installed(requirement: str, *, with_pip: bool = False) -> Generator[Installa
             locked,
         ]
         subprocess.run(export, cwd=TOP / "operator", check=True)
-        # Copies, because the change of owner below would reach uv's cache through hard links.
-        uv = ["uv", "pip", "install", "--python", python, "--link-mode", "copy"]
-        install = [python, "-m", "pip", "install"] if with_pip else uv
-        subprocess.run([*install, "--quiet", "--constraint", locked, requirement], cwd=home, check=True)
         (home / "bin").mkdir()
         (home / "bin" / "lakebase").symlink_to(installation.venv / "bin" / "lakebase")
-        if is_root():
-            subprocess.run(["chown", "-R", "--no-dereference", f"{postgres_owner().pw_name}:", home], check=True)
+        installation.install("--constraint", str(locked), requirement, with_pip=with_pip)
         yield installation
     finally:
         for settings in list(home.glob("*/settings.json")):

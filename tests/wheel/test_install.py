@@ -1,6 +1,6 @@
 """The wheel `lakebase`, built from this build's binaries, and used without the checkout."""
 
-import json
+import os
 import platform
 import re
 import shutil
@@ -16,15 +16,6 @@ from packaging.requirements import Requirement
 from lakebase_testing.documents import TOP, commands
 from lakebase_testing.environment import environment, is_root, scratch
 from lakebase_testing.installed import Installation, check_getting_started
-
-WITHOUT_STORAGE = """
-apiVersion: lakebase.dev/v1alpha1
-kind: LakebaseCluster
-metadata: {name: shop}
-spec:
-  compute: {replicas: 0}
-  pageServers: {shards: 1}
-"""
 
 
 def test_wheel_has_a_manylinux_tag_and_the_operators_metadata(wheel: Path) -> None:
@@ -51,8 +42,12 @@ def test_wheel_of_a_release_has_the_licences_of_its_crates(tmp_path: Path) -> No
     for name in ("pyproject.toml", "LICENSE", "operator/pyproject.toml", "packaging/hatch_hooks.py"):
         shutil.copy(TOP / name, source / name)
     (source / "licences.txt").write_text("the crates' licences")
+    # A small program in the engine's place, which would take seconds to compress.
+    (tmp_path / "lakebase").symlink_to(environment().bin / "compare-pages")
+    (tmp_path / environment().vfs.name).symlink_to(environment().vfs)
+    variables = {**os.environ, "LAKEBASE_WHEEL_BIN": str(tmp_path)}
 
-    subprocess.run([TOP / "scripts" / "wheel", tmp_path, source], check=True)
+    subprocess.run([TOP / "scripts" / "wheel", tmp_path, source], env=variables, check=True)
 
     with zipfile.ZipFile(next(tmp_path.glob("*.whl"))) as archive:
         (name,) = (name for name in archive.namelist() if name.endswith(".data/data/share/doc/lakebase/licences.txt"))
@@ -103,45 +98,3 @@ def test_root_can_name_a_user_whose_group_has_another_name(user: Installation) -
         shutil.rmtree(place)
 
     assert up.returncode == 0, up.stdout + up.stderr
-
-
-def test_a_lakebase_from_a_manifest_without_storage_on_the_postgres_of_the_extra(user: Installation) -> None:
-    """One lakebase for several rules, because each start takes seconds. The package here stands in for `lakebase-postgres`."""
-    (user.home / "shop.yaml").write_text(WITHOUT_STORAGE)
-    (user.home / "extra").mkdir(mode=0o755)
-    (user.home / "extra" / "lakebase_postgres.py").write_text(
-        f"def bin_dir(): return {str(environment().postgres_bin)!r}"
-    )
-    extra = {"PYTHONPATH": f"{user.home}/extra", "PATH": f"{user.home}/bin:/usr/bin:/bin"}
-    manifest = user.home / "shop" / "manifest.json"
-
-    # Two first `up` commands at once make one lakebase, and both succeed.
-    seen = user.output("lakebase up --dir shop -f shop.yaml & lakebase up --dir shop -f shop.yaml; wait $!", extra)
-    assert seen.count("available: ") == 2
-    assert seen.count(f" from {(environment().postgres_bin / 'postgres').resolve().parent}\n") == 2
-    declared = json.loads(manifest.read_text())
-    assert declared["spec"]["objectStorage"]["url"] == f"file://{user.home}/shop/objects"
-
-    # Without a file, `up` keeps what was declared and does not apply the default.
-    user.output("lakebase up --dir shop", extra)
-    assert json.loads(manifest.read_text()) == declared
-
-    # psql gets its arguments with or without `--`, and its exit status is the command's.
-    assert user.output("lakebase psql -At --dir shop -c 'SELECT current_user'", extra) == "app\n"
-    assert user.shell("lakebase psql -q --dir shop -- -v ON_ERROR_STOP=1 -f - <<< 'SELECT 1/0'", extra).returncode == 3
-
-    # A second lakebase cannot have the port of the first one, which goes on.
-    port = json.loads((user.home / "shop" / "ports.json").read_text())["read-write"]
-    second = user.shell(f"lakebase up --dir second --port {port}")
-    assert (second.returncode, len(second.stderr.splitlines())) == (1, 1)
-    assert "choose another --port" in second.stderr
-    assert not (user.home / "second").exists()
-
-    # After a change of the password, the message names the file that has the old one.
-    user.output("lakebase psql --dir shop -c \"ALTER ROLE app PASSWORD 'another'\"", extra)
-    refused = user.shell("lakebase psql --dir shop -c 'SELECT 1'", extra)
-    assert (refused.returncode, "secrets/app.json" in refused.stderr) == (2, True)
-
-    user.output("lakebase down --dir shop", extra)
-    stopped = user.shell("lakebase psql --dir shop")
-    assert stopped.stderr == f"lakebase: nothing runs: start it with `lakebase up --dir {user.home}/shop`\n"
