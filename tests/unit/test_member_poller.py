@@ -10,7 +10,8 @@ import pytest
 from control_plane.clusters import demo
 from control_plane.site import SimulatedSite
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.plan.model import Observed, StoreAnswer
+from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.plan.model import Observed, StoreAnswer, Stored
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.platform.clients import Clients
@@ -124,6 +125,37 @@ def test_shard_map_is_read_again_while_no_page_server_answers(monkeypatch: pytes
 
     asyncio.run(whole())
     assert answers == []
+
+
+@pytest.mark.parametrize(
+    ("detection", "is_written", "expected"),
+    [("1500ms", False, list(range(11))), ("10s", True, list(range(11))), ("1min", False, [0, 5, 10])],
+)
+def test_endpoint_is_probed_less_often_with_a_long_detection_time_and_an_unchanged_status(
+    detection: str, is_written: bool, expected: list[int]
+) -> None:
+    """Each probe makes PostgreSQL fork a process. A new status may have moved the endpoint, so it is probed within a second."""
+    probed: list[int] = []
+
+    async def absent(_: Declared, __: str, ___: bool, ____: str) -> Description:
+        return StoreAnswer.ABSENT, None, None
+
+    async def whole() -> None:
+        second, began_at = 0, round(time.monotonic()) + 1
+
+        async def probe() -> bool:
+            probed.append(second)
+            return True
+
+        poller = MemberPoller(Clients(Nowhere()), probe, absent, store_seconds=0)
+        cluster = demo(failover={"detection": detection})
+        for second in range(11):
+            stored = Stored(ClusterStatus(), str(second if is_written else 0))
+            await poller.observe(cluster, SimulatedSite(), stored, "", {}, began_at + second)
+        await poller.close()
+
+    asyncio.run(whole())
+    assert probed == expected
 
 
 def test_glance_polls_a_single_compute() -> None:

@@ -38,8 +38,10 @@ Report = TypeVar("Report")
 # How long an observation waits for responsive members, and for silent ones, which would otherwise slow every round.
 _ANSWER_SECONDS = 0.5
 _SILENT_SECONDS = 0.05
-# The probe interval while the endpoint is healthy; each probe makes PostgreSQL fork a process.
+# The probe interval while the endpoint is healthy; each probe makes PostgreSQL fork a process. While the status stays the same,
+# the interval is half the detection time, between these two.
 _PROBE_SECONDS = 1.0
+_PROBE_SECONDS_MAX = 5.0
 _FRESH_IDS = 32
 # While no page server answers, how often the shard map is read from object storage instead.
 _SHARD_MAP_SECONDS = 10.0
@@ -171,6 +173,8 @@ class MemberPoller:
         self._knocks = Knocks(lambda name: door_report(clients, name, KNOCK_WAIT_MS), lambda: self.on_knock())
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
+        # The stored status at the last probe.
+        self._probed_with: Stored | None = None
         self._began_at = 0.0
         self._store = _StorePoll(describe, store_seconds)
         self._successor_store = _StorePoll(describe, store_seconds)
@@ -223,6 +227,7 @@ class MemberPoller:
         if status.reopening is not None:
             self._probed_at = 0.0  # The last probe may have reached the primary of the state that was left.
         self._begin(roles, began_at)
+        self._begin_probe(stored, cluster.spec.failover.detection)
         self._begin_for_clients(cluster, status, roles)
         self._requests |= self._store.begin(
             cluster,
@@ -329,7 +334,7 @@ class MemberPoller:
         )
 
     def _begin(self, roles: Mapping[str, Role], began_at: float) -> None:
-        """Polls the members of the engine, and probes the endpoint if that is due."""
+        """Polls the members of the engine."""
         self._began_at, self._requests = began_at, {}
         for role, polls in (
             (Role.SAFEKEEPER, self._safekeepers),
@@ -337,8 +342,12 @@ class MemberPoller:
             (Role.COMPUTE, self._computes),
         ):
             self._requests |= polls.begin(name for name, found in roles.items() if found is role)
-        if self._endpoint.is_silent or began_at - self._probed_at >= _PROBE_SECONDS:
-            self._probed_at = began_at
+
+    def _begin_probe(self, stored: Stored | None, detection_ms: int) -> None:
+        """Probes the read-write endpoint if that is due."""
+        calm_seconds = min(detection_ms / 1000 / 2, _PROBE_SECONDS_MAX) if stored == self._probed_with else 0.0
+        if self._endpoint.is_silent or self._began_at - self._probed_at >= max(_PROBE_SECONDS, calm_seconds):
+            self._probed_at, self._probed_with = self._began_at, stored
             self._requests |= {self._endpoint.begin(): self._endpoint.is_silent}
 
     def _begin_for_clients(self, cluster: Declared, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
