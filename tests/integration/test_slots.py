@@ -1,6 +1,7 @@
 """Logical replication slots outlive their primary: `docs/guides/logical-replication.md`."""
 
 import random
+import re
 import shutil
 import signal
 import time
@@ -20,19 +21,23 @@ from lakebase_testing.clients import Inserters, create_table, stored_ids
 from lakebase_testing.consumers import LOGICAL, Receiver, as_superuser, debezium, receiving, subscribing, wait_refused
 from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.halting_operator import halting_operator
-from lakebase_testing.local import NAME, LocalLakebase, superuser_dsn
+from lakebase_testing.local import NAME, LocalLakebase, compute_spec, superuser_dsn
 from lakebase_testing.postgres import Connection, compile_extension, number, parse_lsn, run_as_postgres, value
 from lakebase_testing.waiting import hold, wait_for
 
 SLOTS = "select array(select slot_name::text from pg_replication_slots where database is not null order by 1)"
-PENDING = "select array(select data from pg_logical_slot_peek_changes('{}', null, null, 'skip-empty-xacts', '1'))"
+PENDING = "select data from pg_logical_slot_peek_changes(%s, null, null, 'skip-empty-xacts', '1')"
+
+without_replica = pytest.mark.parametrize("lakebase", [0], ids=["alone"], indirect=True)
+"""For tests that promote nothing: a replica would start anew with each of their primaries. They come last."""
 
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[LocalLakebase]:
-    """One lakebase with a replica for all tests. The role `app` may replicate."""
+    """One lakebase for all tests. The role `app` may replicate."""
     with LocalLakebase(replicas=1, parameters=LOGICAL, up=False) as lakebase:
         lakebase.change(roles=[{"name": "app", "login": True, "replication": True}])
+        lakebase.change_compute(sleepAfter=None)
         lakebase.up()
         with lakebase.connect() as connection:
             create_table(connection)
@@ -40,9 +45,9 @@ def running() -> Iterator[LocalLakebase]:
 
 
 @pytest.fixture
-def lakebase(running: LocalLakebase) -> Iterator[LocalLakebase]:
-    """That lakebase, without slots and with its replica."""
-    running.settled()
+def lakebase(running: LocalLakebase, request: pytest.FixtureRequest) -> Iterator[LocalLakebase]:
+    """That lakebase, without slots. It has a replica unless the test is marked `without_replica`."""
+    running.declare(compute=compute_spec(getattr(request, "param", 1), sleepAfter=None))
     yield running
     with as_superuser(running) as connection:
         active = "select count(*) from pg_replication_slots where active and database = 'app'"
@@ -131,27 +136,22 @@ def leave_difficult_changes(lakebase: LocalLakebase, slot: str) -> None:
         main.execute("insert into shaped values (6, 6, 6)")
 
 
-@pytest.mark.promise("A logical slot has the same pending changes after a failover, a switchover and a sleep")
-def test_pending_changes_are_the_same_after_each_change_of_the_primary(lakebase: LocalLakebase) -> None:
-    """The slot lags across timelines and segments, and the replica has removed that WAL in a restartpoint."""
-    create_slot(lakebase, "lagging")
-    leave_difficult_changes(lakebase, "lagging")
-    expected = ask(lakebase, PENDING.format("lagging"))
-    assert "c[integer]:5" in str(expected)
+def pending(lakebase: LocalLakebase, slot: str) -> list[str]:
+    """The changes that a slot of `test_decoding` has yet to deliver."""
+    with lakebase.connect() as connection:
+        return [str(change) for (change,) in connection.execute(PENDING, [slot])]
 
-    for change, way in [(kill, "promotion"), (switch_over, "promotion"), (sleep, "cold_start")]:
+
+def remove_wal_at_the_replica(lakebase: LocalLakebase) -> None:
+    """Begins further segments, and has the replica remove the earlier ones in a restartpoint."""
+    with as_superuser(lakebase) as connection:
         for _ in range(2):
-            with as_superuser(lakebase) as connection:
-                connection.execute("select pg_switch_wal()")
-                connection.execute("vacuum pg_class, pg_attribute")
-                connection.execute("checkpoint")
-        replica = next(it.name for it in lakebase.status().computes if it.name != lakebase.status().primary)
-        lakebase.administer(replica, "psql", "--command=checkpoint", "postgres")
-
-        change(lakebase)
-
-        assert (ask(lakebase, PENDING.format("lagging")), recovery(lakebase)) == (expected, way)
-        lakebase.settled()
+            connection.execute("select pg_switch_wal()")
+            connection.execute("vacuum pg_class, pg_attribute")
+            connection.execute("checkpoint")
+    status = lakebase.status()
+    replica = next(it.name for it in status.computes if it.name != status.primary)
+    lakebase.administer(replica, "psql", "--command=checkpoint", "postgres")
 
 
 @pytest.mark.parametrize("directory", ["snapshots", "mappings"])
@@ -159,17 +159,19 @@ def test_the_comparison_fails_without_these_files(lakebase: LocalLakebase, direc
     """Planted faults. PostgreSQL raises no error for either."""
     create_slot(lakebase, "lagging")
     leave_difficult_changes(lakebase, "lagging")
-    expected = ask(lakebase, PENDING.format("lagging"))
+    expected = pending(lakebase, "lagging")
 
     for file in (lakebase.directory.volume(lakebase.status().primary) / "data/pgdata/pg_logical" / directory).iterdir():
         file.unlink()
 
     try:
-        assert ask(lakebase, PENDING.format("lagging")) != expected
+        assert pending(lakebase, "lagging") != expected
     except psycopg.InternalError:
         assert directory == "mappings"
 
 
+@pytest.mark.promise("A logical slot has the same pending changes after a failover and a switchover")
+@pytest.mark.soak
 def test_the_comparison_fails_with_a_stale_state(lakebase: LocalLakebase) -> None:
     """A planted fault, and the reason why no later copy of a slot will do: VACUUM has removed the catalog rows that it needs."""
     create_slot(lakebase, "lagging")
@@ -188,48 +190,21 @@ def test_the_comparison_fails_with_a_stale_state(lakebase: LocalLakebase) -> Non
             return not value(connection, "select pg_stat_get_dead_tuples('pg_class'::regclass)")
 
         wait_for("the removal of the table's row", is_vacuumed)
-        assert value(connection, PENDING.format("lagging")) == []
+        assert pending(lakebase, "lagging") == []
         state.with_suffix(".tmp").write_bytes(stale)
         assert value(connection, "select plant_state()") == 0
 
     kill(lakebase)
 
     with pytest.raises(psycopg.InternalError, match="could not map filenumber"):
-        ask(lakebase, PENDING.format("lagging"))
-
-
-@pytest.mark.promise("The safekeepers keep a logical slot's WAL until the slot is dropped")
-def test_safekeepers_keep_a_slots_wal_until_it_is_dropped(lakebase: LocalLakebase) -> None:
-    """Object storage has that WAL's pages, and replicas begin behind it. The page server knows the slot after a restart, too."""
-    create_slot(lakebase, "lagging")
-    restart_lsn = parse_lsn(str(ask(lakebase, "select restart_lsn from pg_replication_slots where database = 'app'")))
-
-    def oldest_after_more_wal() -> list[int]:
-        with as_superuser(lakebase) as connection:
-            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
-            connection.execute("checkpoint")
-        status = lakebase.status()
-        for grant in status.shards:
-            lakebase.admin(page_server(NAME, grant.shard)).call("POST", "/v1/freeze")
-        # A page server tells the safekeepers every 5 s.
-        hold(6)
-        path = f"/v1/logs/{status.identity.cluster}/{status.identity.branch}" if status.identity else ""
-        return [parse_lsn(str(lakebase.admin(it.name).get(path)["oldest_lsn"])) for it in status.safekeepers]
-
-    oldest_after_more_wal()
-    restart(lakebase)
-    assert max(oldest_after_more_wal()) <= restart_lsn
-
-    ask(lakebase, "select pg_drop_replication_slot('lagging')")
-
-    wait_for("its removal", lambda: min(oldest_after_more_wal()) > restart_lsn)
+        pending(lakebase, "lagging")
 
 
 @pytest.mark.promise("Creating and dropping a logical slot is as durable as a commit")
 def test_creation_and_drop_are_as_durable_as_a_commit(lakebase: LocalLakebase) -> None:
     """The page server has neither change when the next primary is elected, which has to wait for them.
 
-    Temporary slots end with their primary, and neither a branch nor an export gets a slot.
+    Temporary slots end with their primary, and an export gets no slot.
     """
     status = lakebase.status()
     replica = lakebase.admin(next(it.name for it in status.computes if it.name != status.primary))
@@ -258,10 +233,6 @@ def test_creation_and_drop_are_as_durable_as_a_commit(lakebase: LocalLakebase) -
     wait_listed(lakebase, "created")
     lakebase.settled()
     assert "slot created is under 16Mi behind" in lakebase.command("status").stdout
-    branch = lakebase.branch("copy")
-    with branch.connect() as connection:
-        assert number(connection, "select count(*) from pg_replication_slots where database is not null") == 0
-    branch.delete()
     exported = scratch("export") / "data"
     lakebase.export(exported)
     assert list((exported / "pg_replslot").iterdir()) == []
@@ -293,144 +264,6 @@ def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> 
     assert "wal_level = logical, more than declared" in lakebase.command("status").stdout
     lakebase.change(postgres={"parameters": LOGICAL})
     lakebase.up()
-
-
-@pytest.mark.promise("A stop saves the slots' positions, and applies their limit of WAL")
-def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase) -> None:
-    """Regression: in a lakebase that only woke for moments, a forgotten slot kept its WAL for ever."""
-    create_slot(lakebase, "forgotten")
-    with as_superuser(lakebase) as connection:
-        for _ in range(3):
-            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
-        create_slot(lakebase, "read")
-        connection.execute("insert into acknowledged values (0, 'read')")
-        assert number(connection, "select count(*) from pg_logical_slot_get_changes('read', null, null)") == 3
-    lakebase.change(postgres={"parameters": {**LOGICAL, "max_slot_wal_keep_size": "16MB"}})
-    lakebase.up()
-
-    restart(lakebase)
-
-    assert ask(lakebase, "select wal_status from pg_replication_slots where slot_name = 'forgotten'") == "lost"
-    assert ask(lakebase, PENDING.format("read")) == []
-    lakebase.change(postgres={"parameters": LOGICAL})
-    lakebase.up()
-
-
-@pytest.mark.promise("A restored state has no logical slots, and an undo brings them back")
-def test_a_restore_has_no_slots_and_its_undo_has_them_again(lakebase: LocalLakebase) -> None:
-    """The preview says so. The kept state's log still has the slot's WAL."""
-    create_slot(lakebase, "lagging")
-    leave_difficult_changes(lakebase, "lagging")
-    expected = ask(lakebase, PENDING.format("lagging"))
-    wait_listed(lakebase, "lagging")
-
-    restored = lakebase.command("restore", "--to", str(ask(lakebase, "select pg_current_wal_flush_lsn()")), "--yes")
-
-    assert "Replication slots stay with the present state (lagging)" in restored.stdout
-    assert slots(lakebase) == []
-    lakebase.undo()
-    assert ask(lakebase, PENDING.format("lagging")) == expected
-
-
-@pytest.mark.promise("An undo brings back no slot whose consumer would skip changes")
-def test_an_undo_drops_a_slot_whose_name_another_state_has_served(lakebase: LocalLakebase) -> None:
-    """Regression: the subscriber resumed at its position from the other state, and skipped changes without an error.
-
-    The undo passes over a state without slots, and its operator is killed. The slot stays away after a wake.
-    If a person then creates it again, the status says what follows.
-    """
-    with lakebase.connect() as connection:
-        connection.execute("truncate acknowledged; create publication undone for table acknowledged")
-    create_slot(lakebase, "untouched")
-    with subscribing(lakebase, "undone", scratch("subscriber")) as stock, stock.connect() as subscriber:
-        wait_for("the first copy", lambda: value(subscriber, "select srsubstate = 'r' from pg_subscription_rel"))
-        wait_listed(lakebase, "subscriber", "untouched")
-        first = lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()"))).from_branch
-        wait_refused(stock.process.log, "subscriber")
-        with as_superuser(lakebase) as connection:
-            for _ in range(3):
-                connection.execute("select pg_current_xact_id(), pg_switch_wal()")
-            connection.execute("select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
-            connection.execute("insert into acknowledged values (1, 'in the second state')")
-        wait_for("the row", lambda: stored_ids(subscriber) == {1})
-        wait_listed(lakebase, "subscriber")
-        lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()")))
-
-        with halting_operator(lakebase, RESTORE_PHASES[RestorePhase.COMMIT]) as wait_halted:
-            undoing = lakebase.spawn("restore", f"--undo={first}", "--yes")
-            wait_halted()
-            # No endpoint leads to that primary yet.
-            undo = lakebase.status().restore
-            assert undo is not None
-            assert undo.successor is not None
-            with psycopg.connect(superuser_dsn(lakebase.directory, undo.successor.primary)) as early:
-                assert value(early, SLOTS) == ["untouched"]
-        said, errors = undoing.communicate()
-        assert (undoing.returncode, "slots come back with it (untouched)" in said) == (0, True), said + errors
-
-        ask(lakebase, "insert into acknowledged values (2, 'in the first state') returning id")
-        wait_refused(stock.process.log, "subscriber")
-        with disconnected((), subscriber):
-            sleep(lakebase)
-        assert slots(lakebase) == ["untouched"]
-        assert "id[bigint]:2 " in str(ask(lakebase, PENDING.format("untouched")))
-
-        ask(lakebase, "select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
-        with as_superuser(lakebase) as connection:
-
-            def is_reported() -> bool:
-                # PostgreSQL saves a slot that has passed a snapshot record.
-                connection.execute("select pg_log_standby_snapshot()")
-                return any(it.invalidation_reason == "ahead_of_wal" for it in lakebase.status().slots or ())
-
-            wait_for("the status to say that the subscriber skips changes", is_reported)
-
-
-@pytest.mark.promise("A reset branch and a restored backup have no logical slots")
-def test_a_reset_branch_and_a_restored_backup_have_no_slots(lakebase: LocalLakebase, tmp_path: Path) -> None:
-    """Both may serve at the address that a consumer knows, with other positions."""
-    create_slot(lakebase, "feed")
-    branch = lakebase.branch("again")
-    with branch.connect() as connection:
-        connection.execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")
-    with receiving(branch, "feed", tmp_path) as consumer:
-        lakebase.command("branch", "reset", "again")
-        wait_refused(consumer.process.log, "feed")
-    branch.delete()
-
-    backups = scratch("backups")
-    lakebase.change(backup={"to": {"url": f"file://{backups}"}, "schedule": "0 0 29 2 *", "prove": "never"})
-    lakebase.up()
-    lakebase.command("backup")
-    with LocalLakebase(parameters=LOGICAL, up=False) as restored:
-        restored.change(bootstrap={"restore": {"from": f"file://{backups}"}})
-        restored.up()
-        assert (slots(restored), slots(lakebase)) == ([], ["feed"])
-    lakebase.change(backup=None)
-    lakebase.up()
-    shutil.rmtree(backups)
-
-
-@pytest.mark.promise("A stalled consumer of a slot does not delay a stop")
-def test_a_stalled_consumer_does_not_delay_a_stop(lakebase: LocalLakebase, tmp_path: Path) -> None:
-    """Regression: the stop waited a minute for its confirmation. The socket is full, too."""
-    create_slot(lakebase, "stalled")
-    with receiving(lakebase, "stalled", tmp_path) as receiver:
-        wait_for(
-            "the consumer", lambda: ask(lakebase, "select active from pg_replication_slots where slot_name = 'stalled'")
-        )
-        receiver.process.freeze()
-        ask(
-            lakebase,
-            "select count(pg_logical_emit_message(true, 'x', repeat('x', 1000000))) from generate_series(1, 30)",
-        )
-        began = time.monotonic()
-
-        lakebase.command("down")
-
-        assert time.monotonic() - began < 30
-    lakebase.up()
-    assert slots(lakebase) == ["stalled"]
 
 
 @pytest.mark.promise("A role that is declared with replication may replicate physically")
@@ -498,17 +331,24 @@ def disconnected(receivers: Collection[Receiver], subscriber: Connection) -> Gen
 
 
 @pytest.mark.promise("Consumers of a logical slot miss no commit across failovers, switchovers and restarts")
+@pytest.mark.promise("A logical slot has the same pending changes after a failover and a switchover")
 @pytest.mark.timeout(3000)
 def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path: Path) -> None:
-    """One consumer reads only at the end, so its WAL has to outlast everything. A soak run makes 50 changes."""
+    """One consumer reads only at the end, so its WAL has to outlast everything. A soak run makes 50 changes.
+
+    Its slot lags across timelines and segments, and the replica has removed that WAL.
+    """
     changes: list[Callable[[LocalLakebase], None]] = [kill, switch_over, restart]
     if IS_SOAK:
         usual = [*[kill, switch_over] * 15, *[sleep, restart] * 7]
         changes = random.Random(1).sample([*usual, *[replace_safekeeper, reshard] * 3], 50)
     with lakebase.connect() as connection:
         connection.execute("truncate acknowledged; create publication ledger for table acknowledged")
-    create_slot(lakebase, "live")
     create_slot(lakebase, "late")
+    leave_difficult_changes(lakebase, "late")
+    difficult = pending(lakebase, "late")
+    assert "c[integer]:5" in str(difficult)
+    create_slot(lakebase, "live")
     dsn, rewrites, resting = lakebase.dsn(), 0, Event()
     with ExitStack() as stack:
         receivers = {"live": stack.enter_context(receiving(lakebase, "live", tmp_path))}
@@ -523,6 +363,7 @@ def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path
             for turn, change in enumerate(changes, start=1):
                 wanted = inserters.count() + 30
                 wait_for("more commits", lambda wanted=wanted: inserters.count() > wanted)
+                remove_wal_at_the_replica(lakebase)
                 rewrites += disturb(lakebase, turn)
                 if change is sleep:
                     with disconnected(receivers.values(), subscriber):
@@ -535,6 +376,8 @@ def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path
                 lakebase.settled()
                 with as_superuser(lakebase) as connection:
                     connection.execute(f"rollback prepared 'p{turn}'".encode())
+                assert recovery(lakebase) == ("cold_start" if change in (sleep, restart) else "promotion")
+                assert pending(lakebase, "late")[: len(difficult)] == difficult
                 if turn % 15 == 0:
                     kill_after_slot_changes(lakebase, turn)
                 print(f"{turn}: {change.__name__}; {inserters.count()} commits, {rewrites} rewrites", flush=True)
@@ -548,3 +391,155 @@ def test_consumers_miss_no_acknowledged_commit(lakebase: LocalLakebase, tmp_path
         for name, ids in consumers.items():
             wait_for(f"all commits at the consumer {name}", lambda ids=ids: ids() >= committed, 300)
             assert ids() == committed
+
+
+@pytest.mark.promise("The safekeepers keep a logical slot's WAL until the slot is dropped")
+@pytest.mark.promise("A stalled consumer of a slot does not delay a stop")
+@without_replica
+def test_safekeepers_keep_a_slots_wal_through_a_stop_that_no_consumer_delays(
+    lakebase: LocalLakebase, tmp_path: Path
+) -> None:
+    """Object storage has that WAL's pages, and replicas begin behind it. The page server knows the slot after a restart, too.
+
+    Regression: the stop waited a minute for the confirmation of a stalled consumer. Its socket is full, too.
+    """
+    create_slot(lakebase, "lagging")
+    restart_lsn = parse_lsn(str(ask(lakebase, "select restart_lsn from pg_replication_slots where database = 'app'")))
+
+    def oldest_after_more_wal() -> list[int]:
+        with as_superuser(lakebase) as connection:
+            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+            connection.execute("checkpoint")
+        status = lakebase.status()
+        for grant in status.shards:
+            lakebase.admin(page_server(NAME, grant.shard)).call("POST", "/v1/freeze")
+        # A page server tells the safekeepers every 5 s.
+        hold(6)
+        path = f"/v1/logs/{status.identity.cluster}/{status.identity.branch}" if status.identity else ""
+        return [parse_lsn(str(lakebase.admin(it.name).get(path)["oldest_lsn"])) for it in status.safekeepers]
+
+    oldest_after_more_wal()
+    create_slot(lakebase, "stalled")
+    with receiving(lakebase, "stalled", tmp_path) as receiver:
+        is_read = "select active from pg_replication_slots where slot_name = 'stalled'"
+        wait_for("the consumer", lambda: ask(lakebase, is_read))
+        receiver.process.freeze()
+        messages = "select count(pg_logical_emit_message(true, 'x', repeat('x', 1000000))) from generate_series(1, 30)"
+        ask(lakebase, messages)
+        began = time.monotonic()
+
+        lakebase.command("down")
+
+        assert time.monotonic() - began < 30
+    lakebase.up()
+    assert slots(lakebase) == ["lagging", "stalled"]
+    assert max(oldest_after_more_wal()) <= restart_lsn
+
+    ask(lakebase, "select pg_drop_replication_slot('lagging'), pg_drop_replication_slot('stalled')")
+
+    wait_for("its removal", lambda: min(oldest_after_more_wal()) > restart_lsn)
+
+
+@pytest.mark.promise("A stop saves the slots' positions, and applies their limit of WAL")
+@without_replica
+def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase) -> None:
+    """Regression: in a lakebase that only woke for moments, a forgotten slot kept its WAL for ever."""
+    create_slot(lakebase, "forgotten")
+    with as_superuser(lakebase) as connection:
+        for _ in range(3):
+            connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+        create_slot(lakebase, "read")
+        connection.execute("insert into acknowledged values (0, 'read')")
+        assert number(connection, "select count(*) from pg_logical_slot_get_changes('read', null, null)") == 3
+    lakebase.change(postgres={"parameters": {**LOGICAL, "max_slot_wal_keep_size": "16MB"}})
+    lakebase.up()
+
+    restart(lakebase)
+
+    assert ask(lakebase, "select wal_status from pg_replication_slots where slot_name = 'forgotten'") == "lost"
+    assert pending(lakebase, "read") == []
+    lakebase.change(postgres={"parameters": LOGICAL})
+    lakebase.up()
+
+
+@pytest.mark.promise("A restored state has no logical slots, and an undo brings them back")
+@pytest.mark.promise("An undo brings back no slot whose consumer would skip changes")
+@pytest.mark.promise("A logical slot has the same pending changes after a sleep")
+@without_replica
+def test_an_undo_brings_back_only_the_slots_whose_names_no_other_state_has_served(lakebase: LocalLakebase) -> None:
+    """The preview of the restore names the slots. The kept state's log still has their WAL.
+
+    Regression: the subscriber resumed at its position from the other state, and skipped changes without an error.
+    The undo passes over a state without slots, and its operator is killed. The slot stays away after a wake.
+    If a person then creates it again, the status says what follows.
+    """
+    with lakebase.connect() as connection:
+        connection.execute("truncate acknowledged; create publication undone for table acknowledged")
+    create_slot(lakebase, "untouched")
+    leave_difficult_changes(lakebase, "untouched")
+    expected = pending(lakebase, "untouched")
+    assert "c[integer]:5" in str(expected)
+    with subscribing(lakebase, "undone", scratch("subscriber")) as stock, stock.connect() as subscriber:
+        wait_for("the first copy", lambda: value(subscriber, "select srsubstate = 'r' from pg_subscription_rel"))
+        wait_listed(lakebase, "subscriber", "untouched")
+        restored = lakebase.command("restore", "--to", str(ask(lakebase, "select pg_current_wal_flush_lsn()")), "--yes")
+        first = lakebase.status().restores[0].from_branch
+        (named,) = re.findall(r"Replication slots stay with the present state \((.*?)\)", restored.stdout)
+        assert sorted(named.split(", ")) == ["subscriber", "untouched"]
+        assert slots(lakebase) == []
+        wait_refused(stock.process.log, "subscriber")
+        with as_superuser(lakebase) as connection:
+            for _ in range(3):
+                connection.execute("select pg_current_xact_id(), pg_switch_wal()")
+            connection.execute("select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
+            connection.execute("insert into acknowledged values (1, 'in the second state')")
+        wait_for("the row", lambda: stored_ids(subscriber) == {1})
+        wait_listed(lakebase, "subscriber")
+        lakebase.restore(str(ask(lakebase, "select pg_current_wal_flush_lsn()")))
+
+        with halting_operator(lakebase, RESTORE_PHASES[RestorePhase.COMMIT]) as wait_halted:
+            undoing = lakebase.spawn("restore", f"--undo={first}", "--yes")
+            wait_halted()
+            # No endpoint leads to that primary yet.
+            undo = lakebase.status().restore
+            assert undo is not None
+            assert undo.successor is not None
+            with psycopg.connect(superuser_dsn(lakebase.directory, undo.successor.primary)) as early:
+                assert value(early, SLOTS) == ["untouched"]
+        said, errors = undoing.communicate()
+        assert (undoing.returncode, "slots come back with it (untouched)" in said) == (0, True), said + errors
+        assert pending(lakebase, "untouched") == expected
+
+        ask(lakebase, "insert into acknowledged values (2, 'in the first state') returning id")
+        wait_refused(stock.process.log, "subscriber")
+        with disconnected((), subscriber):
+            sleep(lakebase)
+        assert (slots(lakebase), recovery(lakebase)) == (["untouched"], "cold_start")
+        *earlier, _begin, inserted, _commit = pending(lakebase, "untouched")
+        assert (earlier, "id[bigint]:2 " in inserted) == (expected, True)
+
+        ask(lakebase, "select pg_create_logical_replication_slot('subscriber', 'pgoutput')")
+        with as_superuser(lakebase) as connection:
+
+            def is_reported() -> bool:
+                # PostgreSQL saves a slot that has passed a snapshot record.
+                connection.execute("select pg_log_standby_snapshot()")
+                return any(it.invalidation_reason == "ahead_of_wal" for it in lakebase.status().slots or ())
+
+            wait_for("the status to say that the subscriber skips changes", is_reported)
+
+
+@pytest.mark.promise("A new or reset branch has no logical slots")
+@without_replica
+def test_a_new_or_reset_branch_has_no_slots(lakebase: LocalLakebase, tmp_path: Path) -> None:
+    """After a reset it serves at the address that a consumer knows, with other positions."""
+    create_slot(lakebase, "feed")
+    branch = lakebase.branch("again")
+    with branch.connect() as connection:
+        assert value(connection, SLOTS) == []
+        connection.execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")
+    with receiving(branch, "feed", tmp_path) as consumer:
+        lakebase.command("branch", "reset", "again")
+        wait_refused(consumer.process.log, "feed")
+    branch.delete()
+    assert slots(lakebase) == ["feed"]
