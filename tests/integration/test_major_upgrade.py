@@ -86,8 +86,8 @@ def backups() -> Iterator[str]:
 
 @pytest.fixture(scope="module")
 def lakebase(backups: str) -> Iterator[LocalLakebase]:
-    """Has one shard, a replica, and the rows of `SCHEMA`. Each test leaves it on 17."""
-    made = LocalLakebase(replicas=1, shards=1, parameters=LOGICAL, environment=upgradable_environment(), major=17)
+    """Has one shard at first, and the rows of `SCHEMA`. Each test leaves it on 17."""
+    made = LocalLakebase(shards=1, parameters=LOGICAL, environment=upgradable_environment(), major=17)
     made.change(backup={"to": {"url": backups}, "schedule": "0 0 29 2 *", "prove": "never"})
     with made:
         with made.connect() as connection:
@@ -184,6 +184,7 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
     """
     lake = tmp_path / "lake"
     lakebase.change(pooler={}, lakehouse={"to": {"url": lake.as_uri()}, "tables": ["public.mirrored"]})
+    lakebase.change_compute(replicas=1)
     lakebase.up()
     with lakebase.connect() as connection, as_superuser(lakebase) as superuser:
         connection.execute("truncate acknowledged; create table mirrored as select generate_series(1, 100) id")
@@ -244,7 +245,7 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
     assert "only to a later major" in lakebase.command("upgrade", "--to", "17", check=False).stderr
 
     with receiving(lakebase, "feed", tmp_path) as consumer:
-        assert re.search(r"Lost: about \d+ transactions", lakebase.command("upgrade", "--undo", "--yes").stdout)
+        assert re.search(r"Lost: about [\d,]+ transactions", lakebase.command("upgrade", "--undo", "--yes").stdout)
         assert (major(lakebase), contents(lakebase)) == (17, before)
         wait_refused(consumer.process.log, "feed")
     term = lakebase.settled().term
