@@ -21,4 +21,10 @@ serve S3
 serve Azure
 cd "$top/engine"
 # Of the whole workspace, as the rust suite builds them: by itself the crate would be built with other features, and all that it needs.
-cargo test --locked --workspace --test all -- objects:: shards:: wire::
+tests=(cargo test --locked --workspace --test all)
+if [[ ${AWS_ENDPOINT_URL:-} = http://* && ${AZURE_STORAGE_ENDPOINT:-} = http://* ]]; then
+  # The tests open some 200 clients, and each would parse all root certificates of the system. Cargo may need them to download.
+  "${tests[@]}" --quiet --no-run
+  export SSL_CERT_FILE=/dev/null SSL_CERT_DIR=$servers
+fi
+"${tests[@]}" -- objects:: shards:: wire::

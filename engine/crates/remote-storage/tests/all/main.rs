@@ -1,4 +1,4 @@
-//! Tests of objects, shards and the archive: in a local directory, and on the S3 and Azure servers that the environment names.
+//! Tests of objects, shards and the archive: in a local directory, or on the S3 and Azure servers that the environment names.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod mock;

@@ -17,7 +17,7 @@ use remote_storage::{
     RetryPolicy, StorageError, block_on,
 };
 
-use crate::support::{self, CHILD, Scratch, faulty, impatient, is_child, services, stores};
+use crate::support::{self, CHILD, Scratch, faulty, impatient, is_child, noise, services, stores};
 
 fn info(key: &str, bytes: u64) -> (String, u64) {
     (key.to_owned(), bytes)
@@ -29,19 +29,6 @@ fn lengths(objects: Vec<ObjectInfo>) -> Vec<(String, u64)> {
 
 fn counts(storage: &RemoteStorage, operation: Operation) -> OperationMetrics {
     storage.metrics().snapshot()[operation as usize]
-}
-
-fn noise(seed: u64, length: usize) -> Vec<u8> {
-    let mut x = seed | 1;
-    let mut bytes = Vec::with_capacity(length + 8);
-    while bytes.len() < length {
-        x ^= x << 13;
-        x ^= x >> 7;
-        x ^= x << 17;
-        bytes.extend_from_slice(&x.to_le_bytes());
-    }
-    bytes.truncate(length);
-    bytes
 }
 
 #[test]
@@ -263,7 +250,9 @@ fn files_transfer_while_small_objects_are_read() {
     let (scratch, urls) = stores();
     for url in urls {
         let storage = RemoteStorage::open(&url).unwrap();
-        let sizes = [0, 1, 4096, PARTS_ABOVE_BYTES as usize, PARTS_ABOVE_BYTES as usize + 12_345];
+        let mut sizes = vec![0, 1, 4096, PARTS_ABOVE_BYTES as usize + 12_345];
+        // The largest file that is sent whole. Only S3 gets larger ones in parts.
+        sizes.extend(url.starts_with("s3://").then_some(PARTS_ABOVE_BYTES as usize));
         block_on(async {
             storage.put("small", "page").await.unwrap();
             for (number, size) in sizes.into_iter().enumerate() {
@@ -311,7 +300,10 @@ fn files_transfer_despite_faults() {
         let storage = faulty(&url, &faults);
         let (file, back) = (scratch.path().join("file"), scratch.path().join("back"));
         for round in 0..4 {
-            let bytes = noise(round + 1, PARTS_ABOVE_BYTES as usize + (round as usize) * 7_000_000 + 1);
+            // Azure gets a file of any length in one request, and its emulator is slow: one large file is enough there.
+            let is_small = url.starts_with("az://") && round > 0;
+            let length = if is_small { 2 << 20 } else { PARTS_ABOVE_BYTES + round * 7_000_000 + 1 };
+            let bytes = noise(round + 1, length as usize);
             fs::write(&file, &bytes).unwrap();
             let key = format!("bad/{round}");
             assert_eq!(PutNew::Created, block_on(storage.upload_new(&key, &file)).unwrap(), "{url}");

@@ -1,4 +1,4 @@
-//! The stores that the tests run on: a local directory, and S3 and Azure if the environment names a server.
+//! The stores that the tests run on: the S3 and Azure servers that the environment names, or else a local directory.
 
 use std::{
     fs,
@@ -47,12 +47,32 @@ pub fn services() -> Vec<String> {
     urls
 }
 
-/// URLs of empty stores: one in the returned temporary directory, and one in each of the [`services`].
+/// URLs of empty stores: one in each of the [`services`], or without any, one in the returned temporary directory.
 pub fn stores() -> (Scratch, Vec<String>) {
     let scratch = Scratch::new();
-    let mut urls = vec![format!("file://{}/store", scratch.path().display())];
-    urls.extend(services().iter().map(|url| format!("{url}/{:016x}", getrandom::u64().unwrap())));
+    let mut urls: Vec<_> = services().iter().map(|url| format!("{url}/{:016x}", getrandom::u64().unwrap())).collect();
+    if urls.is_empty() {
+        urls.push(format!("file://{}/store", scratch.path().display()));
+    }
     (scratch, urls)
+}
+
+/// Pseudorandom bytes that depend on the seed.
+pub fn noise(seed: u64, length: usize) -> Vec<u8> {
+    // Unoptimised code needs a second to compute a large file, so this many words are repeated. The number is prime: no two
+    // parts of a file begin at the same word.
+    const WORDS: usize = 8191;
+    let mut x = seed << 1 | 1;
+    let word = |_| {
+        x ^= x << 13;
+        x ^= x >> 7;
+        x ^= x << 17;
+        x.to_le_bytes()
+    };
+    let words: Vec<_> = (0..WORDS).map(word).collect();
+    let mut bytes = words.as_flattened().repeat(length.div_ceil(8 * WORDS));
+    bytes.truncate(length);
+    bytes
 }
 
 /// Environment variable that marks a process started by [`again`].

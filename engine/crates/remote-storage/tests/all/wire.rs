@@ -14,7 +14,7 @@ use std::{
 
 use remote_storage::{Operation, PARTS_ABOVE_BYTES, PutNew, RemoteStorage, block_on};
 
-use crate::support::{Scratch, impatient};
+use crate::support::{Scratch, impatient, noise};
 
 /// Forwards connections to `server` and cuts each one after a certain number of bytes in both directions together. Returns its
 /// address and the number of cuts. Ends with the process.
@@ -96,7 +96,7 @@ fn through_the_wire(url: &str) {
         }
         assert_eq!(60, storage.list("small").await.unwrap().len());
         for (number, length) in [3 << 20, PARTS_ABOVE_BYTES + 5].into_iter().enumerate() {
-            let bytes: Vec<u8> = (0..length).map(|at| ((at * 31) >> 3) as u8).collect();
+            let bytes = noise(number as u64, length as usize);
             fs::write(&file, &bytes).unwrap();
             let key = format!("large/{number}");
             assert_eq!(PutNew::Created, storage.upload_new(&key, &file).await.unwrap());
