@@ -463,6 +463,10 @@ fn difference(rmgr: u8, tag: BlockTag, ours: &Page, theirs: &Page) -> Option<Str
         (Ok(ours), Ok(theirs)) => (ours, theirs),
         (ours, theirs) => return Some(format!("mask: {:?}, {:?}", ours.err(), theirs.err())),
     };
+    // Nearly all pages are equal, which this finds many times faster than the search below.
+    if ours_masked.0 == theirs_masked.0 {
+        return None;
+    }
     let at = ours_masked.0.iter().zip(&theirs_masked.0).position(|(ours, theirs)| ours != theirs)?;
     let count = ours_masked.0.iter().zip(&theirs_masked.0).filter(|(ours, theirs)| ours != theirs).count();
     let around = at & !7..(at & !7) + 16.min(PAGE_BYTES - (at & !7));

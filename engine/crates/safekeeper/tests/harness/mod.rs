@@ -373,11 +373,12 @@ impl Writer {
     }
 
     pub fn write(&mut self, bytes: usize) -> Lsn {
+        // Records take their contents from one pattern: unoptimised code needs a second to compute 30 MB byte by byte.
+        let pattern = (0..=u8::MAX).map(|byte| byte.wrapping_mul(7)).collect::<Vec<_>>().repeat(80);
         let before = self.wal.len();
         while self.wal.len() < before + bytes {
             let size = 100 + self.wal.len() % 20_000;
-            let data: Vec<u8> = (0..size).map(|i| (i * 7 + self.wal.len()) as u8).collect();
-            let payload = main_data(&data);
+            let payload = main_data(&pattern[self.wal.len() % 256..][..size]);
             self.put(RecordSpec { rmgr: rmgr::XLOG, info: 0x20, xid: 0, payload: &payload });
         }
         self.propose()

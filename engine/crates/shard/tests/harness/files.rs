@@ -124,8 +124,8 @@ impl Files {
             }
             segments.sort_by_key(|(segment, _)| *segment);
             assert!(segments.iter().rev().skip(1).all(|(_, bytes)| bytes.len() == SEGMENT_BLOCKS * PAGE_BYTES));
-            let bytes = segments.into_iter().flat_map(|(_, bytes)| bytes).collect();
-            self.forks.insert((relation, fork), bytes);
+            let segments: Vec<Vec<u8>> = segments.into_iter().map(|(_, bytes)| bytes).collect();
+            self.forks.insert((relation, fork), segments.concat());
         }
         self.databases.insert(database);
         // The recovery may have stopped between the record that makes a database's directory and the one that writes its map.

@@ -186,8 +186,8 @@ fn compare_block(
             verdict.fault(format!("{relation:?} {fork:?} {block}: mask {whose}: {error}"));
         }
     }
-    let differ = ours.0.iter().zip(&theirs.0).filter(|(ours, theirs)| ours != theirs).count();
-    if differ > 0 {
+    if ours.0 != theirs.0 {
+        let differ = ours.0.iter().zip(&theirs.0).filter(|(ours, theirs)| ours != theirs).count();
         let at = ours.0.iter().zip(&theirs.0).position(|(ours, theirs)| ours != theirs);
         let kinds: Vec<_> = store.chain(key, Lsn::INVALID, moment.lsn).map(|(lsn, kind, _)| (lsn, kind)).collect();
         let kinds = &kinds[kinds.len().saturating_sub(6)..];
