@@ -8,7 +8,7 @@ use crate::{
     soak::amount,
     within,
 };
-use std::{os::fd::AsRawFd, time::Duration};
+use std::{os::fd::AsRawFd, path::PathBuf, sync::OnceLock, time::Duration};
 use vfs_abi::{
     EXIT_REFUSED, ROLE_WRITER,
     blocks::{ENV_BLOCKS, ENV_BLOCKS_DOORBELL, FileKey, Kind},
@@ -17,13 +17,21 @@ use vfs_abi::{
 /// Rows of the table that most tests read.
 const ROWS: u32 = 30_000;
 
-/// Creates a cluster with some data, stops its server, turns its relation files into holes, and starts it again.
+/// Copies a cluster with some data, turns the copy's relation files into holes, and starts its server.
 fn emptied(name: &str, settings: &[&str], options: Options) -> (Pages, Server) {
-    let mut cluster = Cluster::new(name, ROLE_WRITER).set("shared_buffers=1MB");
+    static TEMPLATE: OnceLock<PathBuf> = OnceLock::new();
+    let template = TEMPLATE.get_or_init(make_template);
+    let mut cluster = Cluster::copy_of(template, name, ROLE_WRITER).set("shared_buffers=1MB");
     for setting in settings {
         cluster = cluster.set(setting);
     }
-    let mut server = cluster.start();
+    let pages = Pages::attach_copy(&mut cluster, template.clone(), options);
+    (pages, cluster.start())
+}
+
+/// Returns the PGDATA of a stopped server with the tables `t` and `u`.
+fn make_template() -> PathBuf {
+    let mut server = Cluster::new("tables", ROLE_WRITER).set("shared_buffers=1MB").start();
     let mut client = server.connect();
     client.query(&format!(
         "CREATE TABLE t AS SELECT n AS id, n % 100 AS part, repeat('x', 100) AS filler FROM generate_series(1, {ROWS}) n"
@@ -37,8 +45,7 @@ fn emptied(name: &str, settings: &[&str], options: Options) -> (Pages, Server) {
     client.query("CREATE EXTENSION pg_prewarm");
     drop(client);
     server.stop();
-    let pages = Pages::attach(&mut server.cluster, options);
-    (pages, server.restart())
+    server.into_cluster().into_template("tables")
 }
 
 /// Runs a query; an error with a text if it fails or returns another value than expected.
@@ -148,10 +155,10 @@ fn lives(name: &str, settings: &[&str], options: Options) -> Pages {
     stop.store(true, std::sync::atomic::Ordering::SeqCst);
     assert!(reader.join().unwrap() > 0);
     assert_eq!(Ok(()), result, "{:?}", pages.counters());
+    // Checked before the stop, which rightly fails the read of an autovacuum worker that waits for a block.
+    assert!(!server.log_has("could not read block"));
     server.stop();
-    for line in server.cluster.log().lines() {
-        assert!(!line.contains("PANIC") && !line.contains("could not read block"), "{line}");
-    }
+    assert!(!server.log_has("PANIC"));
     let counters = pages.counters();
     assert!(counters.fills > 500 && counters.hits > counters.fills, "{counters:?}");
     println!("{name}: {counters:?}");

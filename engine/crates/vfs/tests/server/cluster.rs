@@ -171,11 +171,18 @@ impl Cluster {
         Self::in_directory(directory, role)
     }
 
-    /// A cluster with a copy of the data of another one, whose server must be stopped.
-    pub fn copy_of(other: &Cluster, name: &str, role: u32) -> Cluster {
+    /// A cluster with a copy of another PGDATA, whose server must be stopped.
+    pub fn copy_of(pgdata: &Path, name: &str, role: u32) -> Cluster {
         let directory = Directory::new(name);
-        run(command("cp").arg("-a").arg(other.pgdata()).arg(directory.0.join("data")));
+        run(command("cp").arg("-a").arg(pgdata).arg(directory.0.join("data")));
         Self::in_directory(directory, role)
+    }
+
+    /// Moves PGDATA to where it stays until the process ends, for tests to copy. Returns its new path.
+    pub fn into_template(self, name: &str) -> PathBuf {
+        let path = TEMPLATE.get().expect("every PGDATA comes from the first template").0.join(name);
+        fs::rename(self.pgdata(), &path).unwrap();
+        path
     }
 
     fn in_directory(directory: Directory, role: u32) -> Cluster {

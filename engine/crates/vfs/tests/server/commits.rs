@@ -97,7 +97,7 @@ fn signals_do_not_end_the_wait_of_a_commit() {
 fn replica_of(upstream: Server) -> (Server, Server) {
     let mut upstream = upstream;
     upstream.stop();
-    let replica = Cluster::copy_of(&upstream.cluster, "replica", ROLE_REPLICA);
+    let replica = Cluster::copy_of(&upstream.cluster.pgdata(), "replica", ROLE_REPLICA);
     let upstream = upstream.restart();
     let socket = upstream.cluster.pgdata();
     let source = format!("primary_conninfo=host={} port={} user=postgres", socket.display(), upstream.port);

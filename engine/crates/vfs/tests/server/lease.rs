@@ -191,7 +191,7 @@ fn wal_receiver_needs_no_lease() {
     let mut upstream = Cluster::new("upstream", ROLE_WRITER).start();
     signal(upstream.process.id(), libc::SIGINT);
     assert!(upstream.wait().success());
-    let standby = Cluster::copy_of(&upstream.cluster, "standby", ROLE_WRITER);
+    let standby = Cluster::copy_of(&upstream.cluster.pgdata(), "standby", ROLE_WRITER);
     let upstream = upstream.restart();
     let socket = upstream.cluster.pgdata();
     let source = format!("primary_conninfo=host={} port={} user=postgres", socket.display(), upstream.port);

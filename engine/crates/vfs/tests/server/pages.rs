@@ -105,6 +105,13 @@ pub fn region(layout: Layout) -> (OwnedFd, BlockMap<'static>) {
 impl Pages {
     /// Turns the relation files of a stopped cluster into holes, and serves their pages from a copy.
     pub fn attach(cluster: &mut Cluster, options: Options) -> Pages {
+        let source = cluster.directory.0.join("source");
+        crate::cluster::run(crate::cluster::command("cp").arg("-a").arg(cluster.pgdata()).arg(&source));
+        Pages::attach_copy(cluster, source, options)
+    }
+
+    /// Like [`Pages::attach`], for a cluster that is an unchanged copy of the PGDATA `source`.
+    pub fn attach_copy(cluster: &mut Cluster, source: PathBuf, options: Options) -> Pages {
         let layout = Layout::new(10_000, 5_000).unwrap();
         let (memory, map) = region(layout);
         map.initialise(BASE, options.commit_lsn);
@@ -113,13 +120,11 @@ impl Pages {
         }
         // SAFETY: no pointers.
         let doorbell = owned(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_NONBLOCK) });
-        let source = cluster.directory.0.join("source");
-        crate::cluster::run(crate::cluster::command("cp").arg("-a").arg(cluster.pgdata()).arg(&source));
         let files = relation_files(&cluster.pgdata());
         assert!(files.len() > 200, "an initialised cluster has hundreds of relation files");
         let unlogged: Vec<FileKey> = files.iter().map(|(key, _)| *key).filter(|key| key.fork == INIT).collect();
         for (key, path) in &files {
-            empty(&map, &cluster.pgdata(), *key, path, &unlogged);
+            empty(&map, &source, *key, path, &unlogged);
         }
         for (name, fd) in [(ENV_BLOCKS, memory.as_raw_fd()), (ENV_BLOCKS_DOORBELL, doorbell.as_raw_fd())] {
             cluster.inherited.push(fd);
@@ -210,7 +215,7 @@ fn relation_files(pgdata: &Path) -> Vec<(FileKey, PathBuf)> {
 }
 
 /// Makes a file what it is after a base backup: a hole of the same length or, for an unlogged relation, a copy of its init fork.
-fn empty(map: &BlockMap, pgdata: &Path, key: FileKey, path: &Path, unlogged: &[FileKey]) {
+fn empty(map: &BlockMap, source: &Path, key: FileKey, path: &Path, unlogged: &[FileKey]) {
     let init = FileKey { fork: INIT, segment: 0, ..key };
     let file = File::options().write(true).open(path).unwrap();
     let length = file.metadata().unwrap().len();
@@ -218,8 +223,7 @@ fn empty(map: &BlockMap, pgdata: &Path, key: FileKey, path: &Path, unlogged: &[F
         file.set_len(0).unwrap();
         if key.fork == 0 {
             // Read the init fork from the copy: the original may already be a hole.
-            let source = pgdata.with_file_name("source").join(path_of(&init));
-            file.write_all_at(&fs::read(source).unwrap(), 0).unwrap();
+            file.write_all_at(&fs::read(source.join(path_of(&init))).unwrap(), 0).unwrap();
         } else {
             fs::remove_file(path).unwrap();
             return;
