@@ -2,9 +2,11 @@
 
 import gc
 import signal
+from collections.abc import Generator
 
 import pytest
 
+from lakebase_testing import running
 from lakebase_testing.environment import IS_SOAK
 
 
@@ -18,6 +20,15 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_collection_finish() -> None:
     """The modules of all tests stay to the end, so the garbage collector need not visit their objects again and again."""
     gc.freeze()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Adds the logs of the fixtures' lakebases to the report of a failed test."""
+    report = yield
+    if report.failed:
+        report.sections += [("logs", text) for text in running.note_failure()]
+    return report
 
 
 @pytest.fixture(scope="session", autouse=True)

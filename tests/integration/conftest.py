@@ -30,12 +30,9 @@ def shared_cluster() -> Iterator[LocalCluster]:
 @pytest.fixture
 def cluster(shared_cluster: LocalCluster, request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     """The file's cluster, in which no compute runs but `writer`. After the test it is healed, and its logs are checked."""
-    failed_before = request.session.testsfailed
     if "writer" not in request.fixturenames:
         shared_cluster.end_computes()
     yield shared_cluster
-    if request.session.testsfailed > failed_before:
-        print(shared_cluster.report())
     shared_cluster.heal()
     shared_cluster.check_logs()
 

@@ -26,7 +26,7 @@ import psycopg
 
 from lakebase_operator import naming
 from lakebase_operator.platform.local.interrupts import held
-from lakebase_testing import imports, procfs
+from lakebase_testing import imports, procfs, running
 from lakebase_testing.admin import AdminClient, Json, figure, wait_answering
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.environment import environment, give_to_postgres, is_root, postgres_owner, scratch
@@ -405,11 +405,13 @@ class LocalCluster:
         except BaseException:
             self._end_processes()
             raise
+        running.add(self)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
+        is_kept = running.remove(self)
         if isinstance(value, KeyboardInterrupt):
             self._give_up()
             return
@@ -419,7 +421,8 @@ class LocalCluster:
             return
         assert not left, f"processes outlived their parent: {left}"
         self.check_logs()
-        self.remove()
+        if not is_kept:
+            self.remove()
 
     def check_logs(self) -> None:
         """Fails if a log has got a warning or an error since the last call that `expect_log` has not announced.

@@ -38,6 +38,7 @@ from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import present_status, read_manifest
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port
+from lakebase_testing import running
 from lakebase_testing.admin import AdminClient
 from lakebase_testing.certificates import Credentials
 from lakebase_testing.clients import Inserters, stored_ids
@@ -128,13 +129,18 @@ class LocalLakebase:
             except BaseException as error:
                 self._give_up(error)
                 raise
+        running.add(self)
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
+        is_kept = running.remove(self)
         if value is not None:
             self._give_up(value)
+            return
+        if is_kept:
+            self.kill_everything()
             return
         if self.directory.exists:
             self.command("down", "--delete-data", timeout_seconds=_DOWN_SECONDS)
