@@ -101,13 +101,23 @@ def test_a_long_wait_that_holds_up_no_writes_has_fewer_rounds(well: Observed) ->
     assert [seconds(well, still=still, decided=waiting) for still in (1, 3, 60)] == [USUAL, 0.375, 0.4]
 
 
-@pytest.mark.parametrize(("phase", "expected"), [("Bootstrapping", [0.05, 0.25]), ("FailingOver", [0.05, 0.05])])
-def test_a_slow_first_writer_gets_fewer_rounds_than_a_later_one(phase: str, expected: list[float]) -> None:
+@pytest.mark.parametrize(
+    ("phase", "term", "later"), [("Bootstrapping", 1, 0.25), ("Bootstrapping", 2, 0.05), ("FailingOver", 1, 0.05)]
+)
+def test_a_slow_first_writer_gets_fewer_rounds_than_a_later_one(phase: str, term: int, later: float) -> None:
     """No client waits for the first writer, and on a busy machine the rounds would take the processor from its start."""
     observed = changing()
-    decided = Plan(observed.status.but(phase=phase))
+    decided = Plan(observed.status.but(phase=phase, term=term))
 
-    assert [seconds(observed, still=still, lakebases=1, decided=decided) for still in (0.2, 2)] == expected
+    assert [seconds(observed, still=still, lakebases=1, decided=decided) for still in (0.2, 2)] == [0.05, later]
+
+
+@pytest.mark.parametrize("phase", ["Restoring", "Upgrading"])
+def test_a_wait_keeps_its_pace_while_clients_are_locked_out(well: Observed, phase: str) -> None:
+    """The sealed primary still answers the operator as a healthy one does."""
+    waiting = Plan(well.status.but(phase=phase), waiting=("a job runs",))
+
+    assert seconds(well, still=60, decided=waiting) == USUAL
 
 
 def test_who_waits_in_vain_for_long_leaves_the_operator_to_others(well: Observed) -> None:

@@ -120,10 +120,11 @@ def _is_changing(observed: Observed, plan: Plan) -> bool:
 def _holds_up_writes(observed: Observed, plan: Plan) -> bool:
     """Whether clients may be waiting to write. A lakebase or a branch has no clients before its first start is complete."""
     status = plan.status
-    if status.phase == "Bootstrapping":
+    # A status that was lost goes through this phase again, with the term of the safekeepers.
+    if status.phase == "Bootstrapping" and status.term <= 1:
         return False
     is_without_writer = status.term > 0 and not _is_served(observed, plan)
-    is_closed = status.is_waking or status.reopening is not None or status.phase == "Restoring"
+    is_closed = status.is_waking or status.reopening is not None or status.phase in ("Restoring", "Upgrading")
     return is_without_writer or is_closed or status.failover is not None or status.pause is not None
 
 
