@@ -316,8 +316,7 @@ def test_a_change_outlives_a_stop_a_copy_and_a_lost_or_restored_status(lakebase:
     lakebase.up()
     assert found(lakebase) == expected
 
-    if IS_SOAK:
-        lakebase.command("down")
-        status_file.write_bytes(backup)
-        lakebase.up()
-        assert found(lakebase) == expected
+    lakebase.command("down")
+    status_file.write_bytes(backup)
+    lakebase.up()
+    assert found(lakebase) == expected

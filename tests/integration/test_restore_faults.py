@@ -15,7 +15,6 @@ from lakebase_operator.api.branch_status import RestoreRecord
 from lakebase_operator.api.status import ClusterStatus, RestorePhase
 from lakebase_operator.naming import page_server
 from lakebase_testing.clients import create_table
-from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.leftovers import assert_nothing_is_left_or_missing
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, load, time_of_first_write
 from lakebase_testing.postgres import value
@@ -151,7 +150,7 @@ def test_a_restored_lakebase_outlives_its_status_its_safekeepers_and_its_first_s
     restored = restore_beside_a_client(lakebase, position)
     mark(lakebase, 3)
 
-    for status in (backup, None) if IS_SOAK else (None,):
+    for status in (backup, None):
         lakebase.command("down")
         status_file.unlink()
         if status is not None:
