@@ -48,6 +48,7 @@ jobs:
     timeout-minutes: 350
     steps:
       - uses: actions/checkout@v5
+        with: {fetch-depth: 0} # one scenario builds the last release
       - run: make e2e
       - run: make images-twice
         if: ${{ !cancelled() }}
