@@ -30,4 +30,12 @@ def remove(ending: WithLogs) -> bool:
 def note_failure() -> list[str]:
     """Returns the reports of all that run."""
     _has_seen_failure.update(dict.fromkeys(_has_seen_failure, True))
-    return [each.report() for each in _has_seen_failure]
+    return [_report(each) for each in _has_seen_failure]
+
+
+def _report(of: WithLogs) -> str:
+    """A member's files may go while they are read, and an error in pytest's hook would end the whole run."""
+    try:
+        return of.report()
+    except OSError as error:
+        return f"the logs could not be read: {error}"
