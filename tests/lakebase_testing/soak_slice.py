@@ -3,6 +3,7 @@
 The day is that of the last commit, not today: a commit always gets the same tests, and `make test ONLY=soak-slice` repeats them.
 """
 
+import math
 import subprocess
 from collections.abc import Sequence
 from typing import TypeVar
@@ -15,9 +16,9 @@ _Test = TypeVar("_Test")
 
 
 def slice_of(tests: Sequence[_Test], day: int) -> list[_Test]:
-    """Returns the tests of a day, in their order. The next day goes on behind them, and the first test follows the last."""
-    first = day * _TESTS_A_DAY
-    return [test for place, test in enumerate(tests) if (place - first) % len(tests) < _TESTS_A_DAY]
+    """Returns the tests of a day, which lie far apart: the tests of one file may all be long."""
+    days = math.ceil(len(tests) / _TESTS_A_DAY)
+    return list(tests[day % days :: days])
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -12,5 +12,5 @@ def test_every_test_has_its_turn_whatever_the_first_day(count: int, days: int) -
     for first in range(20_000, 20_000 + count):
         slices = [slice_of(tests, day) for day in range(first, first + days)]
 
-        assert {test for each in slices for test in each} == set(tests)
-        assert {len(each) for each in slices} == {min(count, 3)}
+        assert sorted(test for each in slices for test in each) == list(tests)
+        assert {len(each) for each in slices} <= {2, 3}
