@@ -269,8 +269,11 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
             with interrupt(
                 lakebase, "pg_prepared_xacts", how, *finish, "--give-up-after=8", "--compare=none"
             ) as command:
-                wait_for(f"the source to open again after {how}", old.is_open)
-                command.send_signal(signal.SIGCONT)
+                try:
+                    wait_for(f"the source to open again after {how}", old.is_open)
+                finally:
+                    # The block's end waits for the command, which a stopped one would make endless.
+                    command.send_signal(signal.SIGCONT)
                 assert how == "SIGKILL" or "writes have waited for 8 s" in command.communicate()[0]
 
         store_as_earlier_release(lakebase)

@@ -254,6 +254,7 @@ def test_each_kind_of_change_is_named_until_it_is_made_in_the_lakebase(lakebase:
             assert value(here, verifier) == value(there, verifier)
 
 
+@pytest.mark.promise("`migrate finish` refuses after changes of schema, rights or roles, or leaves both sides equal")
 def test_only_a_lasting_change_just_before_the_pause_stops_the_move(lakebase: LocalLakebase) -> None:
     """The dumps were compared by then. An application's temporary tables, TRUNCATE and REFRESH must not count.
 

@@ -96,6 +96,7 @@ def test_two_sources_that_agree_begin_a_failover(changes: list[Change], expected
     assert decided_by(*changes) == expected
 
 
+@pytest.mark.promise("A primary that is silent for less than the detection time is not replaced")
 @pytest.mark.parametrize(
     "changes",
     [
