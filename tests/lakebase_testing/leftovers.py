@@ -28,9 +28,9 @@ def assert_nothing_is_left_or_missing(lakebase: LocalLakebase, branches: list[Lo
         except FileNotFoundError:
             return False
         found.extend(f"log {branch}" for held in _logs(lakebase) for branch in held ^ wanted)
-        found.extend(
-            f"disk {name}" for name in {it.name for it in (lakebase.directory.root / "volumes").iterdir()} ^ members
-        )
+        # The directory of a member with a long name has a shorter one.
+        disks = {lakebase.directory.volume(name) for name in members}
+        found.extend(f"disk {path.name}" for path in set((lakebase.directory.root / "volumes").iterdir()) ^ disks)
         return not found
 
     try:
