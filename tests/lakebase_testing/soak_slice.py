@@ -16,15 +16,20 @@ _Test = TypeVar("_Test")
 
 
 def slice_of(tests: Sequence[_Test], day: int) -> list[_Test]:
-    """Returns the tests of a day, which lie far apart: the tests of one file may all be long."""
+    """Returns the tests of a day, which lie far apart: the tests of one file are alike."""
     days = math.ceil(len(tests) / _TESTS_A_DAY)
     return list(tests[day % days :: days])
 
 
+def _takes_turns(item: pytest.Item) -> bool:
+    """CI has no time for a slow tool, nor for a test that needs a timeout of its own: one of those takes ten minutes."""
+    soak = item.get_closest_marker("soak")
+    return soak is not None and not soak.kwargs and item.get_closest_marker("timeout") is None
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Keeps the day's slice of the soak tests that need no slow tool."""
+    """Keeps the day's slice."""
     committed = subprocess.check_output(["git", "log", "-1", "--format=%ct"], cwd=config.rootpath, text=True)
-    soak = [item for item in items if (marker := item.get_closest_marker("soak")) and not marker.kwargs]
-    kept = slice_of(soak, int(committed) // _SECONDS_A_DAY)
+    kept = slice_of([item for item in items if _takes_turns(item)], int(committed) // _SECONDS_A_DAY)
     config.hook.pytest_deselected(items=[item for item in items if item not in kept])
     items[:] = kept
