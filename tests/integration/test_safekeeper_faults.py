@@ -241,7 +241,9 @@ def test_a_full_disk_refuses_and_resumes_by_itself(wrapper: list[str]) -> None:
             disk.fill()
             with Inserters(writer.dsn) as inserters, writer.connect() as connection:
                 began = time.monotonic()
-                write_wal(connection, 80)
+                # In pieces: a commit waits for all WAL before its own, and 80 MiB take seconds on a busy machine.
+                for _ in range(80):
+                    write_wal(connection, 1)
                 hold(5)
 
                 assert longest_gap(inserters.acknowledged(), began, time.monotonic()) < _STOPPED_SECONDS
