@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, chdir, contextmanager, nullcontext
 from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
 from typing import cast
 
 import pytest
@@ -36,7 +37,7 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.plan.model import Request, RequestKind
-from lakebase_operator.platform import bootstrap_database
+from lakebase_operator.platform import bootstrap_database, mirror_call
 from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.kubernetes.watch_cache import labels
 from lakebase_operator.platform.local import procfs
@@ -441,13 +442,15 @@ def play_mirror(scene: Scene) -> None:
     script = (
         f"""case "$*" in *flush_lsn*) echo 7;; */v1/status*) echo {{}};; *) printf %s {shlex.quote(reply)};; esac"""
     )
-    for program in ("kubectl", "python"):
-        scene.program(program, script)
-    scene.monkeypatch.setattr(sys, "executable", str(scene.directory.root / "python"))
+    scene.program("kubectl", script)
+
+    def call_mirror(_file: Path, _method: str, path: str, _seconds: float | None) -> str:
+        return "{}" if path == "/v1/status" else reply
 
     def ask(_where: str, _database: str, _statements: str) -> str:
         return "7"
 
+    scene.monkeypatch.setattr(mirror_call, "call_mirror", call_mirror)
     scene.monkeypatch.setattr(bootstrap_database, "ask", ask)
 
 
