@@ -1,6 +1,7 @@
 """Compares what a local lakebase has stored, in its bucket and on its disks, with what its status says that it needs."""
 
 from lakebase_operator.naming import page_server
+from lakebase_operator.platform.local.directory import owner_of
 from lakebase_testing import bucket
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase
 from lakebase_testing.waiting import wait_for
@@ -28,8 +29,9 @@ def assert_nothing_is_left_or_missing(lakebase: LocalLakebase, branches: list[Lo
         except FileNotFoundError:
             return False
         found.extend(f"log {branch}" for held in _logs(lakebase) for branch in held ^ wanted)
-        # The directory of a member with a long name has a shorter one.
-        disks = {lakebase.directory.volume(name) for name in members}
+        # A branch with a long name gives its disks shorter ones.
+        directories = {branch.name: branch.directory for branch in branches}
+        disks = {directories.get(owner_of(name), lakebase.directory).volume(name) for name in members}
         found.extend(f"disk {path.name}" for path in set((lakebase.directory.root / "volumes").iterdir()) ^ disks)
         return not found
 
