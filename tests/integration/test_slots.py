@@ -143,15 +143,21 @@ def pending(lakebase: LocalLakebase, slot: str) -> list[str]:
 
 
 def remove_wal_at_the_replica(lakebase: LocalLakebase) -> None:
-    """Begins further segments, and has the replica remove the earlier ones in a restartpoint."""
+    """Begins further segments, and has the replica remove the earlier ones in a restartpoint.
+
+    The replica has replayed them afterwards. One that is a segment behind may be given up for a cold start.
+    """
     with as_superuser(lakebase) as connection:
         for _ in range(2):
             connection.execute("select pg_switch_wal()")
             connection.execute("vacuum pg_class, pg_attribute")
             connection.execute("checkpoint")
+        end = value(connection, "select pg_current_wal_flush_lsn()::text")
     status = lakebase.status()
     replica = next(it.name for it in status.computes if it.name != status.primary)
-    lakebase.administer(replica, "psql", "--command=checkpoint", "postgres")
+    with psycopg.connect(superuser_dsn(lakebase.directory, replica), autocommit=True) as connection:
+        wait_for("the replica's replay", lambda: value(connection, f"select pg_last_wal_replay_lsn() >= '{end}'"))
+        connection.execute("checkpoint")
 
 
 @pytest.mark.parametrize("directory", ["snapshots", "mappings"])
