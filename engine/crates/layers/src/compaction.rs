@@ -7,6 +7,9 @@
 //! bands have about as many values for each page as a read may need, or as many bytes as the image, the tile gets a new image
 //! instead. [`crate::collect`] then removes the layers that the new image hides.
 //!
+//! Each band is an upload, however small. So a shard with many tiles *gathers* level 0 until it has [`Limits::band_bytes_min`] for
+//! each tile: it merges the newest layers into a *row* of level 0, which is cut by size only and counts as one layer.
+//!
 //! Loads and bulk updates make *self-contained* bands ([`crate::Index::is_self_contained`]). Writing these again speeds up no read,
 //! so they are merged only when a tile has too many bands, and their values do not count towards a new image.
 //!
@@ -36,6 +39,10 @@ const INHERITED_FACTOR: u64 = 4;
 /// a growing tile, and to let dropped and overwritten pages go. A higher factor saves nothing: the bands are merged more often.
 const SELF_CONTAINED_FACTOR: u64 = 2;
 
+/// Level 0 is cut into bands at this size, however many tiles there are. This bounds the time of a merge, and what a new branch or
+/// shard has to write again.
+const GATHERED_BYTES_MAX: u64 = 1 << 30;
+
 /// A read within a merged layer may need this many times [`Limits::chain_max`] values. Only branches and lagging replicas read
 /// there, and an image of a hot page takes as much room as a hundred of its records.
 pub const HISTORY_CHAIN_FACTOR: u32 = 16;
@@ -43,8 +50,12 @@ pub const HISTORY_CHAIN_FACTOR: u32 = 16;
 /// The limits at which compaction starts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Layers of level 0 that may wait for a merge, at least 1. A read visits all of them.
+    /// Layers of level 0 that may wait for a merge, at least 1; one more while they are gathered. A read visits all of them.
     pub level0_max: u32,
+    /// Level 0 is gathered until it has this many bytes for each tile; 0 switches that off.
+    pub band_bytes_min: u64,
+    /// A shard with fewer tiles does not gather: its bands are hardly more uploads than the gathered layers would be.
+    pub gathering_tiles_min: u32,
     /// Compacted delta layers above a tile's image, at least 1. A read visits all of them.
     pub bands_max: u32,
     /// A band stays unmerged while all newer ones together have less than 1/`band_ratio` of its bytes; at least 1. A higher ratio
@@ -53,14 +64,21 @@ pub struct Limits {
     /// Values of one key that a read of its newest version may need from compacted layers.
     /// Where a merge finds more, it writes an image of the page.
     pub chain_max: u32,
-    /// Layers that one merge reads at most.
+    /// Layers that one merge reads at a time, at most.
     pub merge_layers_max: u32,
 }
 
 impl Limits {
-    /// With these limits a read visits at most 4 + 4 + 1 layers.
-    pub const DEFAULT: Limits =
-        Limits { level0_max: 4, bands_max: 4, band_ratio: 2, chain_max: 16, merge_layers_max: 16 };
+    /// With these limits a read visits at most 4 + 4 + 1 layers, and one more in a shard that gathers.
+    pub const DEFAULT: Limits = Limits {
+        level0_max: 4,
+        band_bytes_min: 512 << 10,
+        gathering_tiles_min: 16,
+        bands_max: 4,
+        band_ratio: 2,
+        chain_max: 16,
+        merge_layers_max: 16,
+    };
 
     /// How many values per page may lie in compacted layers above an image layer before that key range gets a new image. Less
     /// than [`Limits::chain_max`]: otherwise merges would write images of most single pages shortly before the whole range gets
@@ -88,9 +106,11 @@ pub enum Choice {
 /// Delta layers to merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergeTask {
-    /// Oldest first. Together they cover exactly `keys` and `lsns`. Read only the values that each one
+    /// Oldest first; those with equal positions in the order of their keys. Together they cover exactly `keys` and `lsns`. Read only the values that each one
     /// [covers](LayerDescription::covers).
     pub layers: Vec<LayerDescription>,
+    /// The level of the new layers: 0 if they are gathered, 1 if they are bands.
+    pub level: u8,
     /// The keys that the new layers cover.
     pub keys: KeyRange,
     /// The LSNs that the new layers cover.
@@ -114,8 +134,18 @@ pub struct MergeTask {
 /// Layers in `lost` cannot be read: they are not merged, and their tile gets no image. All other tiles are still compacted.
 /// `self_contained` has the layers that are known to be [so](crate::Index::is_self_contained). One that it lacks is compacted sooner.
 pub fn choose(map: &LayerMap, limits: &Limits, lost: &BTreeSet<LayerId>, self_contained: &BTreeSet<LayerId>) -> Choice {
-    let tile = tiles(map).find_map(|tile| tile.task(map, limits, lost, self_contained));
+    let tile = tile_tasks(map, limits, lost, self_contained).next();
     tile.or_else(|| level0_task(map, limits, lost, self_contained).map(Choice::Merge)).unwrap_or(Choice::Nothing)
+}
+
+/// The next task of each tile that has one, in the order in which [`choose`] takes the tiles. None depends on another.
+pub fn tile_tasks<'a>(
+    map: &'a LayerMap,
+    limits: &'a Limits,
+    lost: &'a BTreeSet<LayerId>,
+    self_contained: &'a BTreeSet<LayerId>,
+) -> impl Iterator<Item = Choice> + 'a {
+    tiles(map).filter_map(|tile| tile.task(map, limits, lost, self_contained))
 }
 
 /// Estimates the bytes of the new layers: as many as the old ones have. Images that a merge inserts can make it more.
@@ -147,20 +177,23 @@ fn level0_task(
     let is_level0 = |layer: &&LayerDescription| layer.kind == LayerKind::Delta && layer.level == 0;
     let mut layers: Vec<&LayerDescription> = map.layers().filter(is_level0).collect();
     layers.sort_by_key(|layer| layer.lsns);
-    if layers.len() as u64
-        <= u64::from(limits.level0_max) * if is_mostly_inherited(&layers) { INHERITED_FACTOR } else { 1 }
-    {
+    let mut rows: Vec<Row<'_>> = layers.chunk_by(|left, right| is_same_row(left, right)).map(Row).collect();
+    let rows_max = u64::from(limits.level0_max) * if is_mostly_inherited(&layers) { INHERITED_FACTOR } else { 1 };
+    if rows.len() as u64 <= rows_max {
         return None;
     }
+    let first_lost = rows.iter().position(|row| row.0.iter().any(|layer| lost.contains(&layer.id)));
+    if first_lost.is_none() && is_gathering(map, limits, &rows) {
+        return if rows.len() as u64 > rows_max + 1 { gathering_task(map, limits, &rows) } else { None };
+    }
     // Merge only the layers below a lost layer: merged layers above it would never be compacted further, and would pile up.
-    layers.truncate(layers.iter().position(|layer| lost.contains(&layer.id)).unwrap_or(layers.len()));
+    rows.truncate(first_lost.unwrap_or(rows.len()));
     // Layers of former shards (before a split or merge) have other keys, or leave a gap: merge them separately.
-    let keys = layers.first()?.keys;
-    layers.retain(|layer| layer.keys == keys);
-    let run = layers.windows(2).take_while(|pair| pair[0].lsns.through == pair[1].lsns.after);
+    let keys = rows.first()?.keys();
+    rows.retain(|row| row.keys() == keys);
+    let run = rows.windows(2).take_while(|pair| pair[0].lsns().through == pair[1].lsns().after);
     let count = (1 + run.count()).min(limits.merge_layers_max.max(2) as usize);
-    let lsns = LsnRange { after: layers[0].lsns.after, through: layers[count - 1].lsns.through };
-    let layers = layers[..count].iter().copied().copied().collect();
+    let (layers, lsns) = joined(&rows[..count]);
     let keys = keys.intersection(&map.keys());
     let cuts = tiles(map).map(|tile| tile.keys.begin).filter(|cut| keys.contains(*cut) && *cut > keys.begin).collect();
     // Do not extend the newest compacted layer of a key range that is due for a new image. Such a range gets a new layer even
@@ -173,7 +206,54 @@ fn level0_task(
         tile.through == lsns.after && tile.keys.intersection(&keys) == tile.keys && tile.is_whole(lost)
     };
     let worn_tiles = worn.iter().filter(gets_image).map(|tile| tile.keys).collect();
-    Some(MergeTask { layers, keys, lsns, cuts, beneath, chain_max: limits.chain_max, worn_tiles })
+    Some(MergeTask { layers, level: 1, keys, lsns, cuts, beneath, chain_max: limits.chain_max, worn_tiles })
+}
+
+/// A frozen layer, or the layers that one merge has gathered, in the order of their keys. Never empty.
+struct Row<'a>(&'a [&'a LayerDescription]);
+
+impl Row<'_> {
+    fn keys(&self) -> KeyRange {
+        KeyRange { begin: self.0[0].keys.begin, end: self.0[self.0.len() - 1].keys.end }
+    }
+
+    fn lsns(&self) -> LsnRange {
+        self.0[0].lsns
+    }
+
+    fn bytes(&self) -> u64 {
+        self.0.iter().map(|layer| layer.file_bytes).sum()
+    }
+}
+
+/// Whether one merge wrote `right` directly after `left`.
+fn is_same_row(left: &LayerDescription, right: &LayerDescription) -> bool {
+    let next = LayerId { number: left.id.number.wrapping_add(1), ..left.id };
+    right.id == next && left.lsns == right.lsns && left.keys.end == right.keys.begin
+}
+
+/// The layers of consecutive rows, and their positions.
+fn joined(rows: &[Row<'_>]) -> (Vec<LayerDescription>, LsnRange) {
+    let lsns = LsnRange { after: rows[0].lsns().after, through: rows[rows.len() - 1].lsns().through };
+    (rows.iter().flat_map(|row| row.0).map(|layer| **layer).collect(), lsns)
+}
+
+/// Whether level 0 has too few bytes for bands. Rows of former shards, and those below a copied database, do not wait: they cannot
+/// be merged with the others.
+fn is_gathering(map: &LayerMap, limits: &Limits, rows: &[Row<'_>]) -> bool {
+    let tile_count = tiles(map).count() as u64;
+    let bytes_wanted = tile_count.saturating_mul(limits.band_bytes_min).min(GATHERED_BYTES_MAX);
+    tile_count >= u64::from(limits.gathering_tiles_min)
+        && rows.iter().map(Row::bytes).sum::<u64>() < bytes_wanted
+        && rows.iter().all(|row| row.keys().intersection(&map.keys()) == map.keys())
+        && rows.windows(2).all(|pair| pair[0].lsns().through == pair[1].lsns().after)
+}
+
+/// Merges the newest rows into one, by the same rule as bands.
+fn gathering_task(map: &LayerMap, limits: &Limits, rows: &[Row<'_>]) -> Option<MergeTask> {
+    let sizes: Vec<u64> = rows.iter().map(Row::bytes).collect();
+    let (layers, lsns) = joined(&rows[first_to_merge(&sizes, true, limits)?..]);
+    Some(MergeTask::uncut(layers, 0, map.keys(), lsns, limits))
 }
 
 /// Whether the layers of level 0, oldest first, are mostly those of other branches. The newest one is always the branch's own.
@@ -284,16 +364,10 @@ impl Tile<'_> {
         let bands = above(&bands, lost);
         let is_high = bands.len() > limits.bands_max as usize;
         let bands = if is_high { bands } else { above(bands, self_contained) };
-        let bands = &bands[first_to_merge(bands, is_high, limits)?..];
-        Some(Choice::Merge(MergeTask {
-            layers: bands.iter().copied().copied().collect(),
-            keys: self.keys,
-            lsns: LsnRange { after: bands[0].lsns.after, through: bands[bands.len() - 1].lsns.through },
-            cuts: BTreeSet::new(),
-            beneath: BTreeMap::new(),
-            chain_max: limits.chain_max,
-            worn_tiles: Vec::new(),
-        }))
+        let sizes: Vec<u64> = bands.iter().map(|band| band.file_bytes).collect();
+        let bands = &bands[first_to_merge(&sizes, is_high, limits)?..];
+        let lsns = LsnRange { after: bands[0].lsns.after, through: bands[bands.len() - 1].lsns.through };
+        Some(Choice::Merge(MergeTask::uncut(bands.iter().copied().copied().collect(), 1, self.keys, lsns, limits)))
     }
 }
 
@@ -302,25 +376,33 @@ fn above<'a, 'b>(bands: &'a [&'b LayerDescription], layers: &BTreeSet<LayerId>) 
     &bands[bands.iter().rposition(|band| layers.contains(&band.id)).map_or(0, |last| last + 1)..]
 }
 
-/// Index of the oldest band to merge; all newer ones are merged with it.
-fn first_to_merge(bands: &[&LayerDescription], is_high: bool, limits: &Limits) -> Option<usize> {
-    let oldest = bands.len().saturating_sub(limits.merge_layers_max.max(2) as usize);
+/// Index of the oldest band to merge; all newer ones are merged with it. `sizes` are the bytes of the bands, oldest first.
+fn first_to_merge(sizes: &[u64], is_high: bool, limits: &Limits) -> Option<usize> {
+    let oldest = sizes.len().saturating_sub(limits.merge_layers_max.max(2) as usize);
     // Too many bands, although each is large compared with the newer ones: merge the newest two, which are the smallest.
-    let mut first = is_high.then(|| bands.len().saturating_sub(2));
+    let mut first = is_high.then(|| sizes.len().saturating_sub(2));
     let mut newer_bytes = 0u64;
-    for (number, band) in bands.iter().enumerate().skip(oldest).rev() {
-        if newer_bytes > 0 && band.file_bytes <= newer_bytes.saturating_mul(u64::from(limits.band_ratio.max(1))) {
+    for (number, bytes) in sizes.iter().enumerate().skip(oldest).rev() {
+        if newer_bytes > 0 && *bytes <= newer_bytes.saturating_mul(u64::from(limits.band_ratio.max(1))) {
             first = Some(number);
         }
-        newer_bytes += band.file_bytes;
+        newer_bytes += bytes;
     }
     first
 }
 
 impl MergeTask {
+    /// A merge whose new layers are cut by size only.
+    fn uncut(layers: Vec<LayerDescription>, level: u8, keys: KeyRange, lsns: LsnRange, limits: &Limits) -> MergeTask {
+        let (cuts, beneath, worn_tiles) = Default::default();
+        MergeTask { layers, level, keys, lsns, cuts, beneath, chain_max: limits.chain_max, worn_tiles }
+    }
+
     /// The positions at which the merged layers get an image of `key` instead of a record, oldest first: where a read would
     /// otherwise need more than [`Limits::chain_max`] values at the end of the layers, or [`HISTORY_CHAIN_FACTOR`] times as many
     /// within them. Read the page as of these positions ([`LayerMap::plan_read`]).
+    ///
+    /// Gathering counts only the values of its own layers: to look beneath them it would load the indexes of all tiles.
     ///
     /// Pages of `pg_xact` get no images: their records say when each transaction ended, and are kept as long as the history is.
     ///
@@ -332,14 +414,14 @@ impl MergeTask {
         }
         let (mut due, mut newest, mut chain) = (Vec::new(), None, 0);
         let hash = KeyHash::of(key);
-        for layer in &self.layers {
+        for layer in self.layers.iter().filter(|layer| layer.keys.contains(key)) {
             let index = indexes.index(layer.id).ok_or(PlanError::IndexNeeded(layer.id))?;
             if !index.may_have(hash) {
                 continue;
             }
             for value in index.values_of(key).take_while(|value| layer.covers(key, value.lsn)) {
                 // A new page needs no look at the older layers, whose indexes a merge would have to load for it.
-                if newest.is_none() && !value.kind.starts_page() {
+                if newest.is_none() && !value.kind.starts_page() && self.level > 0 {
                     chain = map.plan_kept(key, self.lsns.after, Lsn::INVALID, indexes)?.value_count() as u32;
                 }
                 chain = if value.kind.starts_page() { 1 } else { chain + 1 };

@@ -82,7 +82,7 @@ pub enum LayerKind {
 pub struct LayerDescription {
     pub id: LayerId,
     pub kind: LayerKind,
-    /// 0 for a frozen open layer, which has all keys of the shard; 1 for a compacted one.
+    /// 0 for a frozen open layer, which has all keys of the shard, and for layers gathered from such; 1 for a compacted one.
     pub level: u8,
     /// The keys that the layer covers.
     pub keys: KeyRange,

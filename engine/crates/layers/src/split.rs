@@ -55,6 +55,7 @@ impl Split {
 pub struct SplitWriter {
     split: Split,
     kind: LayerKind,
+    level: u8,
     lsns: LsnRange,
     /// The layer that is being written: its identity and its first key.
     current: (LayerIdentity, Key),
@@ -63,21 +64,21 @@ pub struct SplitWriter {
 }
 
 impl SplitWriter {
-    /// Writes delta layers of level 1. The first gets the identity `first`, the others the numbers that follow.
-    pub fn deltas(first: LayerIdentity, split: Split, lsns: LsnRange) -> SplitWriter {
-        SplitWriter::new(first, split, LayerKind::Delta, lsns)
+    /// Writes delta layers of `level`. The first gets the identity `first`, the others the numbers that follow.
+    pub fn deltas(first: LayerIdentity, level: u8, split: Split, lsns: LsnRange) -> SplitWriter {
+        SplitWriter::new(first, split, LayerKind::Delta, level, lsns)
     }
 
     /// Writes image layers at `lsn`.
     pub fn images(first: LayerIdentity, split: Split, lsn: Lsn) -> SplitWriter {
-        SplitWriter::new(first, split, LayerKind::Image, LsnRange { after: lsn, through: lsn })
+        SplitWriter::new(first, split, LayerKind::Image, 1, LsnRange { after: lsn, through: lsn })
     }
 
-    fn new(first: LayerIdentity, mut split: Split, kind: LayerKind, lsns: LsnRange) -> SplitWriter {
+    fn new(first: LayerIdentity, mut split: Split, kind: LayerKind, level: u8, lsns: LsnRange) -> SplitWriter {
         let keys = split.keys;
         split.cuts.retain(|cut| keys.begin < *cut && *cut < keys.end);
-        let writer = begin(first, kind, keys.begin, lsns);
-        SplitWriter { split, kind, lsns, current: (first, keys.begin), writer, outputs: VecDeque::new() }
+        let writer = begin(first, kind, level, keys.begin, lsns);
+        SplitWriter { split, kind, level, lsns, current: (first, keys.begin), writer, outputs: VecDeque::new() }
     }
 
     /// Adds a value. The rules are those of [`LayerWriter::push`].
@@ -115,7 +116,7 @@ impl SplitWriter {
         let (identity, first_key) = self.current;
         let longer = self.longer(key);
         let next = if longer.is_some() { identity } else { after(identity) };
-        let written = core::mem::replace(&mut self.writer, begin(next, self.kind, key, self.lsns));
+        let written = core::mem::replace(&mut self.writer, begin(next, self.kind, self.level, key, self.lsns));
         self.current = (next, key);
         debug_assert!(first_key < key, "a layer has keys");
         self.outputs.push_back(match longer {
@@ -160,9 +161,9 @@ impl SplitWriter {
     }
 }
 
-fn begin(identity: LayerIdentity, kind: LayerKind, begin: Key, lsns: LsnRange) -> LayerWriter {
+fn begin(identity: LayerIdentity, kind: LayerKind, level: u8, begin: Key, lsns: LsnRange) -> LayerWriter {
     match kind {
-        LayerKind::Delta => LayerWriter::delta(identity, 1, begin, lsns),
+        LayerKind::Delta => LayerWriter::delta(identity, level, begin, lsns),
         LayerKind::Image => LayerWriter::image(identity, begin, lsns.through),
     }
 }
@@ -203,7 +204,7 @@ mod tests {
         split.cuts.extend(&cuts);
         split.beneath.insert(cuts[0], beneath);
         let lsns = LsnRange { after: Lsn(20), through: Lsn(30) };
-        let mut writer = SplitWriter::deltas(LayerIdentity { cluster, id: id(50), stripe_blocks: 16 }, split, lsns);
+        let mut writer = SplitWriter::deltas(LayerIdentity { cluster, id: id(50), stripe_blocks: 16 }, 1, split, lsns);
         writer.push(Key::first_of_hash(1), Lsn(25), ValueKind::Record, b"a record").unwrap();
 
         let row = writer.finish().unwrap().into_iter().filter(|output| !matches!(output, LayerOutput::Bytes(..)));

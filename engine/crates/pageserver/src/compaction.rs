@@ -389,7 +389,7 @@ impl Job {
     fn merge(&self, task: &MergeTask, files: &mut LayerFileWriter) -> Result<CompactionOutput, CompactionError> {
         let (cuts, beneath) = (task.cuts.clone(), task.beneath.clone());
         let split = Split { keys: task.keys, cuts, layer_bytes_target: self.layer_bytes_target, beneath };
-        let mut writer = SplitWriter::deltas(self.first, split, task.lsns);
+        let mut writer = SplitWriter::deltas(self.first, task.level, split, task.lsns);
         let mut made = CompactionOutput::default();
         let mut images = ImagesBetween::new(&self.source, task);
         let merged = Merge::new(task.layers.iter().map(|layer| self.source.entries(*layer, task.keys)));

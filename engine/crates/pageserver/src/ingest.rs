@@ -2,7 +2,7 @@
 //!
 //! `feed.rs` gets the batches; `intake.rs` turns their records into values of the open layer.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use filter::Batch;
 use layers::{Key, LayerKind, PutError};
@@ -126,6 +126,7 @@ impl Owner {
     fn is_compaction_behind(&self) -> bool {
         let manifest = self.storage.manifest();
         let unmerged = manifest.layers.iter().filter(|layer| layer.kind == LayerKind::Delta && layer.level == 0);
-        unmerged.count() > UNMERGED_MAX
+        // The layers of a gathered row have equal positions, and a read visits one of them.
+        unmerged.map(|layer| layer.lsns).collect::<BTreeSet<_>>().len() > UNMERGED_MAX
     }
 }

@@ -17,6 +17,7 @@ pub mod pages;
 mod random;
 mod safekeeper;
 mod trace;
+pub mod uploads;
 mod world;
 mod writer;
 

@@ -8,7 +8,8 @@ use std::{
 };
 
 use clap::{Parser, ValueEnum};
-use sim::{Counts, Outcome, Rules, pages::Cases};
+use layers::Limits;
+use sim::{Counts, Outcome, Rules, pages::Cases, uploads::Load};
 
 /// This many seeds of the page side have to reach each of its cases.
 const SEEDS_FOR_ALL_CASES: u64 = 2000;
@@ -38,6 +39,9 @@ struct Arguments {
     #[cfg(feature = "planted-bugs")]
     #[arg(long, value_parser = plant)]
     planted: Option<String>,
+    /// Instead of playing seeds, count what scattered writes to 1 and 10 TB upload. Takes some minutes.
+    #[arg(long, exclusive = true)]
+    uploads: bool,
     /// Threads.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(1..=256))]
     jobs: u64,
@@ -69,6 +73,10 @@ const PAGES: World<Cases> = World { name: "pages", run: sim::pages::run, add: Ca
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
+    if arguments.uploads {
+        print_uploads();
+        return ExitCode::SUCCESS;
+    }
     let mut passed = 0;
     if arguments.world != Some(WorldName::Pages) {
         if LOG.play(&arguments).is_none() {
@@ -90,6 +98,31 @@ fn main() -> ExitCode {
         println!("{passed} passed, 0 failed");
     }
     ExitCode::SUCCESS
+}
+
+/// Prints the rows of the table in `docs/internals/scaling.md`.
+fn print_uploads() {
+    println!("| data | records a second | level 0 | uploads a month | TB a month | layers of a read: mean, most |");
+    // Slow writes get more time, so that level 0 is cut into bands more than once.
+    for (terabytes, shards, records_per_second, hours) in [(1, 4, 10_000, 12), (10, 32, 100_000, 12), (1, 4, 1000, 48)]
+    {
+        let load = Load {
+            shard_bytes: terabytes * 1_000_000_000_000 / shards,
+            records_per_minute: records_per_second * 60 / shards,
+            minutes: hours * 60,
+        };
+        for (policy, band_bytes_min) in [("cut at once", 0), ("gathered", Limits::DEFAULT.band_bytes_min)] {
+            let costs = sim::uploads::run(load, &Limits { band_bytes_min, ..Limits::DEFAULT });
+            let monthly = |count: u64| (count * shards * 30 * 24) as f64 / hours as f64;
+            println!(
+                "| {terabytes} TB, {shards} shards | {records_per_second} | {policy} | {:.1} million | {:.1} | {:.1}, {} |",
+                monthly(costs.uploads) / 1e6,
+                monthly(costs.uploaded_bytes) / 1e12,
+                costs.read_layers_sum as f64 / load.minutes as f64,
+                costs.read_layers_max
+            );
+        }
+    }
 }
 
 #[cfg(feature = "planted-bugs")]

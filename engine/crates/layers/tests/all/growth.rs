@@ -7,6 +7,9 @@ use crate::support::{ORIGIN, Shard, key};
 
 const KEYS: u32 = 300;
 
+/// The whole history of these tests is smaller than a band that is worth an upload, so gathering would never end.
+const UNGATHERED: Limits = Limits { band_bytes_min: 0, ..Limits::DEFAULT };
+
 /// Means over all pages at the end of a history, and the work that compaction did for it.
 #[derive(Debug, Default)]
 struct Cost {
@@ -128,7 +131,7 @@ fn merge_before_a_new_image_makes_no_images_of_single_pages() {
 
 #[test]
 fn read_cost_does_not_grow_with_history() {
-    let limits = Limits { level0_max: 3, bands_max: 3, band_ratio: 2, chain_max: 8, merge_layers_max: 8 };
+    let limits = Limits { level0_max: 3, bands_max: 3, chain_max: 8, merge_layers_max: 8, ..UNGATHERED };
     let (once, ten_times) = (cost_of(15_000, &limits), cost_of(150_000, &limits));
     println!("1x: {once:?}\n10x: {ten_times:?}");
     let bound = f64::from(limits.level0_max + limits.bands_max + 1);
@@ -143,7 +146,7 @@ fn read_cost_does_not_grow_with_history() {
 /// The default limits are those of page servers. Each page is changed a hundred times, and gets several new images.
 #[test]
 fn default_limits_need_at_most_two_disk_reads() {
-    let limits = Limits::DEFAULT;
+    let limits = UNGATHERED;
     let cost = cost_of(30_000, &limits);
     println!("{cost:?}");
     assert!(cost.layers_visited <= f64::from(limits.level0_max + limits.bands_max + 1), "{cost:?}");

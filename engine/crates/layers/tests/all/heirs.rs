@@ -9,7 +9,7 @@ use pgtypes::Lsn;
 use proptest::prelude::*;
 
 use crate::{
-    model::{KEYS, LIMITS, Model, Step, any_step, compact_all},
+    model::{GATHERING, KEYS, LIMITS, Model, Step, any_step, compact_all},
     soak::{amount, short_or},
     support::{ORIGIN, Shard, key},
 };
@@ -42,6 +42,7 @@ impl Shards {
                 shard.freeze();
             }
             Step::Compact => drop(shard.compact(&LIMITS)),
+            Step::Gather => drop(shard.compact(&GATHERING)),
             Step::Collect { behind } => drop(shard.collect(Lsn(self.lsn.0.saturating_sub(behind)))),
         }
     }
@@ -161,6 +162,36 @@ fn merge_takes_several_pieces_of_one_layer() {
     shards.check();
     while shards.shards[0].compact(&Limits { level0_max: 0, ..LIMITS }) {}
     assert!(!shards.shards[0].files.contains_key(&frozen));
+    shards.check();
+}
+
+/// A gathered row has several layers of level 0. They count as one, and one merge cuts them into bands, also in an heir.
+#[test]
+fn gathered_row_is_one_layer_for_reads_merges_and_heirs() {
+    let level0 = |shard: &Shard| shard.map.layers().filter(|layer| layer.level == 0).count();
+    let mut shards = Shards::new();
+    shards.shards[0].layer_bytes_target = 200;
+    for _ in 0..12 {
+        (0..KEYS).for_each(|number| shards.take(record(number), 0));
+        shards.take(Step::Freeze, 0);
+        let shard = &mut shards.shards[0];
+        assert!((0..10).any(|_| !shard.compact(&GATHERING)), "gathering comes to an end");
+        for key in (0..KEYS).map(crate::support::key) {
+            let layers = shard.map.layers().filter(|layer| layer.level == 0 && layer.keys.contains(key));
+            assert!(layers.count() <= GATHERING.level0_max as usize + 1);
+        }
+    }
+    let shard = &shards.shards[0];
+    assert!(shard.map.layers().all(|layer| layer.level == 0 || layer.kind == LayerKind::Image), "no band is written");
+    assert!(level0(shard) > GATHERING.level0_max as usize + 1, "a row has several layers");
+    shards.check();
+
+    assert!(shards.reshard(2));
+    shards.check();
+    for heir in &mut shards.shards {
+        assert!(heir.compact(&Limits { level0_max: 0, ..LIMITS }));
+        assert_eq!(0, level0(heir));
+    }
     shards.check();
 }
 

@@ -13,7 +13,11 @@ use crate::{
 
 pub const KEYS: u32 = 24;
 
-pub const LIMITS: Limits = Limits { level0_max: 2, bands_max: 2, band_ratio: 2, chain_max: 4, merge_layers_max: 5 };
+pub const LIMITS: Limits =
+    Limits { level0_max: 2, band_bytes_min: 0, bands_max: 2, chain_max: 4, merge_layers_max: 5, ..Limits::DEFAULT };
+
+/// With these limits level 0 is gathered whenever it can be.
+pub const GATHERING: Limits = Limits { level0_max: 1, band_bytes_min: u64::MAX, gathering_tiles_min: 1, ..LIMITS };
 
 #[derive(Clone, Debug)]
 pub enum Step {
@@ -21,6 +25,7 @@ pub enum Step {
     Idle(u64),
     Freeze,
     Compact,
+    Gather,
     Collect { behind: u64 },
 }
 
@@ -38,7 +43,7 @@ pub fn any_step() -> impl Strategy<Value = Step> {
         let value = (0..length).map(|at| byte.wrapping_mul(at as u8 | 1)).collect();
         Step::Put { key: if key < KEYS { key } else { 0 }, kind, value, lsn_step }
     });
-    prop_oneof![30 => put, 1 => (1..50u64).prop_map(Step::Idle), 6 => Just(Step::Freeze), 4 => Just(Step::Compact), 1 => (0..60u64).prop_map(|behind| Step::Collect { behind })]
+    prop_oneof![30 => put, 1 => (1..50u64).prop_map(Step::Idle), 6 => Just(Step::Freeze), 4 => Just(Step::Compact), 4 => Just(Step::Gather), 1 => (0..60u64).prop_map(|behind| Step::Collect { behind })]
 }
 
 #[derive(Default)]
@@ -106,6 +111,7 @@ proptest! {
                 }
                 Step::Freeze => shard.freeze(),
                 Step::Compact => drop(shard.compact(&LIMITS)),
+                Step::Gather => drop(shard.compact(&GATHERING)),
                 Step::Collect { behind } => drop(shard.collect(Lsn(lsn.0.saturating_sub(behind)))),
             }
         }

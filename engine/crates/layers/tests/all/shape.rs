@@ -19,6 +19,9 @@ const RECORD_BYTES: u64 = 60;
 const LAYER_BYTES_TARGET: u64 = 512 << 10;
 const PAGES_PER_TILE: u32 = (LAYER_BYTES_TARGET / IMAGE_BYTES) as u32;
 
+/// Level 0 is not gathered here: `sim/src/uploads.rs` simulates the shards that are large enough for that.
+const LIMITS: Limits = Limits { band_bytes_min: 0, ..Limits::DEFAULT };
+
 /// What a layer has of one page.
 #[derive(Clone, Copy, Default, Debug)]
 struct Held {
@@ -305,7 +308,7 @@ struct Outcome {
 const RECORDS_PER_LAYER: u32 = 100;
 
 fn outcome(pages: u32, freezes: u32) -> Outcome {
-    let limits = Limits::DEFAULT;
+    let limits = LIMITS;
     let mut simulated = Simulated::new(pages);
     let mut sums = [0.0; 3];
     let (mut visited_max, mut count) = (0, 0.0);
@@ -378,7 +381,7 @@ struct Bulk {
 /// Gives each of `pages` pages the values `change` so many times, in the scattered order of hashed stripes. Layers of level 0
 /// have a quarter of the size of a tile. All history is kept.
 fn bulk(mut simulated: Simulated, pages: u32, passes: u32, change: Held) -> Bulk {
-    let limits = Limits::DEFAULT;
+    let limits = LIMITS;
     let order: Vec<u32> = (0..pages * passes).map(|number| number * 7919 % pages).collect();
     let layers = order.chunks((LAYER_BYTES_TARGET / 4 / change.bytes()) as usize);
     let half = layers.len() / 2;
@@ -437,12 +440,12 @@ fn change_in_one_tile_writes_no_layers_elsewhere() {
     assert!(tiles >= 100, "{tiles}");
     for _ in 0..100 {
         simulated.freeze(1, |_| 0);
-        simulated.compact(&Limits::DEFAULT);
+        simulated.compact(&LIMITS);
     }
     // Since the first merge each tile has an empty band above its image.
     assert!(simulated.written_layers < tiles + 100, "{} layers for {tiles} tiles", simulated.written_layers);
     let (visited, touched, _) = simulated.read(5000, Lsn(simulated.lsn));
-    assert!(visited <= Limits::DEFAULT.level0_max + 2 && touched == 1, "{visited} {touched}");
+    assert!(visited <= LIMITS.level0_max + 2 && touched == 1, "{visited} {touched}");
 }
 
 /// A burst of changes leaves a tile with one large band. Until the tile gets a new image, reads of its pages apply many records.
@@ -451,11 +454,11 @@ fn tile_gets_its_image_after_writes_stop() {
     let mut simulated = Simulated::new(2 * PAGES_PER_TILE);
     for _ in 0..5 {
         simulated.freeze(400, |simulated| simulated.random(PAGES_PER_TILE));
-        simulated.compact(&Limits::DEFAULT);
+        simulated.compact(&LIMITS);
     }
     for _ in 0..5 {
         simulated.freeze(1, |_| PAGES_PER_TILE + 50);
-        simulated.compact(&Limits::DEFAULT);
+        simulated.compact(&LIMITS);
     }
     let is_new = |layer: &LayerDescription| layer.kind == LayerKind::Image && layer.lsns.through > Lsn(1);
     assert!(simulated.map.layers().any(|layer| is_new(layer) && layer.keys.contains(page_key(0))));

@@ -257,7 +257,7 @@ impl Shard {
                     layer_bytes_target: self.layer_bytes_target,
                     beneath: task.beneath.clone(),
                 };
-                let mut writer = SplitWriter::deltas(first, split, task.lsns);
+                let mut writer = SplitWriter::deltas(first, task.level, split, task.lsns);
                 let merge = Merge::new(task.layers.iter().map(|layer| self.entries(*layer)));
                 let with_images = merge.map(|entry| {
                     let mut entry = entry?;
