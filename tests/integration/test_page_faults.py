@@ -451,8 +451,8 @@ def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None
     """Compaction once fetched the layers that it wanted to merge, ran out of space, removed local layers, and tried the same half
     a minute later.
     """
-    rows = 20_000
-    settings = PageServiceSettings(shards=1, freeze_bytes="1MiB", freeze_interval="1s")
+    rows = 30_000
+    settings = PageServiceSettings(shards=1, freeze_bytes="2MiB", freeze_interval="3600s")
     cluster = LocalCluster(members=1, page_service=settings)
     (page_server,) = cluster.page_servers
     with SmallDisk(page_server.data, 48) as disk:
@@ -466,10 +466,10 @@ def test_compaction_waits_for_space_instead_of_taking_what_readers_use() -> None
             with writer.connect() as connection:
                 connection.execute("create table t (i int, note text)")
             page_server.flush_layers()
-            # The disk then has no local copies that could make room. The next layers fit one by one, but there is no room for
-            # their merged copies.
+            # The only local copy that can then make room is the import's, of 6 MB. The next layers fit one by one, but the merge
+            # of five does not.
             restart(cluster, page_server, disk=False, meanwhile=lambda: None)
-            disk.fill(leave_bytes=4 * _MIB)
+            disk.fill(leave_bytes=_MIB)
 
             def troubles() -> list[str]:
                 return list(cast("dict[str, str]", page_server.status()["troubles"]))

@@ -253,7 +253,7 @@ fn take_stock(data_dir: &DataDir, manifest: &Manifest, files: &LayerFiles) -> Re
     for (layer, _) in local.iter().filter(|(layer, _)| !files.whereabouts(**layer).0) {
         data_dir.remove_layer(*layer).map_err(StartError::DataDir)?;
     }
-    files.make_room(0);
+    files.trim();
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 use backup_store::Loan;
 use remote_storage::Borrowed;
 
-use crate::owner::Owner;
+use crate::{layer_files::Purpose, owner::Owner};
 
 /// Pause after a failure, and while another page server copies. It doubles, since each attempt reads a damaged layer again.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ async fn attempt(owner: &Owner) -> Result<(), Box<dyn std::error::Error>> {
         }
         let scratch = owner.process.config.data_dir.clone();
         // The scratch file needs room on the disk, which cached layers may have filled.
-        let _room = owner.files.reserve(copy.bytes)?;
+        let _room = owner.files.reserve(copy.bytes, Purpose::Upload)?;
         // One lost layer must not keep the others in the backup.
         match behind(&loan, move |loan| loan.copy_if_needed(&copy, &scratch)).await {
             Ok(()) => left -= copy.bytes,

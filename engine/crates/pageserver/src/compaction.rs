@@ -1,18 +1,19 @@
 //! Compaction, images and garbage collection: carries out the decisions of `shardstore` and `layers` on a thread beside the core.
 //!
-//! One task does one thing after the other: it reads layers, writes new ones, uploads them, adds them to the manifest, and then
-//! removes the old ones. Layers that are not uploaded yet take no part.
+//! One task does one thing after the other: it reads layers, writes and uploads new ones, adds them to the manifest, and then
+//! removes the old ones. Layers that are not uploaded yet take no part. Read next: `compaction/outlet.rs`.
+
+mod outlet;
 
 use std::{
     cell::{Cell, RefCell},
     collections::BTreeSet,
-    fs,
     rc::Rc,
     sync::Arc,
     time::Duration,
 };
 
-use futures_util::StreamExt;
+use futures_util::future::join;
 use layers::{
     Choice, Edit, Index, Key, KeyRange, LayerDescription, LayerId, LayerIdentity, LayerMap, LayerOutput, Limits, Merge,
     MergeTask, PlanError, Retain, Split, SplitWriter, ValueKind, image_keys, new_bytes,
@@ -21,12 +22,13 @@ use pgtypes::Lsn;
 use shard::Poisoned;
 use shardstore::{Change, Work};
 
+use self::outlet::Outlet;
 use crate::{
     fault_point,
     faults::FAULTS_SHOWN,
-    flush::{LayerFileWriter, WriteError},
+    flush::WriteError,
     images_between::ImagesBetween,
-    layer_files::{LayerFault, NoRoom},
+    layer_files::{LayerFault, NoRoom, Purpose},
     layer_reader::{Image, LayerReader},
     metrics::ReasonLabels,
     owner::Owner,
@@ -48,12 +50,6 @@ pub const INDEX_SHARE_OF_COMPACTION: u64 = 4;
 
 /// Number of keys of an image layer that are looked up at once.
 const KEYS_AT_A_TIME: usize = 1024;
-
-/// Layers of a row that are uploaded at once. A merge of level 0 makes a small layer for each tile, and each waits for a round trip.
-/// They leave one of the store's four transfers to ingest and fetches.
-const UPLOADS_MAX: u64 = 3;
-/// Most bytes of layers that are uploaded at once, unless it is a single one. Stores that take no parts get a file from memory.
-const UPLOADS_BYTES_MAX: u64 = 32 << 20;
 
 /// Names of the steps of an edit at which a test can kill the process: the edit is in the manifest, and the objects that it
 /// replaced are removed.
@@ -77,6 +73,9 @@ pub enum CompactionError {
     /// A row has more layers than numbers were reserved for.
     #[error("more than {NUMBERS_RESERVED} layers in one row")]
     TooManyLayers,
+    /// The core no longer takes the layers: it has no room for them, or the process stops.
+    #[error("the compaction was interrupted")]
+    Interrupted,
 }
 
 impl From<layers::PutError> for CompactionError {
@@ -99,7 +98,7 @@ pub enum CompactionOutcome {
 pub struct Compactions {
     /// Whether compaction, or the writing of a copied database, is running.
     is_running: Cell<bool>,
-    /// What the next compaction reserves on the local disk. It is set when a compaction ran out of space.
+    /// What the next compaction reserves on the local disk. It is set when a compaction found the disk full.
     reserved_bytes_min: Cell<u64>,
     /// Layers that a compaction found lost. Readers may still have the blocks that they need of them.
     lost: RefCell<BTreeSet<LayerId>>,
@@ -153,7 +152,6 @@ pub async fn compact_in_background(owner: Rc<Owner>) {
                 // Checks the map again, whether something changed or the time passed.
                 let _ = driver::timeout(INTERVAL, change).await;
             }
-            // The compaction did not start: nothing was fetched, written or removed.
             Err(error @ CompactionError::NoRoom(_)) => {
                 owner.troubles.report(NO_ROOM, &error);
                 // The reserved space was doubled after a compaction had filled the disk. This estimate may exceed the whole disk,
@@ -185,51 +183,52 @@ impl Owner {
             Work::Collect { edit, horizon } => return Ok(self.collect_garbage(edit, horizon).await),
             Work::Compact { choice, map } => (choice, map),
         };
-        let bytes = new_bytes(&map, &choice).max(self.compactions.reserved_bytes_min.get());
+        let layer_bytes_target = self.process.config.ingest.layer_bytes_target;
+        // The room for one layer. The outlet asks for more as it needs it.
+        let bytes = new_bytes(&map, &choice).min(layer_bytes_target).max(self.compactions.reserved_bytes_min.get());
         let (kind, removed, inputs) = match choice {
             Choice::Nothing => return Ok(CompactionOutcome::Nothing),
             Choice::Merge(task) => {
-                let kind = if task.layers.first().is_some_and(|layer| layer.level == 0) { "level 0" } else { "bands" };
+                let kind = match (task.layers.first().map(|layer| layer.level), task.level) {
+                    (_, 0) => "gathering",
+                    (Some(0), _) => "level 0",
+                    _ => "bands",
+                };
                 (kind, task.layers.clone(), Task::Merge(task))
             }
             Choice::Images { keys, lsn } => ("images", Vec::new(), Task::Images { keys, lsn }),
         };
         // Layers without a local file are read from object storage. Fetching their files would evict what readers use.
-        let pins: Vec<_> = removed.iter().map(|layer| self.files.pin(layer.id)).collect::<Result<_, _>>()?;
-        let room = self.files.reserve(bytes)?;
-        let first = self.storage.take_identities(NUMBERS_RESERVED);
+        removed.iter().try_for_each(|layer| self.files.mark_used(layer.id))?;
+        let mut room = self.files.reserve(bytes, Purpose::Upload)?;
+        let (outlet, requests) = Outlet::new(self.files.directory(), bytes);
         let job = Job {
             source: self.layer_reader(*map),
-            first,
-            layer_bytes_target: self.process.config.ingest.layer_bytes_target,
+            first: self.storage.take_identities(NUMBERS_RESERVED),
+            layer_bytes_target,
+            index_bytes_max: self.process.config.index_cache_bytes / INDEX_SHARE_OF_COMPACTION,
         };
         let begun = driver::now();
+        let mut row = Vec::new();
         // The thread has a lower priority than reads and ingest. After a bulk load compaction runs for minutes, and a new primary
         // waits for both.
-        let made = driver::unblock_behind(move || job.run(inputs)).await;
-        drop((pins, room));
-        let made = match made {
+        let writing = driver::unblock_behind(move || job.run(inputs, outlet));
+        let (made, uploaded) = join(writing, self.upload_row(requests, &mut room, &mut row)).await;
+        drop(room);
+        let made = match uploaded.and(made) {
             Ok(made) => made,
+            // The next start removes the files and their objects.
+            Err(CompactionError::Interrupted) if self.tasks.is_stopping() => return Ok(CompactionOutcome::Stopping),
             Err(error) => {
-                if let CompactionError::Layer(LayerFault::Lost { layer, cause }) = &error {
-                    self.files.report_damage(*layer, cause);
-                    self.compactions.lost.borrow_mut().insert(*layer);
-                }
-                if let CompactionError::Write(error) = &error
-                    && error.is_disk_full()
-                {
-                    // The new layers were larger than the estimate, or other files took the space.
-                    self.compactions.reserved_bytes_min.set(bytes * 2);
-                }
-                self.remove_leftovers(first.id);
+                self.give_up(&error, &row, bytes);
                 return Err(error);
             }
         };
         tracing::info!(
             kind,
             layers = removed.len(),
-            made = made.layers.len(),
-            bytes = made.layers.iter().map(|(layer, _)| layer.file_bytes).sum::<u64>(),
+            made = row.len(),
+            bytes = row.iter().map(|layer| layer.file_bytes).sum::<u64>(),
             longer = made.longer.len(),
             seconds = driver::now().since(begun).as_secs_f64(),
             "compacted"
@@ -238,7 +237,7 @@ impl Owner {
         self.process.metrics.compaction_values.inc_by(made.values_applied);
         made.poisoned.iter().for_each(|page| self.faults.count_poisoned(page));
         fault_point::pass("compacted layers written");
-        let done = self.replace(&removed, made).await;
+        let done = self.commit_edit(Edit::replace(&removed, row, &made.longer), made.indexes, COMPACTED).await;
         if done {
             self.process.metrics.compactions.get_or_create(&ReasonLabels { reason: kind }).inc();
         }
@@ -266,35 +265,23 @@ impl Owner {
         LayerReader::new(self.files.directory(), (**self.store).clone(), map, index_bytes, self.striping)
     }
 
-    /// Removes files that a failed compaction had already finished. Their numbers are consecutive.
-    fn remove_leftovers(&self, first: LayerId) {
-        for number in first.number.. {
-            let path = self.files.directory().file(LayerId { number, ..first });
-            // If the file is missing, there are no more. After another error the next start removes the rest.
-            if fs::remove_file(path).is_err() {
-                return;
+    /// Removes the files and objects of the `row` that a failed compaction has finished, and remembers why it failed.
+    fn give_up(&self, error: &CompactionError, row: &[LayerDescription], reserved_bytes: u64) {
+        let is_disk_full = match error {
+            CompactionError::Layer(LayerFault::Lost { layer, cause }) => {
+                self.files.report_damage(*layer, cause);
+                self.compactions.lost.borrow_mut().insert(*layer);
+                false
             }
+            CompactionError::Write(error) => error.is_disk_full(),
+            error => matches!(error, CompactionError::NoRoom(NoRoom::Full { .. })),
+        };
+        if is_disk_full {
+            // A new layer was larger than the estimate, or other files took the space.
+            self.compactions.reserved_bytes_min.set(reserved_bytes * 2);
         }
-    }
-
-    /// Replaces layers by new ones, whose files are on the local disk.
-    async fn replace(&self, removed: &[LayerDescription], made: CompactionOutput) -> bool {
-        for (layer, _) in &made.layers {
-            self.files.add_written(layer);
-        }
-        let upload = async |layer: LayerDescription| self.storage.upload_layer(layer).await.then_some(layer);
-        let row: Vec<LayerDescription> = made.layers.iter().map(|(layer, _)| *layer).collect();
-        let largest = row.iter().map(|layer| layer.file_bytes).fold(1, u64::max);
-        let at_once = (UPLOADS_BYTES_MAX / largest).clamp(1, UPLOADS_MAX) as usize;
-        let mut uploads = futures_util::stream::iter(row.clone()).map(upload).buffer_unordered(at_once);
-        while let Some(uploaded) = uploads.next().await {
-            let Some(layer) = uploaded else { return false };
-            self.files.set_uploaded(layer.id);
-            fault_point::pass("compacted layer uploaded");
-        }
-        let edit = Edit::replace(removed, row, &made.longer);
-        let indexes: Vec<_> = made.layers.into_iter().map(|(layer, index)| (layer.id, index)).collect();
-        self.commit_edit(edit, indexes, COMPACTED).await
+        row.iter().for_each(|layer| self.files.remove(layer.id));
+        self.storage.tell(|machine| machine.handle_unused(row.iter().map(|layer| layer.id)));
     }
 
     /// Applies an edit to the layer map, writes it to the manifest, and removes the layers that it replaced.
@@ -309,7 +296,7 @@ impl Owner {
         for layer in &gone {
             self.files.remove(*layer);
         }
-        self.files.make_room(0);
+        self.files.trim();
         if !self.storage.commit(Change::Compacted { edit, horizon: self.horizon() }).await {
             return false;
         }
@@ -352,13 +339,16 @@ struct Job {
     source: LayerReader,
     first: LayerIdentity,
     layer_bytes_target: u64,
+    /// Memory for the indexes of new layers. Readers load the further ones when they need them.
+    index_bytes_max: u64,
 }
 
 /// Result of a compaction.
 #[derive(Default)]
 struct CompactionOutput {
-    /// New layers, whose files are on the local disk.
-    layers: Vec<(LayerDescription, Arc<Index>)>,
+    /// Indexes of new layers, and their memory.
+    indexes: Vec<(LayerId, Arc<Index>)>,
+    index_bytes: u64,
     /// Existing layers that were extended to later positions.
     longer: Vec<LayerDescription>,
     /// The first poisoned pages that the compaction found.
@@ -377,43 +367,39 @@ pub fn note_poisoned(poisoned: &mut Vec<Poisoned>, key: Key, image: &Image) {
 }
 
 impl Job {
-    fn run(self, task: Task) -> Result<CompactionOutput, CompactionError> {
-        let mut files = LayerFileWriter::new(self.source.directory());
+    fn run(self, task: Task, mut outlet: Outlet) -> Result<CompactionOutput, CompactionError> {
         let made = match task {
-            Task::Merge(task) => self.merge(&task, &mut files),
-            Task::Images { keys, lsn } => self.images(keys, lsn, &mut files),
+            Task::Merge(task) => self.merge(&task, &mut outlet),
+            Task::Images { keys, lsn } => self.images(keys, lsn, &mut outlet),
         }?;
         Ok(CompactionOutput { values_applied: self.source.values_applied(), ..made })
     }
 
-    fn merge(&self, task: &MergeTask, files: &mut LayerFileWriter) -> Result<CompactionOutput, CompactionError> {
+    fn merge(&self, task: &MergeTask, outlet: &mut Outlet) -> Result<CompactionOutput, CompactionError> {
         let (cuts, beneath) = (task.cuts.clone(), task.beneath.clone());
         let split = Split { keys: task.keys, cuts, layer_bytes_target: self.layer_bytes_target, beneath };
         let mut writer = SplitWriter::deltas(self.first, task.level, split, task.lsns);
         let mut made = CompactionOutput::default();
         let mut images = ImagesBetween::new(&self.source, task);
-        let merged = Merge::new(task.layers.iter().map(|layer| self.source.entries(*layer, task.keys)));
+        // The layers of a gathered row are read one after the other, so that only one of their indexes has to be in memory.
+        let rows = task.layers.chunk_by(|left, right| left.lsns == right.lsns);
+        let merged = Merge::new(rows.map(|row| row.iter().flat_map(|layer| self.source.entries(*layer, task.keys))));
         let with_images = merged.map(|entry| images.pass(entry?));
         for entry in Retain::new(with_images, self.source.horizon()) {
             let entry = entry?;
             writer.push(entry.key, entry.lsn, entry.kind, &entry.value)?;
             while let Some(output) = writer.poll_output() {
-                self.keep(output, files, &mut made)?;
+                self.keep(output, outlet, &mut made)?;
             }
         }
         for output in writer.finish()? {
-            self.keep(output, files, &mut made)?;
+            self.keep(output, outlet, &mut made)?;
         }
         made.poisoned = images.poisoned;
         Ok(made)
     }
 
-    fn images(
-        &self,
-        keys: KeyRange,
-        lsn: Lsn,
-        files: &mut LayerFileWriter,
-    ) -> Result<CompactionOutput, CompactionError> {
+    fn images(&self, keys: KeyRange, lsn: Lsn, outlet: &mut Outlet) -> Result<CompactionOutput, CompactionError> {
         let split = Split::uncut(keys, self.layer_bytes_target);
         let mut writer = SplitWriter::images(self.first, split, lsn);
         let mut made = CompactionOutput::default();
@@ -428,12 +414,12 @@ impl Job {
                 let Some(value) = image.value() else { continue };
                 writer.push(key, lsn, ValueKind::Image, &value)?;
                 while let Some(output) = writer.poll_output() {
-                    self.keep(output, files, &mut made)?;
+                    self.keep(output, outlet, &mut made)?;
                 }
             }
         }
         for output in writer.finish()? {
-            self.keep(output, files, &mut made)?;
+            self.keep(output, outlet, &mut made)?;
         }
         Ok(made)
     }
@@ -441,16 +427,19 @@ impl Job {
     fn keep(
         &self,
         output: LayerOutput,
-        files: &mut LayerFileWriter,
+        outlet: &mut Outlet,
         made: &mut CompactionOutput,
     ) -> Result<(), CompactionError> {
         if let LayerOutput::Longer(layer) = output {
             made.longer.push(layer);
-        } else if let Some(layer) = files.take(output)? {
+        } else if let Some(layer) = outlet.take(output)? {
             if layer.file.description.id.number >= self.first.id.number + NUMBERS_RESERVED {
                 return Err(CompactionError::TooManyLayers);
             }
-            made.layers.push((layer.file.description, Arc::new(layer.index)));
+            made.index_bytes += layer.index.memory_bytes();
+            if made.index_bytes <= self.index_bytes_max {
+                made.indexes.push((layer.file.description.id, Arc::new(layer.index)));
+            }
         }
         Ok(())
     }

@@ -26,6 +26,9 @@ const SAFEKEEPERS_MAX: usize = 16;
 const MEMORY_MIN: u64 = 384 << 20;
 const OTHER_MEMORY: u64 = 320 << 20;
 
+/// The smallest size of layers that can be configured.
+const LAYER_BYTES_MIN: u64 = 1 << 16;
+
 /// Default time that a request waits for WAL. The reader then gets an error that says what is missing, and can ask again.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
@@ -55,7 +58,8 @@ pub struct Config {
     /// `file:///directory`, `s3://bucket/prefix`, `gs://bucket/prefix` or `az://container/prefix`. Credentials and endpoint come
     /// from the environment (`docs/operations/object-storage.md`).
     pub object_storage: String,
-    /// Limit for local copies of layers that object storage has, too; `0B` means no limit.
+    /// Limit for everything in `data_dir`; `0B` means no limit. Lowers `ingest.backlog_bytes_max` to half of it,
+    /// `ingest.layer_bytes_target` to an eighth, and `ingest.freeze_bytes` to a sixteenth.
     #[serde(default = "default_cache", deserialize_with = "size")]
     #[schemars(with = "SizeText")]
     pub cache_bytes: u64,
@@ -200,11 +204,20 @@ impl Config {
     /// Lowers the sizes of what is kept in memory, so that a process with this limit is not killed. Returns whether it did.
     pub fn fit_into_memory(&mut self, limit: u64) -> bool {
         let limit = limit.max(MEMORY_MIN);
-        let lower = |size: &mut u64, most: u64| std::mem::replace(size, most.min(*size)) > most;
         // Up to three layers are in memory, and one of them once more while its file is written.
         lower(&mut self.ingest.freeze_bytes, limit / 16)
             | lower(&mut self.block_cache_bytes, limit / 16)
             | lower(&mut self.index_cache_bytes, (limit - OTHER_MEMORY) / 2)
+    }
+
+    /// Lowers the sizes of what is written to the disk, so that compaction has room beside a full backlog. Returns whether it did.
+    pub fn fit_into_disk(&mut self) -> bool {
+        let share = |parts: u64| (self.cache_bytes / parts).max(LAYER_BYTES_MIN);
+        // The backlog exceeds its limit by one frozen layer, and a compaction has two layers and a bit on the disk.
+        self.cache_bytes > 0
+            && lower(&mut self.ingest.backlog_bytes_max, share(2))
+                | lower(&mut self.ingest.layer_bytes_target, share(8))
+                | lower(&mut self.ingest.freeze_bytes, share(16))
     }
 
     /// The log that the shard belongs to.
@@ -253,7 +266,7 @@ impl Config {
             }
         }
         let ingest = &self.ingest;
-        if ingest.freeze_bytes < 1 << 16 {
+        if ingest.freeze_bytes < LAYER_BYTES_MIN {
             return Err("ingest.freeze_bytes: at least \"64KiB\"".to_owned());
         }
         if ingest.backlog_bytes_max < ingest.freeze_bytes {
@@ -265,7 +278,7 @@ impl Config {
         if self.wait_limit.is_zero() {
             return Err("wait_limit: at least \"1s\"".to_owned());
         }
-        if ingest.layer_bytes_target < 1 << 16 {
+        if ingest.layer_bytes_target < LAYER_BYTES_MIN {
             return Err("ingest.layer_bytes_target: at least \"64KiB\"".to_owned());
         }
         if ingest.freeze_interval.is_zero() {
@@ -278,6 +291,11 @@ impl Config {
         ])?;
         self.tls_files().map(|_| ())
     }
+}
+
+/// Lowers `size` to `most`; returns whether it was larger.
+fn lower(size: &mut u64, most: u64) -> bool {
+    std::mem::replace(size, most.min(*size)) > most
 }
 
 /// A cache of 64 GiB.
@@ -364,6 +382,18 @@ mod tests {
             let mut config = parse(GOOD).unwrap();
             assert_eq!(limit_mib < 4096, config.fit_into_memory(limit_mib << 20));
             let sizes = [config.ingest.freeze_bytes, config.block_cache_bytes, config.index_cache_bytes];
+            assert_eq!(expected_mib, sizes.map(|bytes| bytes >> 20));
+        }
+    }
+
+    #[test]
+    fn sizes_follow_the_limit_of_the_disk() {
+        for (limit_mib, expected_mib) in
+            [(0, [4096, 128, 64]), (256, [128, 32, 16]), (2048, [1024, 128, 64]), (8192, [4096, 128, 64])]
+        {
+            let mut config = Config { cache_bytes: limit_mib << 20, ..parse(GOOD).unwrap() };
+            assert_eq!((1..8192).contains(&limit_mib), config.fit_into_disk());
+            let sizes = [config.ingest.backlog_bytes_max, config.ingest.layer_bytes_target, config.ingest.freeze_bytes];
             assert_eq!(expected_mib, sizes.map(|bytes| bytes >> 20));
         }
     }

@@ -13,13 +13,21 @@ use redo::PAGE_BYTES;
 use shard::PendingCopies;
 
 use crate::{
-    compaction::CompactionError, fault_point, flush::LayerFileWriter, layer_files::LayerFault,
-    layer_reader::LayerReader, owner::Owner, start_error::StartError,
+    compaction::CompactionError,
+    fault_point,
+    flush::LayerFileWriter,
+    layer_files::{LayerFault, Purpose},
+    layer_reader::LayerReader,
+    owner::Owner,
+    start_error::StartError,
 };
 
 /// Pause before a piece is tried again. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// Bytes of a page that does not compress in a layer file, with its frame and its entry in the index.
+const PAGE_FILE_BYTES_MAX: u64 = PAGE_BYTES as u64 + 128;
 
 impl Owner {
     /// Rewrites `layer`, which is not uploaded yet, as a row of layers that include the pages of `copies`, and uploads the row.
@@ -42,13 +50,12 @@ impl Owner {
             match self.write_piece(layer, copies, piece).await {
                 Ok(written) => {
                     fault_point::pass("copied pages written");
-                    self.files.add_written(&written);
                     if !self.storage.upload_layer(written).await {
                         return None;
                     }
                     fault_point::pass("copied pages uploaded");
                     self.files.set_uploaded(written.id);
-                    self.files.make_room(0);
+                    self.files.trim();
                     self.troubles.solved(TROUBLE);
                     row.push(written);
                     (rest.begin, pause) = (piece.end, PAUSE);
@@ -90,8 +97,11 @@ impl Owner {
             copies: copies.clone(),
             piece,
         };
-        let _room = self.files.reserve((copies.block_count_of(piece) * PAGE_BYTES) as u64 + layer.file_bytes)?;
-        driver::unblock(move || job.run()).await
+        let bytes = copies.block_count_of(piece) as u64 * PAGE_FILE_BYTES_MAX + layer.file_bytes;
+        let _room = self.files.reserve(bytes, Purpose::CopiedPages)?;
+        let written = driver::unblock(move || job.run()).await?;
+        self.files.add_written(&written);
+        Ok(written)
     }
 
     /// Replaces `layer` by the row that [`Owner::write_copies`] made, after the manifest names it.

@@ -8,16 +8,29 @@ use std::{
     sync::Arc, time::Duration,
 };
 
-use layers::{FinishedLayer, Index, Key, LayerDescription, LayerId, LayerIdentity, LayerOutput, LayerWriter, PutError};
+use layers::{FinishedLayer, Index, Key, LayerDescription, LayerId, LayerIdentity, LayerWriter, PutError};
 use member_files::sync_directory;
 use pgtypes::{FrameSummary, Lsn};
 use shardstore::Change;
 
-use crate::{data_dir::LayerDirectory, fault_point, owner::Owner, start_error::StartError, state::Frozen};
+use crate::{
+    data_dir::LayerDirectory,
+    fault_point,
+    layer_files::{NoRoom, Purpose},
+    owner::Owner,
+    start_error::StartError,
+    state::Frozen,
+};
 
 /// Pause before a write to the disk is repeated. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(200);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// How often a frozen layer asks for room while other files have it.
+const ROOM_PAUSE: Duration = Duration::from_millis(50);
+
+/// A frozen layer's file is no larger than the layer in memory, apart from its header and trailer.
+const ENDS_BYTES: u64 = 1024;
 
 /// How often the age of the open layer is checked.
 const AGE_INTERVAL: Duration = Duration::from_millis(500);
@@ -123,19 +136,6 @@ impl LayerFileWriter {
             WriteError::Io { path, source }
         })
     }
-
-    /// Writes an output of a [`layers::SplitWriter`]; returns the layer when it is finished.
-    ///
-    /// # Errors
-    /// Those of the disk.
-    pub fn take(&mut self, output: LayerOutput) -> Result<Option<FinishedLayer>, WriteError> {
-        match output {
-            LayerOutput::Bytes(layer, bytes) => self.write(layer, &bytes).map(|()| None),
-            LayerOutput::Finished(layer) => self.finish(&layer).map(|()| Some(*layer)),
-            // An extended layer already has its file.
-            LayerOutput::Longer(_) => Ok(None),
-        }
-    }
 }
 
 impl Drop for LayerFileWriter {
@@ -190,10 +190,22 @@ pub async fn write(owner: Rc<Owner>) {
             false => owner.state.borrow().frozen().front().cloned().map(Some),
         });
         let Some(frozen): Option<Arc<Frozen>> = frozen.await else { return };
+        let room = match owner.files.reserve(frozen.layer.bytes() + ENDS_BYTES, Purpose::Flush) {
+            Ok(room) => room,
+            Err(error) => {
+                // Uploads and fetches give their room back. If that takes long, ingest reports that it waits.
+                if !matches!(error, NoRoom::Limit { .. }) {
+                    owner.troubles.report(TROUBLE, &error);
+                }
+                owner.tasks.pause(ROOM_PAUSE).await;
+                continue;
+            }
+        };
         let identity = owner.storage.take_identities(1);
-        owner.files.make_room(frozen.layer.bytes());
         let (directory, end, of_thread) = (owner.files.directory().to_owned(), owner.keys().end, frozen.clone());
-        match driver::unblock(move || write_frozen(&directory, &of_thread, identity, end)).await {
+        let written = driver::unblock(move || write_frozen(&directory, &of_thread, identity, end)).await;
+        drop(room);
+        match written {
             Ok((layer, index)) => {
                 fault_point::pass("frozen layer written");
                 owner.files.add_written(&layer);
@@ -249,7 +261,7 @@ pub async fn upload(owner: Rc<Owner>) {
             false => owner.end_copies(&layer, row),
         }
         owner.uploads.waiting.borrow_mut().pop_front();
-        owner.files.make_room(0);
+        owner.files.trim();
         owner.show();
         owner.tasks.wake();
     }

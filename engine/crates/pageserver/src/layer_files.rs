@@ -2,9 +2,10 @@
 //!
 //! A local file is either a copy of an object, or a layer that is not uploaded yet. A damaged copy is removed, and the object is
 //! read instead. If the object is damaged or missing, too, the layer is *lost*: the status names it, and reads that need it fail.
-//! Knows nothing about the contents of layers. Read next: `layer_files/fetching.rs`, `owner.rs`.
+//! Knows nothing about the contents of layers. Read next: `layer_files/room.rs`, `layer_files/fetching.rs`, `owner.rs`.
 
 mod fetching;
+mod room;
 
 use std::{
     cell::{Cell, RefCell},
@@ -21,12 +22,8 @@ use layers::{ByteRange, HEADER_BYTES, Index, LayerDescription, LayerError, Layer
 use remote_storage::{ShardStore, StorageError};
 
 use self::fetching::Misses;
-use crate::{
-    block_cache::BlockCache,
-    data_dir::{LayerDirectory, free_bytes},
-    metrics::Metrics,
-    page_cache::QuickMap,
-};
+pub use self::room::{NoRoom, Purpose, Reservation, on_disk};
+use crate::{block_cache::BlockCache, data_dir::LayerDirectory, metrics::Metrics, page_cache::QuickMap};
 
 /// Bytes at the end of an object that are fetched for its index, whose place only the trailer tells. Most indexes fit. The
 /// maximum takes less time than a further request, which fetches the rest of a larger one.
@@ -62,8 +59,6 @@ struct Entry {
     is_uploaded: bool,
     /// Whether the file is being fetched.
     is_fetched: bool,
-    /// Number of compactions that read the layer. While there are any, its local file is not evicted.
-    pins: u32,
     open: Option<File>,
     /// When the file was last used, as a value of `clock`.
     used: u64,
@@ -71,36 +66,16 @@ struct Entry {
 }
 
 impl Entry {
-    /// Whether the local file may be evicted: object storage has the layer, and no compaction reads the file.
+    /// Whether the local file may be evicted: object storage has the layer.
     fn is_idle(&self) -> bool {
-        self.is_local && self.is_uploaded && self.pins == 0
+        self.is_local && self.is_uploaded
     }
-}
-
-/// The local disk has no room for a file.
-#[derive(Debug, thiserror::Error)]
-pub enum NoRoom {
-    /// There is not enough space, even after evicting all copies of uploaded layers.
-    #[error(
-        "{wanted} bytes are needed on the local disk, {free} are free, and copies of uploaded layers take {idle}: enlarge the disk, or move data_dir to a larger one"
-    )]
-    Full {
-        /// Bytes that are needed.
-        wanted: u64,
-        /// Free bytes of the file system.
-        free: u64,
-        /// Bytes of local copies that could be evicted.
-        idle: u64,
-    },
-    /// The file system does not report its free space.
-    #[error("free space of the local disk: {0}")]
-    Unknown(#[from] io::Error),
 }
 
 /// Limits of the local disk and of memory.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Limit for local copies of layers that object storage has, too; 0 means no limit.
+    /// Limit for everything on the local disk; 0 means no limit.
     pub local_bytes: u64,
     /// Free space on the disk that compaction and local copies leave for layers that are not uploaded yet.
     pub kept_free: u64,
@@ -113,12 +88,12 @@ pub struct LayerFiles {
     directory: LayerDirectory,
     store: ShardStore,
     metrics: Metrics,
-    /// Limit for local copies; 0 means no limit.
-    local_bytes_max: u64,
+    /// Limit for the room of all layer files.
+    limit: u64,
     kept_free: u64,
     entries: RefCell<QuickMap<LayerId, Entry>>,
     local_bytes: Cell<u64>,
-    /// Room for files that are being written.
+    /// Room for files that are being fetched or written.
     reserved_bytes: Cell<u64>,
     clock: Cell<u64>,
     lost: RefCell<BTreeMap<LayerId, String>>,
@@ -130,33 +105,6 @@ pub struct LayerFiles {
     pub fetches_put_off: Cell<Option<pgtypes::Instant>>,
 }
 
-/// Keeps the local file of a layer from being evicted until it is dropped.
-pub struct Pin {
-    files: Rc<LayerFiles>,
-    layer: LayerId,
-}
-
-impl Drop for Pin {
-    fn drop(&mut self) {
-        if let Some(entry) = self.files.entries.borrow_mut().get_mut(&self.layer) {
-            entry.pins -= 1;
-        }
-    }
-}
-
-/// Keeps other files from taking the room that was made below the limit, until it is dropped.
-#[must_use]
-pub struct Reservation<'a> {
-    files: &'a LayerFiles,
-    bytes: u64,
-}
-
-impl Drop for Reservation<'_> {
-    fn drop(&mut self) {
-        self.files.reserved_bytes.update(|reserved| reserved - self.bytes);
-    }
-}
-
 impl LayerFiles {
     /// Starts with no known files in `directory`.
     pub fn new(directory: LayerDirectory, store: ShardStore, bounds: Bounds, metrics: Metrics) -> Rc<LayerFiles> {
@@ -164,7 +112,7 @@ impl LayerFiles {
             directory,
             store,
             metrics,
-            local_bytes_max: bounds.local_bytes,
+            limit: room::limit_of(bounds.local_bytes),
             kept_free: bounds.kept_free,
             entries: RefCell::default(),
             local_bytes: Cell::new(0),
@@ -499,76 +447,19 @@ impl LayerFiles {
         index.map(Arc::new).map_err(|error| error.to_string())
     }
 
-    /// Keeps the layer's local file, if there is one, from being evicted until the pin is dropped.
+    /// Notes that a compaction is about to read the layer, so that its local file is evicted after those of other layers.
     ///
     /// # Errors
     /// The layer is lost, or was removed.
-    pub fn pin(self: &Rc<Self>, layer: LayerId) -> Result<Pin, LayerFault> {
+    pub fn mark_used(&self, layer: LayerId) -> Result<(), LayerFault> {
         self.check_lost(layer)?;
-        let used = self.tick();
-        let mut entries = self.entries.borrow_mut();
-        let entry = entries.get_mut(&layer).ok_or(LayerFault::Gone(layer))?;
-        entry.pins += 1;
-        entry.used = used;
-        Ok(Pin { files: self.clone(), layer })
+        self.entries.borrow_mut().get_mut(&layer).ok_or(LayerFault::Gone(layer))?.used = self.tick();
+        Ok(())
     }
 
     /// Reports that another reader than [`LayerFiles::read_block`] found the local file to be damaged.
     pub fn report_damage(&self, layer: LayerId, cause: &str) {
         self.discard(layer, cause);
-    }
-
-    /// Evicts the least recently used local copies until `bytes` more fit below the limit, beside the files that are being fetched or written.
-    pub fn make_room(&self, bytes: u64) {
-        if self.local_bytes_max > 0 {
-            self.evict((self.taken_bytes() + bytes).saturating_sub(self.local_bytes_max));
-        }
-    }
-
-    /// Makes sure that `bytes` more fit below the limit and on the disk, in addition to the space that is kept for layers on
-    /// their way to object storage. Evicts the least recently used local copies if necessary, but none if that would not be
-    /// enough.
-    ///
-    /// # Errors
-    /// There is no room.
-    pub fn reserve(&self, bytes: u64) -> Result<Reservation<'_>, NoRoom> {
-        self.reserve_disk(bytes)?;
-        self.make_room(bytes);
-        self.reserved_bytes.update(|reserved| reserved + bytes);
-        Ok(Reservation { files: self, bytes })
-    }
-
-    fn reserve_disk(&self, bytes: u64) -> Result<(), NoRoom> {
-        let wanted = bytes + self.kept_free;
-        let free = free_bytes(&self.directory.path)?;
-        let idle: u64 = self.entries.borrow().values().filter(|entry| entry.is_idle()).map(|entry| entry.bytes).sum();
-        if free + idle < wanted {
-            return Err(NoRoom::Full { wanted, free, idle });
-        }
-        self.evict(wanted.saturating_sub(free));
-        Ok(())
-    }
-
-    /// Evicts local copies until `bytes` are freed, the least recently used first. Returns the number of freed bytes.
-    pub fn evict(&self, bytes: u64) -> u64 {
-        let mut gone = 0;
-        while gone < bytes {
-            let victim = {
-                let entries = self.entries.borrow();
-                let idle = entries.iter().filter(|(_, entry)| entry.is_idle());
-                idle.min_by_key(|(_, entry)| entry.used).map(|(layer, entry)| (*layer, entry.bytes))
-            };
-            let Some((layer, bytes)) = victim else { break };
-            if let Some(entry) = self.entries.borrow_mut().get_mut(&layer) {
-                entry.is_local = false;
-                entry.open = None;
-            }
-            self.remove_file(layer);
-            self.metrics.evictions.inc();
-            // Counts at least one byte, so that the loop ends.
-            gone += bytes.max(1);
-        }
-        gone
     }
 }
 
@@ -669,8 +560,8 @@ mod tests {
     fn fetches_and_reservations_together_stay_below_the_limit() {
         let finished = [100, 101, 102, 103].map(|keys| layer_of(keys, 1000));
         let layers = finished.each_ref().map(|layer| layer.file.description);
-        let limit = layers[2].file_bytes + layers[3].file_bytes;
-        let (root, files) = files_in("two-fetches", limit);
+        let two_bytes = layers[2].file_bytes + layers[3].file_bytes;
+        let (root, files) = files_in("two-fetches", two_bytes * 9 / 8);
         let owner = block_on(files.store.claim(ShardGeneration(1))).unwrap();
         for (layer, finished) in layers.iter().zip(&finished) {
             std::fs::write(root.join("upload"), &finished.output).unwrap();
@@ -685,14 +576,33 @@ mod tests {
         })
         .unwrap();
 
-        assert_eq!((2, limit), (files.local_count(), files.local_bytes()));
+        assert_eq!((2, two_bytes), (files.local_count(), files.local_bytes()));
 
-        let reservation = files.reserve(layers[2].file_bytes).unwrap();
+        let reservation = files.reserve(layers[2].file_bytes, Purpose::Upload).unwrap();
         driver::run_core(files.fetch_now(layers[0].id)).unwrap().unwrap();
 
         assert_eq!(layers[0].file_bytes, files.local_bytes());
         drop(reservation);
-        assert_eq!(layers[0].file_bytes, files.taken_bytes());
+        assert_eq!(on_disk(layers[0].file_bytes), files.taken_bytes());
+        std::fs::remove_dir_all(&root).unwrap();
+    }
+
+    #[test]
+    fn limit_is_exceeded_only_where_waiting_would_not_end() {
+        const LIMIT: u64 = 1 << 20;
+        let (root, files) = files_in("exceeding", LIMIT);
+        let admitted = |bytes| {
+            let all = [Purpose::Fetch, Purpose::Flush, Purpose::Upload, Purpose::CopiedPages];
+            all.map(|purpose| files.reserve(bytes, purpose).is_ok())
+        };
+        assert_eq!([false, true, true, true], admitted(2 * LIMIT), "the only file");
+
+        files.add_written(&LayerDescription { file_bytes: LIMIT / 2, ..layer_of(1, 7).file.description });
+        assert_eq!([true; 4], admitted(LIMIT / 4));
+        assert_eq!([false, false, false, true], admitted(LIMIT / 2), "beside a layer that waits for its upload");
+
+        let _fetch = files.reserve(LIMIT / 4, Purpose::Fetch).unwrap();
+        assert_eq!([false; 4], admitted(LIMIT / 4), "beside a fetch, which ends by itself");
         std::fs::remove_dir_all(&root).unwrap();
     }
 

@@ -5,7 +5,7 @@
 
 use std::{
     cell::{Cell, RefCell},
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     fs,
     ops::Range,
     os::unix::fs::FileExt,
@@ -30,6 +30,9 @@ use crate::{
 /// Most bytes of one request to object storage, unless a single block exceeds it. Keys are read in order, so consecutive blocks
 /// are requested in ever longer runs. Each layer that is read has one run in memory.
 const RUN_BYTES_MAX: u64 = 2 << 20;
+
+/// Layers whose last block and run stay in memory. Beyond that all are forgotten: most are of tiles that the reader has left.
+const LAST_LAYERS_MAX: usize = 64;
 
 /// The value of a key as it is written into a new layer.
 pub enum Image {
@@ -83,7 +86,6 @@ pub struct LayerReader {
     copies: PendingCopies,
     /// The layer that has the copies' records. Only the local disk has it; if its file is damaged, it can be made again from WAL.
     waiting: Option<LayerId>,
-    files: RefCell<HashMap<LayerId, Option<Arc<fs::File>>>>,
     /// Layers whose indexes are lost. Remembered, because every key that may lie in such a layer needs its index.
     lost: RefCell<BTreeMap<LayerId, LayerFault>>,
     last: RefCell<BTreeMap<LayerId, Last>>,
@@ -110,7 +112,6 @@ impl LayerReader {
             striping,
             copies: PendingCopies::default(),
             waiting: None,
-            files: RefCell::default(),
             lost: RefCell::default(),
             last: RefCell::default(),
             stripe: RefCell::default(),
@@ -203,6 +204,9 @@ impl LayerReader {
 
     fn block(&self, layer: LayerId, index: &Index, number: u32) -> Result<Arc<Vec<u8>>, CompactionError> {
         let mut last = self.last.borrow_mut();
+        if last.len() >= LAST_LAYERS_MAX && !last.contains_key(&layer) {
+            last.clear();
+        }
         let last = last.entry(layer).or_default();
         if let Some((_, block)) = last.block.as_ref().filter(|(last, _)| *last == number) {
             return Ok(block.clone());
@@ -247,9 +251,9 @@ impl LayerReader {
         Ok(())
     }
 
-    fn file(&self, layer: LayerId) -> Option<Arc<fs::File>> {
-        let open = || fs::File::open(self.directory.file(layer)).ok().map(Arc::new);
-        self.files.borrow_mut().entry(layer).or_insert_with(open).clone()
+    /// Opens the local file for one read. If it stayed open, it would keep its room on the disk after an eviction.
+    fn file(&self, layer: LayerId) -> Option<fs::File> {
+        fs::File::open(self.directory.file(layer)).ok()
     }
 
     /// The entries that `piece` covers within `keys`, in order. One block is in memory at a time.

@@ -45,6 +45,14 @@ pub fn run(mut config: Config) -> Result<(), StartError> {
             "sizes are lowered to fit into the limit of memory"
         );
     }
+    if config.fit_into_disk() {
+        tracing::info!(
+            backlog_bytes_max = config.ingest.backlog_bytes_max,
+            layer_bytes_target = config.ingest.layer_bytes_target,
+            freeze_bytes = config.ingest.freeze_bytes,
+            "sizes are lowered to fit into cache_bytes"
+        );
+    }
     driver::raise_descriptor_limit().map_err(doing("raise the limit of open files"))?;
     let driver = driver::probe().map_err(doing("start the I/O driver"))?;
     if driver == driver::DriverKind::Polling {

@@ -7,7 +7,7 @@ use std::{rc::Rc, time::Duration};
 
 use layers::LayerId;
 
-use super::{LayerFault, LayerFiles};
+use super::{LayerFault, LayerFiles, Purpose, on_disk};
 use crate::data_dir::free_bytes;
 
 /// Files that are fetched at once in the background. Until a file has arrived, reads get their blocks from object storage.
@@ -43,11 +43,10 @@ impl LayerFiles {
     /// Fetches small files, and waits for them. At the start, loading the lengths of all relations reads a little of every layer,
     /// and would otherwise send hundreds of requests to object storage. Ignores errors, which the later reads then handle.
     pub async fn fetch_small(&self) {
-        let limit = if self.local_bytes_max == 0 { u64::MAX } else { self.local_bytes_max / 2 };
         let (mut wanted, mut bytes) = (Vec::new(), 0);
         for (layer, entry) in self.entries.borrow_mut().iter_mut() {
             let is_wanted = !entry.is_local && entry.is_uploaded && !entry.is_fetched && entry.bytes <= SMALL_BYTES;
-            if is_wanted && bytes + entry.bytes <= FIRST_BYTES_MAX.min(limit) {
+            if is_wanted && bytes + entry.bytes <= FIRST_BYTES_MAX.min(self.limit / 2) {
                 entry.is_fetched = true;
                 bytes += entry.bytes;
                 wanted.push(*layer);
@@ -79,19 +78,11 @@ impl LayerFiles {
         self.taken_bytes() + bytes <= self.capacity_bytes() / 4 * 3
     }
 
-    /// Bytes of the local files and of those that are being fetched or written.
-    pub(super) fn taken_bytes(&self) -> u64 {
-        let entries = self.entries.borrow();
-        let files = entries.values().filter(|entry| entry.is_local || entry.is_fetched);
-        files.map(|entry| entry.bytes).sum::<u64>() + self.reserved_bytes.get()
-    }
-
     /// Bytes that local files may take: their limit, or less if the disk is smaller.
     fn capacity_bytes(&self) -> u64 {
         // If the free space is unknown, `reserve` refuses the file with that error.
         let free = free_bytes(&self.directory.path).unwrap_or(0);
-        let disk = (self.local_bytes.get() + free).saturating_sub(self.kept_free);
-        if self.local_bytes_max == 0 { disk } else { disk.min(self.local_bytes_max) }
+        (self.local_bytes.get() + free).saturating_sub(self.kept_free).min(self.limit)
     }
 
     /// Notes that `bytes` of blocks were read, from a local file or from object storage. A full cache may fetch as many. This
@@ -105,12 +96,12 @@ impl LayerFiles {
     pub(super) fn count_miss(self: &Rc<Self>, layer: LayerId) {
         self.metrics.remote_reads.inc();
         let is_put_off = self.fetches_put_off.get().is_some_and(|until| driver::now() < until);
-        let limit = if self.local_bytes_max == 0 { u64::MAX } else { self.local_bytes_max / 2 };
         let bytes = match self.entries.borrow().get(&layer) {
             Some(entry) if !entry.is_local && !entry.is_fetched => entry.bytes,
             _ => return,
         };
-        let may_begin = bytes <= limit && (bytes <= SMALL_BYTES || !is_put_off) && self.fetches.get() < FETCHES_MAX;
+        let may_begin =
+            bytes <= self.limit / 2 && (bytes <= SMALL_BYTES || !is_put_off) && self.fetches.get() < FETCHES_MAX;
         let has_room = may_begin && self.has_room(bytes);
         if !may_begin || !(has_room || self.admit_to_full_cache(layer, bytes)) {
             return;
@@ -148,8 +139,8 @@ impl LayerFiles {
         };
         let capacity = self.capacity_bytes();
         let entries = self.entries.borrow();
-        let unread: u64 =
-            entries.values().filter(|entry| entry.is_idle() && entry.used < since).map(|entry| entry.bytes).sum();
+        let unread = entries.values().filter(|entry| entry.is_idle() && entry.used < since);
+        let unread: u64 = unread.map(|entry| on_disk(entry.bytes)).sum();
         let is_admitted =
             self.taken_bytes() + bytes <= capacity + unread && self.unpaid_bytes.get() <= capacity / ADVANCE_SHARE;
         if is_admitted {
@@ -161,11 +152,10 @@ impl LayerFiles {
     /// Fetches a file. The caller has already set `is_fetched`.
     async fn fetch(&self, layer: LayerId) -> Result<(), LayerFault> {
         let wanted = self.entries.borrow().get(&layer).map_or(0, |entry| entry.bytes);
-        if let Err(error) = self.reserve_disk(wanted) {
+        let _room = self.reserve(wanted, Purpose::Fetch).map_err(|error| {
             self.entries.borrow_mut().entry(layer).and_modify(|entry| entry.is_fetched = false);
-            return Err(LayerFault::Unavailable { layer, cause: error.to_string() });
-        }
-        self.make_room(0);
+            LayerFault::Unavailable { layer, cause: error.to_string() }
+        })?;
         let path = self.directory.file(layer);
         // The file gets its name only when it is complete. Its directory need not be synced: after a power loss the object is
         // still there.

@@ -56,7 +56,9 @@ fn full_cache_fetches_only_what_reads_are_worth() {
     const LAYERS: u32 = 8;
     const BLOCKS: u32 = 256;
     let (mut world, bytes) = cold_world("full-cache", LAYERS, BLOCKS);
-    world.server.cache_bytes = format!("{}B", bytes / 4 + 4096);
+    // Room for two layers, and for the directory.
+    let cache_bytes = bytes / 4 * 33 / 32;
+    world.server.cache_bytes = format!("{cache_bytes}B");
     world.server.start();
     eventually("the first figures of object storage", || {
         world.server.try_metric(r#"storage_calls_total{operation="get"}"#).is_some()
@@ -77,7 +79,7 @@ fn full_cache_fetches_only_what_reads_are_worth() {
             read(&world, hot * BLOCKS..(hot + 1) * BLOCKS).1 == 0.0
         });
     }
-    assert!(world.server.metric("local_bytes") <= (bytes / 4 + 4096) as f64);
+    assert!(world.server.metric("local_bytes") <= cache_bytes as f64);
 }
 
 /// Readers of a replaced page server would otherwise wait for object storage at their first reads of every layer.
@@ -86,7 +88,7 @@ fn layers_are_fetched_after_a_start_without_any_read() {
     const LAYERS: u32 = 20;
     let (mut world, bytes) = cold_world("warm", LAYERS, 16);
     // The start itself fills half of the cache with small files, and the warm-up goes on to three quarters.
-    world.server.cache_bytes = format!("{}B", bytes * 7 / 5);
+    world.server.cache_bytes = format!("{}B", bytes * 3 / 2);
     // This seed gives no delay in the first 177 requests that is as short as an answer of quick object storage.
     world.server.environment.insert("LAKEBASE_STORAGE_FAULTS", "seed:1837414,delay:300".to_owned());
     world.server.start();

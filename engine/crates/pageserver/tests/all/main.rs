@@ -21,3 +21,4 @@ mod resharding;
 mod shard_of_pages;
 mod terms;
 mod times;
+mod volume;
