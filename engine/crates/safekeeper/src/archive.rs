@@ -18,7 +18,7 @@ use prometheus_client::{
 };
 use remote_storage::{ArchiveError, RemoteStorage, Removal, SegmentDigest, StorageError, WalArchive};
 
-use crate::{core::Core, files::ReadError, log::LogRunner};
+use crate::{archive_reader::ArchiveReader, core::Core, files::ReadError, log::LogRunner};
 
 const _: () = assert!(SEGMENT_BYTES == remote_storage::ARCHIVE_SEGMENT_BYTES);
 
@@ -104,6 +104,10 @@ enum Next {
 impl Archive {
     pub fn new(storage: RemoteStorage, metrics: ArchiveMetrics) -> Self {
         Self { storage, metrics }
+    }
+
+    pub fn reader(&self) -> ArchiveReader {
+        ArchiveReader::new(self.storage.clone())
     }
 
     /// Archives the sealed segments of a core's logs until the process is ending.

@@ -59,6 +59,14 @@ pub enum FollowError {
     Failed(String),
 }
 
+/// A segment of the archive, in memory while a follower gets it.
+pub struct ArchivedWal {
+    pub start: Lsn,
+    pub bytes: Vec<u8>,
+    /// Counts the follower among the readers of the archive.
+    pub _place: Arc<()>,
+}
+
 /// A log as followers see it. Lives on one core.
 pub trait FollowedLog: 'static {
     type Bytes: Deref<Target = [u8]>;
@@ -85,6 +93,14 @@ pub trait FollowedLog: 'static {
     fn until<T>(&self, condition: impl FnMut() -> Option<T>) -> impl Future<Output = T>;
     /// Reads at least one byte and at most `max` from `begin` on, below [`FollowedLog::readable_from`].
     fn read(&self, begin: Lsn, max: usize) -> impl Future<Output = Result<Self::Bytes, FollowError>>;
+    /// Whether an archive may have the WAL at `begin`.
+    fn may_be_archived(&self, _begin: Lsn) -> bool {
+        false
+    }
+    /// The archived segment with the position `begin`; `None` if there is none.
+    fn read_archived(&self, _begin: Lsn) -> impl Future<Output = Result<Option<ArchivedWal>, FollowError>> {
+        async { Ok(None) }
+    }
     /// First position that the log keeps for readers without a slot, such as shards and the archive; [`Lsn::INVALID`] when all
     /// WAL is kept.
     fn needed_by_others(&self) -> Lsn;

@@ -9,6 +9,7 @@ mod admin_routes;
 pub mod api;
 pub mod archive;
 mod archive_progress;
+mod archive_reader;
 pub mod config;
 pub mod core;
 pub mod data_dir;

@@ -4,7 +4,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -16,8 +16,8 @@ use identity::{Caller, NotAllowed, Tls};
 use pgtypes::{ClusterId, DiskId, Instant, MemberId};
 
 use crate::{
-    api::DamagedLog, config::Config, data_dir::DataDir, followers::Admission, metrics::Metrics, spares::Spares,
-    wal_memory::WalMemory,
+    api::DamagedLog, archive_reader::ArchiveReader, config::Config, data_dir::DataDir, followers::Admission,
+    metrics::Metrics, spares::Spares, wal_memory::WalMemory,
 };
 
 /// The state that all cores share.
@@ -39,6 +39,8 @@ pub struct Process {
     pub notices: Arc<Notices>,
     pub spares: Arc<Spares>,
     pub wal_memory: WalMemory,
+    /// Set at the start, if there is an archive.
+    pub archive: OnceLock<ArchiveReader>,
     /// Decides which followers may log in.
     pub admission: Arc<Admission>,
     /// Limits how fast WAL is fetched from other safekeepers.
@@ -91,6 +93,7 @@ impl Process {
             notices: Arc::default(),
             spares,
             admission,
+            archive: OnceLock::new(),
             damaged: Mutex::default(),
             stopping: AtomicBool::new(false),
             next_connection: AtomicU64::new(1),

@@ -12,7 +12,7 @@ use wire::append::FollowersReport;
 use crate::{
     core::{Core, Cores},
     files::ReadError,
-    followers::{Admitted, FollowError, FollowedLog, OfferedLogs},
+    followers::{Admitted, ArchivedWal, FollowError, FollowedLog, OfferedLogs},
     log::LogRunner,
 };
 
@@ -78,6 +78,18 @@ impl FollowedLog for LogRunner {
             ReadError::Damaged { .. } | ReadError::KnownDamaged { .. } => FollowError::Damaged(error.to_string()),
             ReadError::NotAvailable { .. } | ReadError::Io { .. } => FollowError::Failed(error.to_string()),
         })
+    }
+
+    fn may_be_archived(&self, begin: Lsn) -> bool {
+        // The archive has zeros before the beginning of the log.
+        self.process().archive.get().is_some() && begin >= self.with(|log| log.acceptor().identity().start.record_end)
+    }
+
+    async fn read_archived(&self, begin: Lsn) -> Result<Option<ArchivedWal>, FollowError> {
+        match self.process().archive.get().filter(|_| self.may_be_archived(begin)) {
+            Some(archive) => archive.read(LogRunner::id(self), begin).await,
+            None => Ok(None),
+        }
     }
 
     fn needed_by_others(&self) -> Lsn {

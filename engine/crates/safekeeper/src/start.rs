@@ -126,6 +126,9 @@ async fn serve(
         spares,
         admission,
     });
+    if let Some(archive) = &archive {
+        process.archive.get_or_init(|| archive.reader());
+    }
 
     let (ready, mut all_ready) = mpsc::channel::<()>(receivers.len());
     let mut ports = Some((append, replication));

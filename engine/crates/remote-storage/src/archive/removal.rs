@@ -1,7 +1,7 @@
 //! Removes archived WAL that no page server can need any more.
 //!
-//! Only page servers read the archive, and only when no safekeeper still has the WAL that their shard needs next. Safekeepers
-//! fetch WAL from each other, replicas and other followers stream it from safekeepers, and exports read pages. The owner of a
+//! Only page servers depend on the archive, and only when no safekeeper still has the WAL that their shard needs next. A replica
+//! that finds its WAL neither on a safekeeper nor here is made anew, and exports read pages. The owner of a
 //! shard continues from the last manifest that it wrote, and a new owner from the newest manifest that it finds: WAL before these
 //! manifests is never read again. The decision uses only what the object store says. What page servers report to safekeepers may
 //! be wrong, and then the archive is the last copy of the WAL:
@@ -17,8 +17,8 @@
 //!   later: WAL that may be removed once may be removed for ever.
 //! - *A list of manifests counts only if the next list is the same*. A list that is made while manifests are written and removed
 //!   may miss both an old manifest and the new one that replaced it.
-//! - *The history stays*: WAL is kept from the horizon of the manifests on, not only from their end. No process reads that part
-//!   by itself. It is there to rebuild lost layers, and in case one of the rules above is wrong. At most `HISTORY_BYTES_MAX`
+//! - *The history stays*: WAL is kept from the horizon of the manifests on, not only from their end. Replicas that lag read
+//!   that part. It also helps to rebuild lost layers, and in case one of the rules above is wrong. At most `HISTORY_BYTES_MAX`
 //!   stay for that: a history of days is in the layers already.
 //!
 //! Any number of safekeepers may do this at the same time: removing a missing segment does nothing. If a safekeeper uploads an

@@ -397,13 +397,13 @@ impl<L: FollowedLog> Session<L> {
             }
             Found::Current => {}
         }
-        if begin_lsn < oldest {
+        if begin_lsn < oldest && !self.log.may_be_archived(begin_lsn) {
             let message = format!("requested WAL from {begin_lsn} has already been removed");
             let detail = format!("This safekeeper holds it from {oldest} on.");
             return Err(ErrorReply::error(sqlstate::UNDEFINED_FILE, message).with_detail(detail));
         }
         if let Some(slot) = &slot {
-            self.acquire_slot(slot, begin_lsn)?;
+            self.acquire_slot(slot, begin_lsn.max(oldest))?;
         }
         Ok(Start { slot, begin_lsn, timeline })
     }

@@ -22,7 +22,7 @@ use wire::postgres::{
 };
 
 use super::{
-    FollowError, FollowedLog, FollowerStatus, SessionError,
+    ArchivedWal, FollowError, FollowedLog, FollowerStatus, SessionError,
     inbound::Inbound,
     session::{Session, Start},
     timelines::{self, Found, Switch},
@@ -38,6 +38,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const SILENCE_ASK: Duration = Duration::from_secs(30);
 /// How long a follower may take to answer the end of the stream.
 const FAREWELL_LIMIT: Duration = Duration::from_secs(5);
+/// How often a follower hears that its WAL is still being read from the archive. A replica leaves after 3 s of silence.
+const ARCHIVE_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// From 1970-01-01 to 2000-01-01.
 const POSTGRES_EPOCH: Duration = Duration::from_secs(946_684_800);
 
@@ -149,6 +151,7 @@ async fn stream<L: FollowedLog>(session: &mut Session<L>, start: &Start) -> Resu
             slot: start.slot.as_deref(),
             timeline: start.timeline,
             sent: start.begin_lsn,
+            archived: None,
             report: &|sent, bytes| {
                 followers.admission.metrics.sent_bytes.inc_by(bytes);
                 followers.set_status(*number, |shown| {
@@ -235,6 +238,8 @@ struct Sender<'a, L> {
     slot: Option<&'a str>,
     timeline: PgTimeline,
     sent: Lsn,
+    /// The segment that is being sent, if this disk no longer has it.
+    archived: Option<ArchivedWal>,
     report: &'a dyn Fn(Lsn, u64),
 }
 
@@ -344,23 +349,18 @@ impl<L: FollowedLog> Sender<'_, L> {
     async fn send(&mut self, writer: &mut Writer, end: Lsn) -> Result<(), End> {
         let begin = self.sent;
         let wanted = end.bytes_since(begin).min(SEND_BYTES_MAX as u64) as usize;
-        let bytes = self.log.read(begin, wanted).await.map_err(|error| {
-            let code = match error {
-                FollowError::Removed { .. } => sqlstate::UNDEFINED_FILE,
-                FollowError::Damaged(_) => sqlstate::DATA_CORRUPTED,
-                FollowError::Failed(_) => sqlstate::INTERNAL_ERROR,
-            };
-            End::Error(ErrorReply::fatal(code, error.to_string()))
-        })?;
-        let mut length = bytes.len().min(wanted);
-        let behind = begin.advance(length as u64);
-        let last_page = behind.floor(PAGE_BYTES);
-        if behind < end && last_page > begin {
-            length = last_page.bytes_since(begin) as usize;
-        }
-        let mut message = wal_data_header(begin, end, postgres_now(), length);
-        message.extend_from_slice(&bytes[..length]);
-        drop(bytes);
+        self.archived.take_if(|wal| begin >= wal.start.advance(wal.bytes.len() as u64));
+        let (message, length) = match &self.archived {
+            Some(wal) => wal_message(begin, end, &wal.bytes[begin.bytes_since(wal.start) as usize..]),
+            None => match self.log.read(begin, wanted).await {
+                Ok(bytes) => wal_message(begin, end, &bytes),
+                Err(removed @ FollowError::Removed { .. }) => {
+                    self.archived = Some(self.read_archived(writer).await?.ok_or(removed)?);
+                    return Ok(());
+                }
+                Err(error) => return Err(error.into()),
+            },
+        };
         // A follower that does not read is given up like one that does not write.
         match driver::timeout(SILENCE_MAX, write(writer, message)).await {
             Some(result) => result.map_err(End::Broken)?,
@@ -373,6 +373,40 @@ impl<L: FollowedLog> Sender<'_, L> {
         (self.report)(self.sent, length as u64);
         Ok(())
     }
+
+    async fn read_archived(&self, writer: &mut Writer) -> Result<Option<ArchivedWal>, End> {
+        let mut reading = pin!(self.log.read_archived(self.sent));
+        loop {
+            if let Some(found) = driver::timeout(ARCHIVE_KEEPALIVE_INTERVAL, reading.as_mut()).await {
+                return Ok(found?);
+            }
+            write(writer, keepalive(self.sent, postgres_now(), false).to_vec()).await.map_err(End::Broken)?;
+        }
+    }
+}
+
+impl From<FollowError> for End {
+    fn from(error: FollowError) -> Self {
+        let code = match error {
+            FollowError::Removed { .. } => sqlstate::UNDEFINED_FILE,
+            FollowError::Damaged(_) => sqlstate::DATA_CORRUPTED,
+            FollowError::Failed(_) => sqlstate::INTERNAL_ERROR,
+        };
+        End::Error(ErrorReply::fatal(code, error.to_string()))
+    }
+}
+
+/// A message with the first of `bytes`, the WAL from `begin` on, and how many it has. It has none behind `end`.
+fn wal_message(begin: Lsn, end: Lsn, bytes: &[u8]) -> (Vec<u8>, usize) {
+    let mut length = end.bytes_since(begin).min(bytes.len().min(SEND_BYTES_MAX) as u64) as usize;
+    let behind = begin.advance(length as u64);
+    let last_page = behind.floor(PAGE_BYTES);
+    if behind < end && last_page > begin {
+        length = last_page.bytes_since(begin) as usize;
+    }
+    let mut message = wal_data_header(begin, end, postgres_now(), length);
+    message.extend_from_slice(&bytes[..length]);
+    (message, length)
 }
 
 fn merge<A, B>(either: Either<(Step, A), (Step, B)>) -> Step {
