@@ -34,7 +34,10 @@ use compute_postgres::{User, find_user};
 pub use crate::{
     advisory::{AdvisoryFiles, ChangedFile},
     backpressure::{LIMITS_IN_ROOM, Lag, Throttle},
-    cache::{CacheSetup, files::disk_bytes},
+    cache::{
+        CacheSetup,
+        files::{available_bytes, disk_bytes},
+    },
     cold_start::{ColdStartError, draft_path, initial_block_map, write_pgdata},
     free_space::{ChangedMap, FreeSpaceMaps},
     hot_blocks::{HOT_BLOCKS_FILE, HotBlocks},

@@ -145,15 +145,15 @@ pub fn file(reloadable: &BTreeMap<String, String>, arguments: &[String], include
 /// The line before [`file`] with the default of `max_slot_wal_keep_size`, if the [`arguments`] allow logical slots. Without a limit,
 /// a forgotten slot would fill the disks and so stop all commits.
 ///
-/// The limit is `durable_lag_bytes`, a quarter of the safekeepers' room for WAL, or a third of this compute's disk if that is less.
-/// The rest is for the WAL until the next checkpoint, which is when PostgreSQL applies the limit.
-pub fn slot_limit(arguments: &[String], durable_lag_bytes: u64, disk_bytes: u64) -> String {
+/// The limit is `bytes_max`, the slots' part of the safekeepers' room and of the budget for WAL, or a third of this compute's
+/// disk if that is less. The rest is for the WAL until the next checkpoint, which is when PostgreSQL applies the limit.
+pub fn slot_limit(arguments: &[String], bytes_max: u64, disk_bytes: u64) -> String {
     /// One segment is in use by any slot, and a second one right after a switch.
     const BYTES_MIN: u64 = 64 << 20;
     if !arguments.iter().any(|argument| argument.eq_ignore_ascii_case("wal_level=logical")) {
         return String::new();
     }
-    let mib = (durable_lag_bytes.min(disk_bytes / 3).max(BYTES_MIN) >> 20).min(i32::MAX as u64);
+    let mib = (bytes_max.min(disk_bytes / 3).max(BYTES_MIN) >> 20).min(i32::MAX as u64);
     format!("max_slot_wal_keep_size = '{mib}MB'\n")
 }
 

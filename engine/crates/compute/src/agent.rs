@@ -8,6 +8,7 @@ mod check;
 mod cold_start;
 mod configuration;
 mod demotion;
+mod disk_watch;
 mod free_space;
 mod hot_blocks;
 mod launch;
@@ -50,6 +51,7 @@ use wire::page::ReaderRole;
 use self::{cold_start::AdvisoryUploader, configuration::FollowedSettings};
 use crate::{
     config::Config,
+    disk_budgets::DiskBudgets,
     metrics::Metrics,
     page_service_config::PageServiceConfig,
     routes::{GrantRefused, Request},
@@ -206,6 +208,8 @@ pub struct Settings {
     pub major: PgMajor,
     /// Whether PostgreSQL was built with LZ4.
     pub has_lz4: bool,
+    /// `None` if WAL and temporary files may take the whole disk.
+    pub budgets: Option<DiskBudgets>,
     /// Certificates; `None` only with the development flag.
     pub tls: Option<Tls>,
 }

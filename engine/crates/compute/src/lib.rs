@@ -19,6 +19,7 @@
 mod agent;
 mod config;
 mod config_values;
+mod disk_budgets;
 mod feedback_window;
 mod metrics;
 mod page_service_config;
@@ -42,6 +43,7 @@ use prometheus_client::registry::Registry;
 
 use crate::{
     agent::{Agent, AgentError, Event, Mailbox, Settings, Source},
+    disk_budgets::DiskBudgets,
     metrics::Metrics,
     status::{Identity, Status},
 };
@@ -76,6 +78,9 @@ pub enum Error {
     /// The agent's directory cannot be used.
     #[error("data_dir: {0}")]
     DataDir(#[from] DataDirError),
+    /// The budgets of the disk cannot be read.
+    #[error("{0}")]
+    Budgets(String),
     /// A port, a thread or a system call failed.
     #[error("{what}: {source}")]
     Io {
@@ -92,13 +97,25 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> Error {
     move |source| Error::Io { what, source }
 }
 
+/// Reads the budgets of the disk, if there are any, and lowers the cache's limit to its part of the disk.
+fn disk_budgets(config: &mut Config) -> Result<Option<DiskBudgets>, Error> {
+    let (Some(file), Some(service)) = (&config.file, &mut config.page_service) else { return Ok(None) };
+    let disk_bytes = compute_cache::disk_bytes(&config.data_dir).map_err(io_error("measure the disk of data_dir"))?;
+    let budgets = DiskBudgets::load(file, service.cache_bytes, disk_bytes).map_err(Error::Budgets)?;
+    if let Some(DiskBudgets { cache_bytes, wal_bytes, temporary_bytes, .. }) = budgets {
+        tracing::info!(cache_bytes, wal_bytes, temporary_bytes, "budgets of the disk");
+        service.cache_bytes = cache_bytes;
+    }
+    Ok(budgets)
+}
+
 /// Runs the agent until SIGTERM, SIGINT or `POST /v1/stop`.
 ///
 /// Call it on the process's main thread, before it starts other threads: the signal that ends PostgreSQL is tied to that thread.
 ///
 /// # Errors
 /// Says what is wrong, for the person who started the agent.
-pub fn run(config: Config) -> Result<(), Error> {
+pub fn run(mut config: Config) -> Result<(), Error> {
     let library = &config.postgres.vfs_library;
     std::fs::metadata(library).map_err(|source| Error::Library { path: library.clone(), source })?;
     let user = postgres_user(config.postgres.user.as_deref())?;
@@ -113,12 +130,14 @@ pub fn run(config: Config) -> Result<(), Error> {
             None
         }
     };
-    let source = match &config.base_backup {
-        Some(base_backup) => Source::BaseBackup(Box::new(inspect_base(base_backup)?)),
+    let base = config.base_backup.as_deref().map(inspect_base).transpose()?;
+    let data_dir = DataDir::open(&config.data_dir)?;
+    let budgets = disk_budgets(&mut config)?;
+    let source = match base {
+        Some(base) => Source::BaseBackup(Box::new(base)),
         // The configuration was checked: exactly one source is given.
         None => Source::PageService(config.page_service.clone().expect("one source is given")),
     };
-    let data_dir = DataDir::open(&config.data_dir)?;
     let installation = Installation { bin_dir: config.postgres.bin_dir.clone(), user: user.clone() };
     // Ask both at once: a wake waits for the agent's start.
     let (watch, has_lz4) = std::thread::scope(|threads| {
@@ -190,7 +209,7 @@ pub fn run(config: Config) -> Result<(), Error> {
         Source::PageService(_) => Some(PagesThread::start().map_err(io_error("start the pages' thread"))?),
     };
     let settings =
-        Settings { config, source, tls: tls_of_agent, helper, isolation, user, major: release.major, has_lz4 };
+        Settings { config, source, tls: tls_of_agent, helper, isolation, user, major: release.major, has_lz4, budgets };
     let result =
         Agent::new(settings, data_dir, proposer, pages, (mailbox, events), status, metrics).and_then(Agent::run);
     admin_server.stop();

@@ -13,6 +13,7 @@
 pub mod answers;
 pub mod blocks;
 pub mod brake;
+pub mod budgets;
 pub mod buffer_sample;
 pub mod handover;
 pub mod majors;
@@ -165,6 +166,7 @@ pub struct Area {
     failure: [AtomicU8; FAILURE_BYTES_MAX],
     /// Set by the library.
     pub answers: answers::Answers,
+    pub budgets: budgets::Budgets,
 }
 
 const _: () = assert!(core::mem::size_of::<Area>() <= AREA_BYTES);
@@ -365,6 +367,7 @@ mod tests {
             failure_sequence: AtomicU64::new(0),
             failure: [const { AtomicU8::new(0) }; FAILURE_BYTES_MAX],
             answers: answers::Answers::default(),
+            budgets: budgets::Budgets::default(),
         }
     }
 
@@ -405,7 +408,8 @@ mod tests {
             (320, offset_of!(Area, failure_sequence)),
             (328, offset_of!(Area, failure)),
             (1352, offset_of!(Area, answers)),
-            (3400, size_of::<Area>()),
+            (3400, offset_of!(Area, budgets)),
+            (3464, size_of::<Area>()),
         ];
         for (expected, actual) in offsets {
             assert_eq!(expected, actual);

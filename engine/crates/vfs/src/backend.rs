@@ -154,6 +154,15 @@ impl Backend {
         }
     }
 
+    /// Makes replay wait for a query at least as long with WAL from files as with streamed WAL. A replica that has filled its
+    /// budget may lose its stream, and its queries must not be cancelled sooner for that. A delay of -1 is for ever.
+    pub fn keep_streaming_delay(&self) {
+        let [streaming, archive] = self.conflict_delays;
+        if streaming.load(Relaxed) as u32 > archive.load(Relaxed) as u32 {
+            archive.store(streaming.load(Relaxed), Relaxed);
+        }
+    }
+
     /// Whether this process was asked to terminate (`pg_terminate_backend`, shutdown).
     pub fn is_told_to_die(&self) -> bool {
         self.die_pending.load(Relaxed) as c_int != 0

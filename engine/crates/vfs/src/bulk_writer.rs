@@ -30,8 +30,9 @@ static LAST_COMMIT_LSN: AtomicU64 = AtomicU64::new(0);
 /// Whether the open transaction has inserted a step.
 static IS_BULK: AtomicBool = AtomicBool::new(false);
 
-/// Waits until the WAL so far is within the agent's rate, if this process has inserted a step of it. Call it before any claim in
-/// the block map. The process may hold its transaction's locks, a relation's extension lock, or buffers that it is about to read.
+/// Waits until the WAL so far is within the agent's rate and the disk's budget, if this process has inserted a step of it. Call
+/// it before any claim in the block map. The process may hold its transaction's locks, a relation's extension lock, or buffers
+/// that it is about to read.
 #[inline]
 pub fn pause(server: &Server, call: Call) {
     let Some(relations) = &server.relations else { return };
@@ -45,12 +46,17 @@ pub fn pause(server: &Server, call: Call) {
             let _keep = KeepErrno::new();
             wait_for_rate(server, &relations.backend, step_bytes);
             give_way(server, &relations.backend);
+            let lsn = relations.backend.horizon();
+            server.wal_budget.wait_for_room(server, &relations.backend, lsn, |limits| limits.bulk_lsn);
         }
         IS_BULK.store(last_commit_lsn == LAST_COMMIT_LSN.load(Relaxed), Relaxed);
     } else if last_commit_lsn == LAST_COMMIT_LSN.load(Relaxed) {
         return;
     } else if !IS_BULK.swap(false, Relaxed) {
         server.area.note_small_commit(last_commit_lsn);
+        if relations.backend.may_sleep(call) {
+            server.wal_budget.wait_for_room(server, &relations.backend, last_commit_lsn, |limits| limits.full_lsn);
+        }
     }
     STEP_BEGIN.store(inserted, Relaxed);
     LAST_COMMIT_LSN.store(last_commit_lsn, Relaxed);

@@ -14,6 +14,8 @@ pub enum Entry {
     Unknown,
     /// A file or directory in PGDATA that is neither a WAL segment nor tracked by the block map.
     Local,
+    /// A file that counts towards the budget of temporary files.
+    Temporary,
     /// A socket that this process has connected: its peer is a server, not a client.
     Outbound,
     /// The doorbell or the agent's pipe, which PostgreSQL may not close.
@@ -44,6 +46,7 @@ const TAG_OWN: u64 = 3;
 const TAG_WAL: u64 = 4;
 const TAG_WAL_SYNCHRONOUS: u64 = 5;
 const TAG_RELATION: u64 = 6;
+const TAG_TEMPORARY: u64 = 7;
 
 // 768 KiB of zero pages. A process touches only the pages of descriptors that it uses.
 static STATE: [AtomicU64; CAPACITY] = [const { AtomicU64::new(0) }; CAPACITY];
@@ -67,6 +70,7 @@ pub fn get(fd: i32) -> Entry {
     };
     match state & TAG_BITS {
         TAG_LOCAL => Entry::Local,
+        TAG_TEMPORARY => Entry::Temporary,
         TAG_OUTBOUND => Entry::Outbound,
         TAG_OWN => Entry::Own,
         TAG_WAL => wal(false),
@@ -94,6 +98,7 @@ pub fn set(fd: i32, entry: Entry) {
     let state = match entry {
         Entry::Unknown => 0,
         Entry::Local => TAG_LOCAL,
+        Entry::Temporary => TAG_TEMPORARY,
         Entry::Outbound => TAG_OUTBOUND,
         Entry::Own => TAG_OWN,
         Entry::Relation(file) => {
@@ -116,7 +121,16 @@ mod tests {
     fn entries_round_trip() {
         let wal = |synchronous| Entry::Wal(WalFile { timeline: 7, start_lsn: 0x12_3450_0000, synchronous });
         let relation = Entry::Relation(FileRef { slot: (1 << 22) - 1, incarnation: u32::MAX });
-        for entry in [relation, wal(false), wal(true), Entry::Local, Entry::Outbound, Entry::Own, Entry::Unknown] {
+        for entry in [
+            relation,
+            wal(false),
+            wal(true),
+            Entry::Local,
+            Entry::Temporary,
+            Entry::Outbound,
+            Entry::Own,
+            Entry::Unknown,
+        ] {
             set(4000, entry);
             assert_eq!(entry, get(4000));
         }

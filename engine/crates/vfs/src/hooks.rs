@@ -11,13 +11,13 @@ use crate::{
     fd_table::{self, Entry},
     futex::{self, KeepErrno, set_errno},
     guard, handover, lease, mirror_session, names,
-    paths::{PathKind, is_of_tablespace},
+    paths::{PathKind, is_of_tablespace, is_temporary},
     pooled, real,
     relation::{Relations, has_no_room},
     report,
     server::{self, Server},
     slots::{self, SlotRename, Slots},
-    wal,
+    temporary, wal,
 };
 use core::ffi::{CStr, c_char, c_int, c_uint, c_ulong, c_void};
 use libc::{epoll_event, iovec, mode_t, off_t, size_t, sockaddr, socklen_t, ssize_t, timespec};
@@ -41,6 +41,7 @@ pub unsafe fn opened(fd: c_int, path: *const c_char, flags: c_int) -> c_int {
     let path = unsafe { CStr::from_ptr(path) };
     let entry = match server.classify_open(path, fd) {
         PathKind::Outside => Entry::Unknown,
+        PathKind::Inside if is_temporary(path.to_bytes()) => Entry::Temporary,
         PathKind::Inside => Entry::Local,
         PathKind::WalSegment { .. } | PathKind::Relation(_) if !fd_table::can_track(fd) => {
             report::line(format_args!("descriptor {fd} is too high for a WAL segment or a relation"));
@@ -79,7 +80,9 @@ pub unsafe extern "C" fn openat(directory: c_int, path: *const c_char, flags: c_
         {
             return fail(errno);
         }
-        opened(real::openat(directory, path, flags, mode), text, flags)
+        let call = || real::openat(directory, path, flags, mode);
+        let empties = flags & libc::O_TRUNC != 0 && !text.is_null();
+        opened(if empties { temporary::emptying(CStr::from_ptr(text), call) } else { call() }, text, flags)
     }
 }
 
@@ -294,6 +297,12 @@ fn with_room(call: impl Fn() -> ssize_t) -> ssize_t {
     }
 }
 
+/// Makes a write of `count` bytes to a file that is no relation, unless the budget of temporary files forbids it.
+#[inline]
+fn within_budget(fd: c_int, offset: Option<off_t>, count: u64, call: impl FnOnce() -> ssize_t) -> ssize_t {
+    temporary::growing(fd, (offset, count), -1, |written| *written as u64 == count, call)
+}
+
 /// Publishes a write to a WAL segment at `offset` that returned `written`.
 fn positioned(fd: c_int, offset: off_t, written: ssize_t) -> ssize_t {
     if written > 0
@@ -311,7 +320,8 @@ unsafe extern "C" fn pwrite(fd: c_int, buffer: *const c_void, count: size_t, off
     let Some((server, relations, file)) = relation(fd) else {
         let count = admitted(fd, offset, count);
         // SAFETY: the caller's arguments, or fewer bytes of the same buffer.
-        return positioned(fd, offset, with_room(|| unsafe { real::pwrite(fd, buffer, count, offset) }));
+        let call = || with_room(|| unsafe { real::pwrite(fd, buffer, count, offset) });
+        return positioned(fd, offset, within_budget(fd, Some(offset), count as u64, call));
     };
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::pwrite(fd, buffer, count, offset) };
@@ -349,11 +359,11 @@ unsafe fn bytes_of(buffers: &[iovec], at: u64) -> [u8; 8] {
 unsafe extern "C" fn pwritev(fd: c_int, vectors: *const iovec, count: c_int, offset: off_t) -> ssize_t {
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::pwritev(fd, vectors, count, offset) };
-    let Some((server, relations, file)) = relation(fd) else {
-        return positioned(fd, offset, with_room(call));
-    };
     // SAFETY: the caller's arguments.
     let buffers = unsafe { buffers(vectors, count) };
+    let Some((server, relations, file)) = relation(fd) else {
+        return positioned(fd, offset, within_budget(fd, Some(offset), total(buffers), || with_room(call)));
+    };
     // SAFETY: called only for pages that the call above writes from these buffers, so the buffers hold them.
     let bytes_at = |at: u64| unsafe { bytes_of(buffers, at) };
     relations.write(server, fd, file, offset, total(buffers), Some(&bytes_at), call)
@@ -374,7 +384,7 @@ unsafe extern "C" fn write(fd: c_int, buffer: *const c_void, count: size_t) -> s
         let offset = unsafe { libc::lseek(fd, 0, libc::SEEK_CUR) };
         return relations.write(server, fd, file, offset, count as u64, None, call);
     }
-    let written = call();
+    let written = within_budget(fd, None, count as u64, call);
     if written > 0 && matches!(fd_table::get(fd), Entry::Wal(_)) {
         // SAFETY: integer arguments; the descriptor is an open file.
         let end = unsafe { libc::lseek(fd, 0, libc::SEEK_CUR) };
@@ -388,7 +398,7 @@ unsafe extern "C" fn ftruncate(fd: c_int, length: off_t) -> c_int {
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::ftruncate(fd, length) };
     match relation(fd) {
-        None => call(),
+        None => temporary::truncating(fd, call),
         Some((server, relations, file)) => relations.truncate(server, file, length, call),
     }
 }
@@ -404,7 +414,7 @@ unsafe extern "C" fn posix_fallocate(fd: c_int, offset: off_t, length: off_t) ->
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::posix_fallocate(fd, offset, length) };
     match relation(fd) {
-        None => call(),
+        None => temporary::growing(fd, (Some(offset), length as u64), libc::ENOSPC, |error| *error == 0, call),
         Some((server, relations, _)) => {
             bulk_writer::pause(server, Call::RelationWrite);
             // `posix_fallocate` returns the error instead of setting `errno`.
@@ -419,7 +429,8 @@ unsafe extern "C" fn truncate(path: *const c_char, length: off_t) -> c_int {
     let call = || unsafe { real::truncate(path, length) };
     // SAFETY: the caller's C string.
     match unsafe { relation_path(path) } {
-        None => call(),
+        // SAFETY: the caller's C string.
+        None => temporary::emptying(unsafe { CStr::from_ptr(path) }, call),
         Some((server, relations, key)) => relations.truncate_path(server, &key, length, call),
     }
 }
@@ -435,7 +446,10 @@ unsafe extern "C" fn unlink(path: *const c_char) -> c_int {
     // SAFETY: the caller's arguments.
     let call = || unsafe { real::unlink(path) };
     // SAFETY: the caller's C string.
-    let Some((server, relations, key)) = (unsafe { relation_path(path) }) else { return call() };
+    let Some((server, relations, key)) = (unsafe { relation_path(path) }) else {
+        // SAFETY: the caller's C string.
+        return temporary::emptying(unsafe { CStr::from_ptr(path) }, call);
+    };
     // Empty the file before unlinking it, as `DROP TABLE` does (`mdunlinkfork`, md.c) but `DROP DATABASE` does not (`rmtree`,
     // rmtree.c): freeing 1 GiB takes long, and no process can open a relation file while one is unlinked.
     // SAFETY: the caller's C string.
@@ -517,7 +531,7 @@ fn flushed(fd: c_int) -> Option<c_int> {
     match fd_table::get(fd) {
         Entry::Wal(file) => wal::flush(server, file),
         // Skip the flush: the local disk is a cache, and all that must survive a crash is in the WAL.
-        Entry::Local | Entry::Relation(_) => {}
+        Entry::Local | Entry::Temporary | Entry::Relation(_) => {}
         Entry::Unknown | Entry::Outbound | Entry::Own => return flushed_unknown(server, fd),
     }
     Some(0)
@@ -554,7 +568,9 @@ unsafe extern "C" fn fdatasync(fd: c_int) -> c_int {
 /// A hint to write back early, without a guarantee. PGDATA is a cache, so nothing has to be done for it.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn sync_file_range(fd: c_int, offset: off_t, count: off_t, flags: c_uint) -> c_int {
-    if server::get().is_some() && matches!(fd_table::get(fd), Entry::Local | Entry::Relation(_) | Entry::Wal(_)) {
+    if server::get().is_some()
+        && matches!(fd_table::get(fd), Entry::Local | Entry::Temporary | Entry::Relation(_) | Entry::Wal(_))
+    {
         return 0;
     }
     // SAFETY: the caller's arguments.

@@ -14,7 +14,8 @@
 //! `timely.rs` (send), `relation.rs` (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file),
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
-//! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `trust.rs` (start).
+//! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `wal_budget.rs` and `temporary.rs`
+//! (the budgets of the disk), `trust.rs` (start).
 #![deny(unsafe_code)]
 #![cfg_attr(test, allow(dead_code, reason = "hooks and constructor would replace the test program's own system calls"))]
 
@@ -48,9 +49,11 @@ mod shared_buffers;
 mod slots;
 #[cfg(not(test))]
 mod streams;
+mod temporary;
 mod timely;
 mod trust;
 pub mod wal;
+mod wal_budget;
 
 /// The constructor: connects a PostgreSQL server with its agent, or ends it with one line on stderr. Leaves other programs alone.
 #[cfg(not(test))]

@@ -127,6 +127,16 @@ pub fn is_of_tablespace(path: &[u8], pgdata: &[u8]) -> bool {
     relative.strip_prefix(b"./").unwrap_or(relative).starts_with(b"pg_tblspc/")
 }
 
+/// Whether `path`, relative to PGDATA as PostgreSQL writes it, is a temporary file (`TempTablespacePath`, fd.c), a file of a
+/// temporary relation (`GetRelationPath`), or one with spilled changes (`ReorderBufferSerializedPath`, reorderbuffer.c).
+pub fn is_temporary(path: &[u8]) -> bool {
+    let Some(rest) = path.strip_prefix(b"base/") else {
+        return path.starts_with(b"pg_replslot/") && path.ends_with(b".spill");
+    };
+    let name = rest.rsplit(|byte| *byte == b'/').next();
+    rest.starts_with(b"pgsql_tmp/") || matches!(name, Some([b't', b'0'..=b'9', ..]))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,6 +191,21 @@ mod tests {
         ];
         for (path, expected) in table {
             assert_eq!(*expected, classify(path.as_bytes(), PGDATA), "{path}");
+        }
+    }
+
+    #[test]
+    fn temporary_files_are_recognised() {
+        for (path, expected) in [
+            ("base/pgsql_tmp/pgsql_tmp1.0", true),
+            ("base/pgsql_tmp/pgsql_tmp1.0.fileset/i1of2.p0.0", true),
+            ("base/5/t3_16390_fsm", true),
+            ("pg_replslot/a.tmp/xid-7-lsn-0-1000000.spill", true),
+            ("pg_replslot/a/state", false),
+            ("base/5/16390", false),
+            ("base/5/pg_filenode.map.tmp", false),
+        ] {
+            assert_eq!(expected, is_temporary(path.as_bytes()), "{path}");
         }
     }
 

@@ -13,6 +13,7 @@ use crate::{
     report,
     shared_buffers::SharedBuffers,
     slots::Slots,
+    wal_budget::WalBudget,
 };
 use core::{
     ffi::{CStr, c_int},
@@ -35,6 +36,7 @@ pub struct Server {
     pub relations: Option<Relations>,
     /// `None` without a page service, which keeps the logical slots.
     pub slots: Option<Slots>,
+    pub wal_budget: WalBudget,
     /// `None` if the agent has no place for their sample.
     pub buffers: Option<SharedBuffers>,
     /// Absolute path of PGDATA, without a trailing slash.
@@ -118,6 +120,11 @@ impl Server {
         self.backend_type.load(Relaxed) == self.facts.wal_receiver
     }
 
+    /// Whether this process sends WAL, or decoded changes, to a client.
+    pub fn is_wal_sender(&self) -> bool {
+        self.backend_type.load(Relaxed) == self.facts.wal_sender
+    }
+
     /// Whether this process replays WAL.
     pub fn is_startup(&self) -> bool {
         self.backend_type.load(Relaxed) == self.facts.startup
@@ -178,6 +185,12 @@ impl Server {
         }
         match segment_start(high, low, expected) {
             Some(start_lsn) => {
+                if self.is_startup() {
+                    if let Some(relations) = self.relations.as_ref().filter(|_| self.area.budgets.is_receiver_held()) {
+                        relations.backend.keep_streaming_delay();
+                    }
+                    self.area.budgets.note_replay_segment(start_lsn);
+                }
                 WalFile { timeline, start_lsn, synchronous: flags & (libc::O_SYNC | libc::O_DSYNC) != 0 }
             }
             None => report::refuse(format_args!(

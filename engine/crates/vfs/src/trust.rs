@@ -11,6 +11,7 @@ use crate::{
     server::{Server, file_identity},
     shared_buffers::SharedBuffers,
     slots::Slots,
+    wal_budget::WalBudget,
 };
 use core::{
     ffi::{CStr, c_char, c_int, c_void},
@@ -161,6 +162,7 @@ pub fn establish() -> Result<Server, Refusal> {
         agent,
         relations,
         slots,
+        wal_budget: WalBudget::find(required)?,
         buffers,
         pgdata: Box::leak(pgdata.into_vec().into_boxed_slice()),
         pgdata_name: Box::leak(pgdata_name.into_vec().into_boxed_slice()),

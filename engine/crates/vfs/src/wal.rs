@@ -12,11 +12,14 @@ use vfs_abi::{Area, FLUSH_DELAY_US_MAX};
 /// How often a waiting process checks whether the agent lives.
 pub const AGENT_CHECK_MS: u32 = 250;
 
-/// Waits until WAL may be written to `file` at `offset`, for 10 ms at most. Returns how many of the `count` bytes may be written
-/// then.
+/// Waits until WAL may be written to `file` at `offset`, on a primary for 10 ms at most. Returns how many of the `count` bytes
+/// may be written then.
 ///
 /// Backpressure for WAL that `bulk_writer.rs` has not slowed. It holds the rate against any writer, but delays every commit.
 pub fn take_turn(server: &Server, file: WalFile, offset: u64, count: usize) -> usize {
+    if let Some(relations) = &server.relations {
+        server.wal_budget.before_write(server, &relations.backend, file, offset);
+    }
     if !server.area.is_writer() {
         return count;
     }

@@ -143,7 +143,8 @@ impl Agent {
         let path = self.data_dir.pgdata().join(settings::FILE);
         let [included, _] = self.configuration_files();
         let (arguments, lag_bytes) = (&self.followed.arguments, self.settings.config.backpressure.durable_lag_bytes);
-        let text = settings::slot_limit(arguments, lag_bytes, disk_bytes(&self.data_dir.pgdata())?)
+        let slot_bytes = self.settings.budgets.map_or(lag_bytes, |budgets| lag_bytes.min(budgets.slot_bytes_max()));
+        let text = settings::slot_limit(arguments, slot_bytes, disk_bytes(&self.data_dir.pgdata())?)
             + &settings::file(&self.followed.accepted, arguments, &included, self.settings.has_lz4);
         restore::replace_as_user(&path, text.as_bytes(), self.settings.user.as_ref())?;
         self.followed.written = Some(self.followed.asked.clone());

@@ -11,9 +11,10 @@ use std::{
 
 use backup::LastCheckpoint;
 use compute_cache::PagesCommand;
-use compute_postgres::{Postgres, SharedArea, standby_settings};
+use compute_postgres::{Postgres, SharedArea, postmaster_status, standby_settings};
 use compute_proposer::WalAvailability;
 use pgtypes::Lsn;
+use vfs_abi::answers::OWN_APPLICATIONS;
 
 use super::Agent;
 
@@ -23,8 +24,12 @@ const RECEPTION_INTERVAL: Duration = Duration::from_secs(2);
 const STANDSTILL_LIMIT: Duration = Duration::from_secs(10);
 
 /// A replica replays this much WAL in some ten seconds. If after a bulk load it lacks more than that up to the log's last
-/// checkpoint, it is replaced: a new replica begins at that checkpoint, and is ready within a second.
+/// checkpoint and has no sessions, it is replaced: a new replica begins at that checkpoint, and is ready within a second.
 const SHORTCUT_BYTES: u64 = 512 << 20;
+/// How long a replica may take to say whether it has sessions. A grant waits meanwhile.
+const SESSIONS_LIMIT: Duration = Duration::from_millis(200);
+/// How long WAL that the safekeepers' disks no longer have may take to arrive from their archive.
+const ARCHIVE_LIMIT: Duration = Duration::from_secs(10);
 
 /// How far a replica has received and replayed WAL.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +41,8 @@ pub(super) struct Positions {
     pub(super) received: u64,
     /// End of the last replayed record.
     pub(super) replayed: u64,
+    /// Whether the budget of the disk keeps further WAL away until replay has come further.
+    pub(super) is_held: bool,
 }
 
 /// The recent progress of a replica.
@@ -53,6 +60,8 @@ pub(super) struct Progress {
     /// The redo position of the log's last checkpoint, as the previous request for it returned.
     redo: Lsn,
     reception: Option<String>,
+    /// Since when the safekeepers' disks are known to lack the WAL that replay needs next.
+    removed_since: Option<Instant>,
 }
 
 impl Progress {
@@ -60,7 +69,7 @@ impl Progress {
         let now = Instant::now();
         Self {
             began: now,
-            positions: Positions { writes: 0, received: 0, replayed: 0 },
+            positions: Positions { writes: 0, received: 0, replayed: 0, is_held: false },
             checked_at: now,
             replayed_at: now,
             asked: None,
@@ -68,13 +77,15 @@ impl Progress {
             checkpoint_asked: None,
             redo: Lsn::INVALID,
             reception: None,
+            removed_since: None,
         }
     }
 
     fn note(&mut self, positions: Positions) {
-        if positions.writes != self.positions.writes {
+        if positions.writes != self.positions.writes || positions.is_held {
             self.checked_at = Instant::now();
             self.reception = None;
+            self.removed_since = None;
         }
         if positions.replayed != self.positions.replayed || positions.replayed >= positions.received {
             self.replayed_at = Instant::now();
@@ -93,7 +104,7 @@ impl Progress {
 
     /// Whether so much WAL is left to replay that a new replica may be quicker.
     fn is_far_behind(&self) -> bool {
-        self.positions.received.saturating_sub(self.positions.replayed) >= SHORTCUT_BYTES
+        self.positions.is_held || self.positions.received.saturating_sub(self.positions.replayed) >= SHORTCUT_BYTES
     }
 
     /// How many bytes of WAL a new replica would skip: it begins at the last checkpoint, whose redo position is `redo`. `None` if
@@ -130,10 +141,10 @@ impl Progress {
 impl Agent {
     /// Checks a replica's progress and repairs what it can. Returns the reason if only a new replica helps:
     ///
-    /// - The safekeepers have removed the WAL that the replica needs next. It would ask for that WAL for ever.
+    /// - The safekeepers have removed the WAL that the replica needs next, also from their archive. It would ask for ever.
     /// - The primary was started with higher limits (such as `max_connections`) than the replica. Replay pauses until the replica
     ///   is restarted with the same sizes.
-    /// - After a bulk load, replay would take minutes and a new replica seconds.
+    /// - After a bulk load, replay would take minutes and a new replica seconds, and no session would end for it.
     /// - The replica was started with higher settings than configured, and the log no longer needs them.
     ///
     /// If there is WAL that does not arrive, the WAL receiver hangs, or its safekeeper is cut off: it is ended, and PostgreSQL
@@ -156,13 +167,21 @@ impl Agent {
 
     fn check_reception(&mut self, progress: &mut Progress, area: &SharedArea, postgres: &Postgres) -> Option<Lsn> {
         let received = progress.positions.received.max(progress.positions.replayed);
+        let segment_bytes = area.segment_bytes.load(Relaxed);
         if let Some((begin, answer)) = &progress.asked {
             let (begin, answer) = (*begin, answer.try_recv());
             let configured = self.settings.config.safekeepers.len();
             match answer {
                 Err(TryRecvError::Empty) => return None,
                 Err(TryRecvError::Disconnected) => {}
-                Ok(WalAvailability::Gone) => return Some(begin),
+                // PostgreSQL starts a WAL receiver only when it has replayed what it has.
+                Ok(WalAvailability::Gone) if area.budgets.has_unread_segment_below(received, segment_bytes) => {}
+                Ok(WalAvailability::Gone) => {
+                    if progress.removed_since.get_or_insert_with(Instant::now).elapsed() >= ARCHIVE_LIMIT {
+                        return Some(begin);
+                    }
+                    progress.reception = Some(format!("WAL from {begin} on does not arrive from the archive"));
+                }
                 // WAL has arrived meanwhile.
                 Ok(WalAvailability::Committed { .. }) if !progress.is_silent() => {}
                 Ok(WalAvailability::Committed { to, .. }) if to.0 > received => {
@@ -190,7 +209,7 @@ impl Agent {
             return None;
         }
         // A WAL receiver begins with a whole segment, so the safekeepers must have all of it.
-        let begin = Lsn(received).floor(area.segment_bytes.load(Relaxed));
+        let begin = Lsn(received).floor(segment_bytes);
         let safekeepers = self.holders_first(&[]).map(|safekeeper| safekeeper.append.to_string()).collect();
         let greeting = Box::new(self.greeting());
         let (reply, answer) = sync_channel(1);
@@ -200,6 +219,19 @@ impl Agent {
             progress.asked = Some((begin, answer));
         }
         None
+    }
+
+    fn may_have_sessions(&self) -> bool {
+        if postmaster_status(&self.data_dir.pgdata()).as_deref() != Some("ready") {
+            return false;
+        }
+        let own = OWN_APPLICATIONS.join("', '");
+        let sessions = format!(
+            "select pid from pg_stat_activity where backend_type in ('client backend', 'walsender') \
+             and application_name not in ('{own}') limit 1"
+        );
+        // A replica that does not answer is asked again with the next check.
+        !self.superuser().ask_server(&sessions, SESSIONS_LIMIT).is_ok_and(|found| found.is_empty())
     }
 
     fn check_last_checkpoint(&mut self, progress: &mut Progress) -> Option<String> {
@@ -224,7 +256,7 @@ impl Agent {
                             "the log does not need {name} = {value} any more, which is more than configured"
                         ));
                     }
-                    if let Some(skipped) = progress.shortcut(last.redo) {
+                    if let Some(skipped) = progress.shortcut(last.redo).filter(|_| !self.may_have_sessions()) {
                         return Some(format!(
                             "the replay is {} MiB behind the last checkpoint, where a new replica begins",
                             skipped >> 20
@@ -256,20 +288,25 @@ mod tests {
     #[test]
     fn replica_far_behind_is_replaced_after_the_load() {
         let mut progress = Progress::new();
-        progress.note(Positions { writes: 1, received: 3 * SHORTCUT_BYTES, replayed: SHORTCUT_BYTES });
+        progress.note(Positions { writes: 1, received: 3 * SHORTCUT_BYTES, replayed: SHORTCUT_BYTES, is_held: false });
         let (early, late) = (Lsn(2 * SHORTCUT_BYTES), Lsn(2 * SHORTCUT_BYTES + 1));
 
         assert_eq!(None, progress.shortcut(early));
         assert_eq!(None, progress.shortcut(late), "the load goes on");
         assert_eq!(Some(SHORTCUT_BYTES + 1), progress.shortcut(late));
-        progress.note(Positions { writes: 1, received: 3 * SHORTCUT_BYTES, replayed: SHORTCUT_BYTES + 2 });
+        progress.note(Positions {
+            writes: 1,
+            received: 3 * SHORTCUT_BYTES,
+            replayed: SHORTCUT_BYTES + 2,
+            is_held: false,
+        });
         assert_eq!(None, progress.shortcut(late), "it is less than a shortcut now");
     }
 
     #[test]
     fn replica_with_paused_replay_is_not_replaced() {
         let mut progress = Progress::new();
-        progress.note(Positions { writes: 1, received: 3 * SHORTCUT_BYTES, replayed: 0 });
+        progress.note(Positions { writes: 1, received: 3 * SHORTCUT_BYTES, replayed: 0, is_held: false });
         progress.replayed_at -= STANDSTILL_LIMIT;
         let redo = Lsn(2 * SHORTCUT_BYTES);
 

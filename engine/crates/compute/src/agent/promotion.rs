@@ -186,15 +186,17 @@ impl Agent {
                     receivers_ended = 0;
                 }
                 // A restarted WAL receiver writes its whole segment again: it works for seconds while the position stands still.
-                if written.sequence != received.0.sequence {
+                // A receiver that waits for room on the disk goes on before replay has run out of WAL.
+                let is_held = replica.area.budgets.is_receiver_held();
+                if written.sequence != received.0.sequence || is_held {
                     received = (written, Instant::now());
                 }
-                if replayed != last_replay_step.0 || written.written_lsn < x.0 {
+                if replayed != last_replay_step.0 || written.written_lsn < x.0 && !is_held {
                     last_replay_step = (replayed, Instant::now());
                 }
                 if last_replay_step.1.elapsed() > REPLAY_LIMIT {
                     let reason =
-                        format!("the replica has all of the log up to {x}, and its replay stands still at {replayed}");
+                        format!("the log ends at {x}, and the replay stands still at {replayed} although it has WAL");
                     return Ok(Err(Aborted::Over(Outcome::Retry(reason))));
                 }
                 if written.written_lsn < x.0 && received.1.elapsed() > RECEPTION_LIMIT {

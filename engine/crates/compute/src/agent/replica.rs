@@ -32,6 +32,7 @@ use super::{
     READY_INTERVAL, State,
     certificates::CopiedCertificates,
     cold_start::{AdvisoryUploader, POLL_INTERVAL, RETRY_PAUSE},
+    disk_watch::DiskWatch,
     members::Sources,
     progress::{Positions, Progress},
     random,
@@ -305,6 +306,7 @@ impl Agent {
         *self.metrics.area.lock().unwrap_or_else(PoisonError::into_inner) = Some(area.clone());
         let launch = self.launch(Ballot::default(), &[], &prepared, &area)?;
         self.serve_blocks(&prepared, &area)?;
+        let _watch = DiskWatch::start(self.settings.budgets, self.data_dir.pgdata(), area.clone())?;
         self.runs += 1;
         let run = self.runs;
         let mailbox = self.mailbox.clone();
@@ -356,6 +358,7 @@ impl Agent {
                 writes: written.sequence,
                 received: written.written_lsn,
                 replayed: blocks.map().commit_lsn(),
+                is_held: area.budgets.is_receiver_held(),
             };
             if let Some(dead_end) = self.check_progress(&mut progress, positions, area, postgres)
                 && reason.is_none()

@@ -17,6 +17,7 @@ use vfs_abi::ROLE_WRITER;
 use super::{
     Agent, AttemptError, Event, GOOD_RUN, Outcome, Prepared, READY_INTERVAL,
     cold_start::{ADVISORY_INTERVAL, AdvisoryUploader},
+    disk_watch::DiskWatch,
     run_end::{RunEnd, StopEscalation},
     standby_feedback::FeedbackSender,
 };
@@ -54,6 +55,7 @@ impl Agent {
         let kill_switch: KillSlot = Arc::new(Mutex::new(None));
         let launch = self.launch(elected.ballot, &elected.holders, &prepared, &area)?;
         self.serve_blocks(&prepared, &area)?;
+        let _watch = DiskWatch::start(self.settings.budgets, pgdata.clone(), area.clone())?;
         let _fetch = prepared.slot_wal.take().map(|wal| wal.start(area.clone())).transpose()?;
         self.proposer.send(SessionCommand::Attach(Attachment {
             area,

@@ -24,6 +24,8 @@
 #include "libpq/pqcomm.h"
 #include "mb/pg_wchar.h"
 #include "miscadmin.h"
+#include "postmaster/bgwriter.h"
+#include "postmaster/interrupt.h"
 #include "replication/slot.h"
 #include "replication/walsender_private.h"
 #include "storage/buf_internals.h"
@@ -250,3 +252,9 @@ AT(FormData_pg_class, relkind, BY_MAJOR(115, 119));
 AT(FormData_pg_authid, rolsuper, 68);
 AT(FormData_pg_authid, rolcanlogin, 72);
 AT(FormData_pg_database, datallowconn, 78);
+
+/* The budget of WAL. */
+EQUAL(CHECKPOINT_IMMEDIATE, 0x04);
+EQUAL(CHECKPOINT_FORCE, 0x08);
+EQUAL(sizeof(ShutdownRequestPending), 4);
+IS(RequestCheckpoint, void (int));

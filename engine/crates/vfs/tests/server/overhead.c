@@ -30,6 +30,9 @@ uint64_t XactLastCommitEnd;
 void *error_context_stack = NULL;
 int errdetail_internal(const char *format, ...) { (void)format; return 0; }
 void PostmasterMain(void) {}
+volatile sig_atomic_t ShutdownRequestPending = 0;
+void RequestCheckpoint(int flags) { (void)flags; }
+void proc_exit(int code) { _exit(code); }
 const char *GetBackendTypeDesc(int kind) { return kind == 10 ? "checkpointer" : kind == 11 ? "startup" : "walreceiver"; }
 bool RecoveryInProgress(void) { return false; }
 uint64_t GetXLogInsertRecPtr(void) { return 0x1000000; }
