@@ -579,7 +579,8 @@ spec:
                         type: object
                     type: object
                   cache:
-                    description: Local disk for pages that were read or written recently. It is deleted with its compute.
+                    description: Local disk for pages that were read or written recently. It is deleted with its compute. The disk also
+                      gets room for `walSize`, for `temporarySize`, and 512Mi for logs and small files.
                     properties:
                       size:
                         pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
@@ -596,6 +597,23 @@ spec:
                     type: object
                     default:
                       size: 10Gi
+                  walSize:
+                    pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                      rule: type(self) != int || self >= 1000000
+                    description: 'The most WAL on each compute''s disk; less than 128Mi counts as that. Beyond it, statements wait for
+                      a checkpoint. Unset: twice `max_wal_size` and what slots may keep, which is 2Gi, or 6Gi with `wal_level: logical`;
+                      slots may also take spare room.'
+                  temporarySize:
+                    pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: 'a number alone is bytes: write a unit, as in 20Gi'
+                      rule: type(self) != int || self >= 1000000
+                    description: 'The most that the sorts and temporary tables of all sessions take on each compute''s disk. Beyond
+                      it, a statement fails. Unset: a quarter of the cache, at least 256Mi, and more while the disk has room to spare.'
                   sleepAfter:
                     maxLength: 64
                     minLength: 1

@@ -20,7 +20,7 @@ spec:
     resources:
       requests: {cpu: "4", memory: 16Gi}
       limits: {memory: 16Gi}
-    cache: {size: 10Gi} # free space that each node must have; add a storageClass to use a volume instead
+    cache: {size: 10Gi} # with WAL and sorts, each node must have 15Gi free; add a storageClass to use a volume instead
   safekeepers:
     resources: {requests: {cpu: "1"}}
     storage: {size: 50Gi} # use your fastest disks: every commit waits for them

@@ -12,6 +12,7 @@ import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from datetime import UTC, datetime
+from fractions import Fraction
 from pathlib import Path
 from typing import cast
 
@@ -19,6 +20,7 @@ import pytest
 from aiohttp import web
 from kubernetes.aio.client import Configuration
 
+from lakebase_operator.api.quantities import parse_quantity
 from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_operator.platform.kubernetes.watch_cache import labels, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -79,6 +81,8 @@ class ApiInMemory:
         """Path of a kind of which nothing new is admitted, or of an object that is not."""
         self.refusal: Mapping[str, object] = {"code": 403, "reason": "Forbidden", "message": "exceeded quota"}
         """What is answered to that."""
+        self.disk_limit = ""
+        """The limit on `ephemeral-storage` that a LimitRange gives to each new pod; empty for none."""
         self.hangs_up = False
         """Changes are made, but whoever asked for them does not hear of it."""
         self._watches: list[tuple[str, asyncio.Queue[Object]]] = []
@@ -175,6 +179,9 @@ class ApiInMemory:
             if not all(isinstance(value, str) for value in selected.values()):
                 text = "cannot unmarshal bool into Go struct field PodSpec.spec.nodeSelector of type string"
                 return web.json_response({"reason": "BadRequest", "message": text}, status=400)
+            if self.disk_limit and path.endswith("/pods") and _requested_disk(body) > parse_quantity(self.disk_limit):
+                text = f"must be less than or equal to ephemeral-storage limit of {self.disk_limit}"
+                return web.json_response({"reason": "Invalid", "message": text}, status=422)
             at = f"{path}/{metadata(body)['name']}"
             if at in self.objects:
                 return web.json_response({"reason": "AlreadyExists", "message": at}, status=409)
@@ -209,6 +216,11 @@ class ApiInMemory:
         """Whether this is a pod that stays until its node has cleared away, unless it is removed by force."""
         status = cast("Object", self.objects.get(path, {}).get("status") or {})
         return "/pods/" in path and status.get("phase") == "Running"
+
+
+def _requested_disk(pod: Object) -> Fraction:
+    [container] = cast("dict[str, list[dict[str, dict[str, dict[str, str]]]]]", pod["spec"])["containers"]
+    return parse_quantity(container["resources"].get("requests", {}).get("ephemeral-storage", "0"))
 
 
 def _has(found: Object, fields: str) -> bool:

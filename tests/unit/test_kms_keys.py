@@ -32,7 +32,7 @@ def pods(**spec: object) -> dict[str, Any]:
 
 def keys_of(pod: Any) -> dict[str, str]:
     """Returns the variables that name a key, each of which must come with the kind of encryption."""
-    given = {each["name"]: each["value"] for each in pod["spec"]["containers"][0].get("env", [])}
+    given = {each["name"]: each.get("value") for each in pod["spec"]["containers"][0].get("env", [])}
     found = {name: given[name] for name in (KEY, BACKUP_KEY) if name in given}
     assert all(given[name.replace("SSE_KMS_KEY_ID", "SERVER_SIDE_ENCRYPTION")] == "aws:kms" for name in found)
     return found

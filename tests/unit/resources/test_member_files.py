@@ -184,6 +184,8 @@ def test_a_declared_max_wal_size_stays() -> None:
         (compute_of(postgres={"parameters": {"ssl_min_protocol_version": "TLSv1.3"}}), True),
         (compute_of(postgres={"parameters": {"pg_stat_statements.max": "9000"}}), True),
         (compute_of(compute={"cache": {"size": "20Gi"}}), True),
+        (compute_of(compute={"walSize": "4Gi"}), True),
+        (compute_of(compute={"temporarySize": "4Gi"}), True),
     ],
 )
 def test_an_agent_restarts_only_for_changes_that_it_cannot_reload(changed: Manifest, restarts: bool) -> None:

@@ -9,6 +9,7 @@ from lakebase_operator.api.members import Compute, ComputeSpec
 from lakebase_operator.api.meta import Metadata
 from lakebase_operator.api.parameters import needs_restart
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
+from lakebase_operator.resources.disk_budgets import BUDGETS_FILE, disk_budgets
 from lakebase_operator.resources.member_manifest import (
     RENDERED_MAX,
     Manifest,
@@ -119,12 +120,15 @@ def compute(
     if limits := backpressure(disk_size):
         changing.append(table(limits, "[backpressure]"))
     restarting = [*_restarting("page_service", page_service), *_restarting("backpressure", limits)]
+    budgets = disk_budgets(spec.compute, parameters, disk_size)
+    if (sizes := (spec.compute.wal_size, spec.compute.temporary_size)) != (None, None):
+        restarting.append(str(sizes))
     text = "\n".join([*before, _parameters({**fixed, **derived}), *taken_over, *behind, *changing])
     access = {
         "pg_hba.conf": hba(cluster, site, lacks_operator=lacks_operator, is_sealed=is_sealed),
         "pg_ident.conf": ident(site, cluster),
     }
-    files = {"compute.toml": text, **access, **metrics_files(spec, is_sealed=is_sealed)}
+    files = {"compute.toml": text, BUDGETS_FILE: budgets.text, **access, **metrics_files(spec, is_sealed=is_sealed)}
     if site.has_volumes and (is_sealed or (spec.compute.count == 1 and spec.pooler is None)):
         files[NO_HAND_OVER] = "true\n"
     return Manifest(
@@ -137,6 +141,7 @@ def compute(
         labels={"branch": identity.branch, "writer": grant.writer, **({SPARE: "true"} if grant.is_spare else {})},
         revision=digest(*before, at_start, *behind, *restarting),
         digest=digest(*files.values()),
+        more_disk_bytes=budgets.total_bytes,
     )
 
 

@@ -9,6 +9,7 @@ from lakebase_operator.api.cluster import ClusterSpec, Declared, HostedBranch
 from lakebase_operator.api.lakehouse import INSPECTION_DATABASE, Lakehouse
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.resources.compute import compute
+from lakebase_operator.resources.disk_budgets import BUDGETS_FILE
 from lakebase_operator.resources.encryption import address_variables, kms_variables
 from lakebase_operator.resources.member_manifest import Manifest, digest
 from lakebase_operator.resources.pg_hba import lake_replica_access
@@ -21,12 +22,13 @@ PROGRAM = ("-m", "lakebase_lakehouse", "--config")
 
 _REPLICA_SETTINGS = {
     # Replay waits for the mirror's short transactions, so the primary never has to keep a dead row for them. The limit keeps
-    # WAL from filling the replica's disk.
+    # the replica within reach of the archive.
     "hot_standby_feedback": "off",
     "max_standby_streaming_delay": "10min",
     "max_standby_archive_delay": "10min",
     "recovery_min_apply_delay": "0",
-    # The mirror lists changed blocks from this WAL. If it falls further behind, it compares all blocks.
+    # The mirror lists changed blocks from this WAL. If it falls further behind, it compares all blocks. A declared
+    # `compute.walSize` lowers it to a quarter of that.
     "wal_keep_size": "1GB",
 }
 
@@ -52,12 +54,14 @@ def lake_replica(
     name, postgres = naming.lake_replica(cluster.metadata.name), cluster.spec.postgres
     # After a restore the mirror may restart before the replica does, and must not take the old state for the new one.
     needed = _REPLICA_SETTINGS | {"cluster_name": identity.branch}
+    if cluster.spec.compute.wal_size is not None:
+        needed["wal_keep_size"] = f"{min(1024, cluster.spec.compute.wal_size >> 22)}MB"
     kept = {key: value for key, value in postgres.parameters.items() if key.lower() not in needed}
     own = postgres.model_copy(update={"parameters": kept | needed, "metrics": None})
     declared = HostedBranch(cluster.metadata, cluster.spec.model_copy(update={"postgres": own}))
     grant = ComputeGrant(name=name, writer=identity.branch)
     usual = compute(declared, identity, grant, safekeepers, shard_map, site, major=major, preloaded=preloaded)
-    files = {"compute.toml": usual.files["compute.toml"], **lake_replica_access(cluster, site)}
+    files = {file: usual.files[file] for file in ("compute.toml", BUDGETS_FILE)} | lake_replica_access(cluster, site)
     revision = digest(usual.revision, str(shard_map.version))
     return replace(
         usual,

@@ -66,6 +66,8 @@ class Manifest:
     """The page server needs the keys to the backup of `spec.bootstrap.restore`. `revision` changes with this, and with them."""
     kms_key: str | None = None
     """For a member that writes to object storage: `spec.objectStorage.kmsKey`. `revision` changes with it."""
+    more_disk_bytes: int = 0
+    """For a compute: the room that its disk needs beside the cache. The local platform ignores this."""
 
     @property
     def variables(self) -> dict[str, str]:

@@ -56,11 +56,11 @@ def settings_of_branch(disk_size: int | None, parameters: Mapping[str, str]) -> 
     checkpoint that would release its WAL.
     """
     limit = max(_MAX_WAL_SIZE_MIN, wal_room(disk_size) // 8)
-    sizes = {name: _bytes_of(value) for name, value in parameters.items() if name.lower() == "max_wal_size"}
+    sizes = {name: bytes_of(value) for name, value in parameters.items() if name.lower() == "max_wal_size"}
     return {name: f"{limit >> 20}MB" for name, size in sizes.items() if disk_size is not None and size > limit}
 
 
-def _bytes_of(setting: str) -> float:
+def bytes_of(setting: str) -> float:
     """Reads a size whose default unit is the megabyte, as PostgreSQL does; 0 for a text that PostgreSQL will refuse."""
     found = re.fullmatch(r"\s*([0-9]+\.?[0-9]*)\s*(B|kB|MB|GB|TB)?\s*", setting)
     return float(found[1]) * 1024 ** ("B", "kB", "MB", "GB", "TB").index(found[2] or "MB") if found else 0

@@ -67,7 +67,7 @@ metadata:
     app.kubernetes.io/component: compute
     lakebase.dev/member: demo-0
   annotations:
-    lakebase.dev/digest: fb9cc7b6dc31f5a0
+    lakebase.dev/digest: bdcb36d7251228c1
     lakebase.dev/made-for: '{"branch": "22222222-2222-2222-2222-222222222222", "writer": "33333333-3333-3333-3333-333333333333"}'
   ownerReferences:
   - apiVersion: lakebase.dev/v1alpha1
@@ -134,6 +134,12 @@ data:
     begin = 0
     end = 4294967296
     pages = "demo-ps-0:7003"
+  disk.toml: |
+    wal_bytes = 2147483648
+    temporary_bytes = 2684354560
+    other_bytes = 536870912
+    wal_may_grow = true
+    temporary_may_grow = true
   pg_hba.conf: |
     local all,replication postgres trust
     hostssl all lakebase_operator 0.0.0.0/0 cert map=lakebase
@@ -260,7 +266,7 @@ spec:
       requests:
         cpu: '1'
         memory: 2Gi
-        ephemeral-storage: 10Gi
+        ephemeral-storage: 15Gi
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
@@ -289,6 +295,10 @@ spec:
     env:
     - name: LAKEBASE_POSTGRES_LOG
       value: json
+    - name: LAKEBASE_DISK_SHARE_BYTES
+      valueFrom:
+        resourceFieldRef:
+          resource: limits.ephemeral-storage
     lifecycle:
       preStop:
         exec:

@@ -86,7 +86,7 @@ spec:
       containerPort: 7005
     resources:
       requests:
-        ephemeral-storage: 1Gi
+        ephemeral-storage: 4864Mi
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
@@ -112,6 +112,13 @@ spec:
       readOnly: true
     - name: tmp
       mountPath: /tmp
+    env:
+    - name: LAKEBASE_POSTGRES_LOG
+      value: json
+    - name: LAKEBASE_DISK_SHARE_BYTES
+      valueFrom:
+        resourceFieldRef:
+          resource: limits.ephemeral-storage
     livenessProbe:
       httpGet:
         path: /healthz
@@ -119,9 +126,6 @@ spec:
       periodSeconds: 10
       timeoutSeconds: 5
       failureThreshold: 6
-    env:
-    - name: LAKEBASE_POSTGRES_LOG
-      value: json
   volumes:
   - name: data
     emptyDir: {}

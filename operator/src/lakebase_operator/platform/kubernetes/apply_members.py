@@ -4,6 +4,7 @@ The step says whether a running pod is stopped and whether its volume is abandon
 and makes the next requests.
 """
 
+from dataclasses import replace
 from datetime import datetime
 
 from lakebase_operator import naming
@@ -111,12 +112,12 @@ class MemberApplier:
         name, used = manifest.name, declared
         last = self._parts.exits.get(name, now)
         try:
-            await self._dry_run(manifest, used, ended)
+            manifest = await self._dry_run(manifest, used, ended)
         except CallRefused:
             # A mistake in the manifest must not keep a lost member away: fall back to the last accepted template. The member then
             # counts as outdated, and its restart reports the refusal.
             used = self._parts.accepted.get(manifest.role, declared)
-            await self._dry_run(manifest, used, ended)
+            manifest = await self._dry_run(manifest, used, ended)
         if ended is not None:
             last = process_of(ended, now)
             # By force if the process has provably ended: the node's cleanup takes seconds, and the new pod needs the name.
@@ -127,15 +128,18 @@ class MemberApplier:
         if await self._writer.create(document):
             self._abandoned_nodes.pop(name, None)
 
-    async def _dry_run(self, manifest: Manifest, used: Template, present: Object | None) -> None:
+    async def _dry_run(self, manifest: Manifest, used: Template, present: Object | None) -> Manifest:
         """Has the API server validate the member's next pod and its companions before the present pod is deleted.
 
         Without this, a mistake such as an unquoted `true` in a node selector would stop the only primary for good.
 
+        Returns the manifest to make the pod from. Where a limit or a quota has no room for all budgets of a compute's disk, the
+        pod requests only the cache, and the agent divides what the limit allows.
+
         Raises: CallRefused, ApiFailed.
         """
         if present is not None and "deletionTimestamp" in metadata(present):
-            return
+            return manifest
         try:
             for document in companions(manifest, self._owner):
                 await self._writer.put(document, dry_run=True)
@@ -143,11 +147,14 @@ class MemberApplier:
         except ApiFailed as error:
             # The API server checks the name last, so `AlreadyExists` means that the pod is valid. A quota counts both pods.
             if error.reason == "AlreadyExists" or (present is not None and has_room_without(str(error), present)):
-                return
+                return manifest
             if not error.is_refusal:
                 raise
+            if manifest.more_disk_bytes and "ephemeral-storage" in str(error):
+                return await self._dry_run(replace(manifest, more_disk_bytes=0), used, present)
             text = str(error) if present is None else f"keeps its pod, since the next one is refused: {error}"
             raise CallRefused(error.status, error.reason, text) from error
+        return manifest
 
     def _pod(self, name: str) -> Object | None:
         """Returns the member's pod, if it has one. Raises: CallRefused if a pod of another owner has the name."""

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Mapping
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from fractions import Fraction
 from typing import cast
@@ -14,6 +15,7 @@ from lakebase_operator.api.pooler import Pooler
 from lakebase_operator.api.quantities import format_size, parse_quantity, shortest
 from lakebase_operator.api.survival import Apart, Survives
 from lakebase_operator.resources.compute import NO_HAND_OVER
+from lakebase_operator.resources.disk_budgets import SHARE_VARIABLE
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.object_storage import started_with, with_backup_storage, with_object_storage
 from lakebase_operator.resources.kubernetes.overlay import merged, overlaid, with_shortest_quantities
@@ -43,6 +45,9 @@ _DOOR_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory":
 """Without requests, a door would be the first pod that a busy node starves or evicts."""
 _DOOR_VOLUME = Volume.model_validate({"size": "64Mi"})
 """In memory: the sockets and generated files of a pooler or a door."""
+
+_SHARE = {"name": SHARE_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource": "limits.ephemeral-storage"}}}
+"""The container's limit on its node's disk, also one that a LimitRange has added. Without one, all that the node can allocate."""
 
 _HAND_OVER_SECONDS = 8
 # Connection options that keep the preStop query working if a user has configured a missing library, or a role for all
@@ -182,6 +187,7 @@ def pod(
     all other members, also while the operator is down.
     """
     role = manifest.role
+    volume = of.volume.model_copy(update={"size": of.volume.size + manifest.more_disk_bytes})
     annotations = {
         naming.ANNOTATION_REVISION: manifest.revision,
         naming.ANNOTATION_TEMPLATE: of.digest,
@@ -201,7 +207,7 @@ def pod(
         "image": of.image,
         "command": [*(MIRROR if role is Role.LAKEHOUSE else program), f"{CONFIGURATION}/{next(iter(manifest.files))}"],
         "ports": [{"name": port.value, "containerPort": PORTS[port]} for port in PORTS_OF[role]],
-        "resources": resources(of.resources, scratch=of.volume if role in (Role.COMPUTE, *LAKE_ROLES) else None),
+        "resources": resources(of.resources, scratch=volume if role in (Role.COMPUTE, *LAKE_ROLES) else None),
         "securityContext": CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "readinessProbe": _probe(period=2, failures=2, path="/readyz")
@@ -214,14 +220,13 @@ def pod(
             {"name": "tmp", "mountPath": "/tmp"},
         ],
     }
+    if role in (Role.COMPUTE, Role.LAKE_REPLICA):
+        container["env"] = [dict(JSON_LOG), *([] if volume.storage_class else [deepcopy(_SHARE)])]
     if role is Role.COMPUTE:
-        container["env"] = [dict(JSON_LOG)]
         container["lifecycle"] = {"preStop": {"exec": {"command": ["sh", "-c", _HAND_OVER]}}}
     else:
         # Restart a member that has not answered for a minute. Computes have no such probe: only the plan may end them.
         container["livenessProbe"] = _probe(period=10, failures=6)
-    if role is Role.LAKE_REPLICA:
-        container["env"] = [dict(JSON_LOG)]
     if role is Role.PAGE_SERVER:
         container["lifecycle"] = {"preStop": {"exec": {"command": _KEEP_SERVING}}}
     meta = metadata(owner, manifest.name, role=role.value, member=manifest.name, annotations=annotations)
@@ -233,7 +238,7 @@ def pod(
         "tolerations": _tolerations(role),
         "containers": [container],
         "volumes": [
-            {"name": "data", **_volume(manifest.name, role, of.volume)},
+            {"name": "data", **_volume(manifest.name, role, volume)},
             {"name": "configuration", "configMap": {"name": manifest.name}},
             {"name": "certificates", "secret": {"secretName": certificate(manifest.name), "defaultMode": 0o440}},
             {"name": "tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "64Mi"}},
