@@ -91,7 +91,9 @@ def test_an_open_transaction_holds_no_pages_that_others_have_committed(shared: S
                 forget_buffers(other, "t")
                 return file.stat().st_blocks == 0
 
+            spills = writer.figure("block_spills_total")
             wait_for("the table to leave the disk", is_away)
+            assert writer.figure("block_spills_total") - spills < 10, "its ten pages needed copies"
             assert number(other, "select count(*) from t") == 100
             idle.execute("commit")
 

@@ -1,7 +1,7 @@
 """PostgreSQL's own test suites pass when every page may have to come from page servers.
 
 There are four shards and few shared buffers. One run has a small cache, so that blocks are evicted and fetched again. The other
-one keeps no clean block at all, and its page servers lag at random. Afterwards, a compute on an empty disk has the same contents,
+one keeps no block at all, held and unlogged ones included, and its page servers lag at random. Afterwards, a compute on an empty disk has the same contents,
 and page servers have the same blocks as a stock PostgreSQL that replays the same log.
 """
 
@@ -65,7 +65,7 @@ WAYS = [
 @pytest.mark.parametrize(
     ("suite", "settings", "storage"),
     WAYS,
-    ids=[f"{suite}, {'no clean block kept' if settings is NO_CACHE else 'small cache'}" for suite, settings, _ in WAYS],
+    ids=[f"{suite}, {'no block kept' if settings is NO_CACHE else 'small cache'}" for suite, settings, _ in WAYS],
 )
 def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: ObjectStorage) -> None:
     """The results equal those of a server with all pages on its disk, and no data is lost."""
@@ -86,6 +86,9 @@ def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: 
                 suite, cluster.directory / "stock", [f"--temp-instance={cluster.directory}/stock/server"]
             ),
         )
+        if settings is NO_CACHE:
+            print(f"{writer.figure('block_spills_total')} blocks were spilled")
+            assert writer.figure("block_spills_total") > 0
         before = dump(writer)
         writer.process.kill()
 
@@ -108,7 +111,7 @@ def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: 
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
 def test_the_suites_of_contrib_pass() -> None:
-    """Every module that is installed, and that needs no settings of its own, while no clean block is kept."""
+    """Every module that is installed, and that needs no settings of its own, while no block is kept."""
     with LocalCluster(
         segment_mib=64, page_service=replace(NO_CACHE, ingest_delay_ms=0), in_place_tablespaces=True
     ) as cluster:

@@ -145,11 +145,11 @@ pub fn initial_block_map(
         Evict::Always => EVICT_ALWAYS,
     });
     for file in &plan.relations {
-        let (absent_below, pinned) = match file.pages {
+        let (absent_below, unlogged) = match file.pages {
             RelationPages::Service => (file.blocks, false),
             RelationPages::CopyOfInit => (0, true),
         };
-        map.add_file(key_of(file), absent_below, pinned, &Futex)?;
+        map.add_file(key_of(file), absent_below, unlogged, &Futex)?;
     }
     for Gap { relation, fork, blocks } in gaps {
         let mut first = blocks.start;

@@ -1,7 +1,7 @@
 //! The page cache of a compute: keeps a part of the relation blocks on the local disk, and fetches the rest from page servers.
 //!
 //! It promises that a read of an absent block gets the page with every change that this PostgreSQL has made or replayed, or an
-//! error, and that a block is evicted only when all its changes are committed. It has a thread of its own, so that no commit
+//! error, and that the cache keeps to its size: what page servers lack is spilled to scratch objects. It has a thread of its own, so that no commit
 //! waits for a page. It also slows the writer down while page servers lag, and uploads the files that no WAL describes.
 //!
 //! It may not look into pages, append to the log, or start and stop PostgreSQL. The states of a block are defined in

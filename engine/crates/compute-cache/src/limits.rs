@@ -22,7 +22,7 @@ pub enum Evict {
     /// When the cache exceeds its limit, or the disk runs full.
     #[default]
     AsNeeded,
-    /// Every clean block after each access. A slow test mode, in which a wrong page shows at once.
+    /// Every block after each access, once its WAL is committed. A slow test mode, in which a wrong page shows at once.
     Always,
 }
 

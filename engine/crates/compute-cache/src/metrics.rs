@@ -25,6 +25,7 @@ impl Collector for ViewCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), std::fmt::Error> {
         let Some(blocks) = self.view.blocks() else { return Ok(()) };
         let counters = blocks.map().counters();
+        let (spills, scratch_bytes) = self.view.scratch();
         for (name, help, value) in [
             ("block_hits", "Blocks read that were in the cache", counters.hits),
             ("block_fills", "Blocks that came from the page service", counters.fills),
@@ -32,6 +33,7 @@ impl Collector for ViewCollector {
             ("block_prefetches", "Blocks asked for in advance", counters.prefetches),
             ("block_prefetches_dropped", "Blocks not asked for in advance: too many were", counters.prefetches_dropped),
             ("block_evictions", "Blocks given back", counters.evictions),
+            ("block_spills", "Blocks given back that had to be copied to scratch objects", spills),
             ("block_failures", "Blocks that the page service did not give in time, or could not", counters.failures),
         ] {
             let metric = ConstCounter::new(value);
@@ -40,6 +42,7 @@ impl Collector for ViewCollector {
         let (lag, throttle) = self.view.lag();
         for (name, help, value) in [
             ("cached_blocks", "Blocks in the cache that can be given back", counters.present),
+            ("scratch_bytes", "Scratch objects with pages that are in no WAL", scratch_bytes),
             (
                 "page_service_ingest_lag_bytes",
                 "Committed WAL that the slowest shard cannot serve yet",

@@ -1,4 +1,4 @@
-//! The state of the cache that other threads read: its block map, and the lag of the page service.
+//! The state of the cache that other threads read: its block map, its scratch objects, and the lag of the page service.
 
 use std::{
     sync::{
@@ -20,6 +20,8 @@ pub struct CacheView {
     durable_lag_bytes: AtomicU64,
     flush_delay_us: AtomicU64,
     page_time_ns: AtomicU64,
+    spills: AtomicU64,
+    scratch_bytes: AtomicU64,
 }
 
 impl CacheView {
@@ -44,6 +46,19 @@ impl CacheView {
             page_time: Duration::from_nanos(self.page_time_ns.load(Relaxed)),
         };
         (lag, throttle)
+    }
+
+    /// How many blocks were spilled so far, and the bytes of the scratch objects that are in use.
+    pub(crate) fn scratch(&self) -> (u64, u64) {
+        (self.spills.load(Relaxed), self.scratch_bytes.load(Relaxed))
+    }
+
+    pub(crate) fn count_spill(&self) {
+        self.spills.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn set_scratch_bytes(&self, bytes: u64) {
+        self.scratch_bytes.store(bytes, Relaxed);
     }
 
     pub(crate) fn set_lag(&self, lag: Lag, throttle: Throttle) {

@@ -13,7 +13,7 @@ use layers::{Key, ShardId, stripe_hash};
 use pgtypes::{Instant, Lsn};
 use wire::{
     append::WireError,
-    page::{PAGE_BYTES, PAGES_MAX, PageErrorCode, PageProgress, ReaderRole},
+    page::{PAGE_BYTES, PAGES_MAX, PageErrorCode, PageProgress, ReaderRole, ScratchAction},
 };
 
 use crate::{
@@ -181,10 +181,14 @@ impl PageClient {
         self.shared.map().links().iter().map(|link| link.address().shard).collect()
     }
 
+    /// The hash by which a block of a relation is given to a shard.
+    pub fn hash_of(&self, relation: u32, block: u32) -> u32 {
+        stripe_hash(relation, self.shared.config.striping.stripe_of(block))
+    }
+
     /// The shard that has this block of a relation.
     pub fn shard_of(&self, relation: u32, block: u32) -> ShardId {
-        let stripe = self.shared.config.striping.stripe_of(block);
-        self.shared.map().link(stripe_hash(relation, stripe)).address().shard
+        self.shared.map().link(self.hash_of(relation, block)).address().shard
     }
 
     /// Reads any number of blocks above 0. The read is divided at the bounds of stripes and at the request's limit, and all parts
@@ -293,6 +297,24 @@ impl PageClient {
         match self.call(0, &request, &|| RequestName::Advisory(name.to_owned()), deadline).await? {
             Answer::Advisory { lsn } => Ok(lsn),
             answer => unreachable!("{answer:?} was not gathered for a file"),
+        }
+    }
+
+    /// Writes, reads or removes scratch objects through the shard that has `hash`; any shard will do. Returns the pages of a read.
+    ///
+    /// # Errors
+    /// There was no answer before `deadline`; [`PageErrorCode::LayerLost`] if the object of a read is missing or too short.
+    pub async fn scratch(
+        &self,
+        hash: u32,
+        space: u128,
+        action: &ScratchAction<'_>,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, PageError> {
+        match self.call(hash, &Request::Scratch { space, action }, &|| RequestName::Scratch, deadline).await? {
+            Answer::Pages { bytes, .. } => Ok(bytes),
+            Answer::ScratchDone => Ok(Vec::new()),
+            answer => unreachable!("{answer:?} was not gathered for scratch objects"),
         }
     }
 

@@ -173,6 +173,7 @@ async fn receive(link: &Rc<Link>, reader: &mut Reader, frames: &mut PageFrameRea
                 PageMessage::LeaseGranted(lease) => link.answer(lease.id, &PageMessage::LeaseGranted(lease)),
                 PageMessage::AdvisoryTaken(taken) => link.answer(taken.id, &PageMessage::AdvisoryTaken(taken)),
                 PageMessage::LsnFound(found) => link.answer(found.id, &PageMessage::LsnFound(found)),
+                PageMessage::ScratchDone(id) => link.answer(id, &PageMessage::ScratchDone(id)),
                 _ => return Err(ConversationError::Unexpected),
             }
         }

@@ -74,6 +74,8 @@ pub enum RequestName {
     Advisory(String),
     /// The position that belongs to a time.
     FindLsn(i64),
+    /// To write, read or remove scratch objects.
+    Scratch,
 }
 
 impl fmt::Display for RequestName {
@@ -98,6 +100,7 @@ impl fmt::Display for RequestName {
             RequestName::Metadata(at) => write!(f, "read metadata as of {}", At(*at)),
             RequestName::Lease(lsn) => write!(f, "take lease on {}", At(*lsn)),
             RequestName::Advisory(name) => write!(f, "hand in {name}"),
+            RequestName::Scratch => f.write_str("use scratch objects"),
             RequestName::FindLsn(i64::MAX) => f.write_str("find the newest position"),
             RequestName::FindLsn(timestamp) => write!(f, "find position of time {timestamp} us"),
         }

@@ -8,8 +8,8 @@ use wal::{Fork, RelFileLocator};
 use wire::{
     append::WireError,
     page::{
-        FindLsn, GetMetadata, GetPages, GetSizes, MetadataJoin, PAGE_BYTES, PageMessage, PutAdvisory, StripeLength,
-        TakeLease, encode_to_vec,
+        FindLsn, GetMetadata, GetPages, GetSizes, MetadataJoin, PAGE_BYTES, PageMessage, PutAdvisory, Scratch,
+        ScratchAction, StripeLength, TakeLease, encode_to_vec,
     },
 };
 
@@ -41,6 +41,10 @@ pub enum Request<'a> {
         contents: &'a [u8],
     },
     FindLsn(i64),
+    Scratch {
+        space: u128,
+        action: &'a ScratchAction<'a>,
+    },
 }
 
 impl Request<'_> {
@@ -56,6 +60,7 @@ impl Request<'_> {
             Request::Lease { lsn, seconds } => PageMessage::TakeLease(TakeLease { id, lsn, seconds }),
             Request::Advisory { name, contents } => PageMessage::PutAdvisory(PutAdvisory { id, name, contents }),
             Request::FindLsn(timestamp) => PageMessage::FindLsn(FindLsn { id, timestamp }),
+            Request::Scratch { space, action } => PageMessage::Scratch(Scratch { id, space, action: action.clone() }),
         })
     }
 
@@ -68,6 +73,8 @@ impl Request<'_> {
             Request::Lease { .. } => Gather::Lease,
             Request::Advisory { .. } => Gather::Advisory,
             Request::FindLsn(_) => Gather::FindLsn,
+            Request::Scratch { action: ScratchAction::Get { count, .. }, .. } => Gather::Pages { count: *count },
+            Request::Scratch { .. } => Gather::Scratch,
         }
     }
 }
@@ -80,6 +87,7 @@ pub enum Gather {
     Lease,
     Advisory,
     FindLsn,
+    Scratch,
 }
 
 /// A complete answer.
@@ -91,6 +99,7 @@ pub enum Answer {
     Lease { lsn: Lsn, seconds: u32 },
     Advisory { lsn: Lsn },
     FindLsn { lsn: Lsn, commit_timestamp: i64 },
+    ScratchDone,
 }
 
 /// The result of adding a part to an answer.
@@ -110,7 +119,7 @@ impl Gather {
         match self {
             Gather::Sizes(lsn, entries) => (*lsn, *entries) = (None, Vec::new()),
             Gather::Metadata(join) => *join = MetadataJoin::default(),
-            Gather::Pages { .. } | Gather::Lease | Gather::Advisory | Gather::FindLsn => {}
+            Gather::Pages { .. } | Gather::Lease | Gather::Advisory | Gather::FindLsn | Gather::Scratch => {}
         }
     }
 
@@ -153,6 +162,7 @@ impl Gather {
             (Gather::FindLsn, PageMessage::LsnFound(found)) => {
                 Gathered::Whole(Answer::FindLsn { lsn: found.lsn, commit_timestamp: found.commit_timestamp })
             }
+            (Gather::Scratch, PageMessage::ScratchDone(_)) => Gathered::Whole(Answer::ScratchDone),
             (_, message) => Gathered::Unfit(format!("unexpected {:?}", message.message_type())),
         }
     }

@@ -25,6 +25,7 @@ use crate::{
     owner::Owner,
     page_checksum::set_page_checksum,
     read::{Found, ReadFault},
+    scratch::{self, ScratchRequest},
     server::{ANSWERS_BYTES_MAX, Session, check_term},
     state::KeyClass,
 };
@@ -55,6 +56,7 @@ pub enum Request {
     },
     /// The position that belongs to a time.
     Find(FindLsn),
+    Scratch(ScratchRequest),
 }
 
 impl Request {
@@ -70,6 +72,7 @@ impl Request {
                 file: Advisory { name: put.name.to_owned(), contents: put.contents.to_vec() },
             },
             PageMessage::FindLsn(request) => Request::Find(request),
+            PageMessage::Scratch(request) => Request::Scratch(request.into()),
             _ => return None,
         })
     }
@@ -82,6 +85,7 @@ impl Request {
             Request::Lease(request) => request.id,
             Request::Advisory { id, .. } => *id,
             Request::Find(request) => request.id,
+            Request::Scratch(request) => request.id,
         }
     }
 }
@@ -136,6 +140,7 @@ pub async fn answer(owner: &Owner, session: &Session, request: Request) {
             Request::Lease(request) => lease(owner, session, request),
             Request::Advisory { id, file } => advisory(owner, session, id, &file).await,
             Request::Find(request) => find(owner, session, request).await,
+            Request::Scratch(request) => scratch::answer(owner, session, request).await,
         },
     };
     if let Err((code, text)) = result {

@@ -50,6 +50,7 @@ mod progress;
 mod questions;
 mod read;
 mod routes;
+mod scratch;
 mod server;
 mod shared_loads;
 mod start;

@@ -24,7 +24,7 @@ use crate::{
     metrics::Metrics,
     owner::Owner,
     process::{JOBS_MAX, Job, Process},
-    progress, routes, server,
+    progress, routes, scratch, server,
     start_error::{StartError, doing},
     storage, store_health, warm,
 };
@@ -119,6 +119,7 @@ async fn serve(
     driver::spawn(history::show_figures(owner.clone()));
     driver::spawn(free_memory::return_when_idle(owner.clone()));
     driver::spawn(storage::orphans::remove_orphans(owner.clone()));
+    driver::spawn(scratch::remove_abandoned(owner.clone()));
     driver::spawn(storage::resharding::watch_map(owner.clone()));
     driver::spawn(storage::resharding::start_heirs(owner.clone()));
     driver::spawn(warm::warm_up(owner.clone()));

@@ -46,6 +46,19 @@ pub(crate) fn segment_start(key: &str) -> Option<Lsn> {
     number(name(key.strip_suffix(".lz4").unwrap_or(key))).map(Lsn)
 }
 
+/// The directory that has one directory per space of scratch objects.
+pub(crate) fn scratch(log: LogId) -> String {
+    format!("{log}/scratch")
+}
+
+pub(crate) fn scratch_space(log: LogId, space: u128) -> String {
+    format!("{}/{space:032x}", scratch(log))
+}
+
+pub(crate) fn scratch_object(log: LogId, space: u128, object: u64) -> String {
+    format!("{}/{object:016x}", scratch_space(log, space))
+}
+
 /// The directory that has one directory per shard.
 pub(crate) fn shards(log: LogId) -> String {
     format!("{log}/shards")
@@ -158,6 +171,7 @@ mod tests {
         assert_eq!(format!("{branch}/wal/0000000a0b000000"), plain_segment(LOG, Lsn(0xA_0B00_0000)));
         assert_eq!(format!("{branch}/shard-maps/000000000000001f"), shard_map(LOG, 0x1F));
         assert_eq!(format!("{root}/branch-lists/000000000000001f"), branch_list(LOG.cluster, 0x1F));
+        assert_eq!(format!("{branch}/scratch/{:0>32}/000000000000001f", "abc"), scratch_object(LOG, 0xABC, 0x1F));
         let of_shard = |rest: &str| format!("{branch}/shards/00000abc/{rest}");
         assert_eq!(of_shard("claims/000000000000001f"), claim(LOG, shard, generation));
         let version = ManifestVersion { generation, sequence: 2 };

@@ -32,6 +32,7 @@ mod read_only;
 mod remove_lakebase;
 mod requests;
 mod retry;
+mod scratch;
 mod shard_maps;
 mod shard_store;
 mod storage;
@@ -55,6 +56,7 @@ pub use crate::{
     open::OpenError,
     remove_lakebase::{RemovedObjects, remove_lakebase},
     retry::{RetryPolicies, RetryPolicy},
+    scratch::{ScratchSpaces, ScratchWatch},
     shard_maps::{ShardMapJson, ShardMaps, StepRefused},
     shard_store::{ShardError, ShardOwner, ShardStore},
     storage::{LISTED_MAX, ObjectInfo, PutNew, RemoteStorage},

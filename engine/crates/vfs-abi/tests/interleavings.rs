@@ -14,7 +14,7 @@ use loom::{
 };
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use vfs_abi::blocks::{
-    BlockMap, FileKey, FileRef, FillRequest, Kind, Layout, Plant, Purpose, Signals, WriteClaim, WriteOutcome,
+    BlockMap, FileKey, FileRef, FillRequest, Kind, Layout, Plant, Purpose, Reach, Signals, WriteClaim, WriteOutcome,
 };
 
 /// Futex of the model: a wait yields to the other threads.
@@ -314,6 +314,32 @@ fn eviction_never_takes_an_uncommitted_write() {
     holds_unless(6, rule, &[Plant::HorizonOnce, Plant::HorizonLate]);
 }
 
+/// The agent's copy stands for a block only if it has the last write.
+#[test]
+fn spilled_block_has_its_last_write() {
+    fn rule(plant: Option<Plant>) {
+        let (world, file) = World::new(plant);
+        world.fill(&world.claim(file));
+        let agent = {
+            let world = world.clone();
+            thread::spawn(move || {
+                let map = world.map();
+                let mut candidate = map.next_candidate(&mut Default::default(), true, Reach::All)?;
+                let run = map.begin_evict(&mut candidate, &Yield)?;
+                let copy = world.get(0);
+                world.put(0, 0);
+                map.finish_spill(&run, |_| false, &Yield);
+                Some(copy)
+            })
+        };
+        world.write(0, file, COMMIT_LSN + 1);
+        let copy = agent.join().unwrap();
+        let is_spilled = world.map().word_of(file, 0).is_spilled();
+        assert_eq!(Some(NEW), if is_spilled { copy } else { Some(world.get(0)) });
+    }
+    holds_unless(3, rule, &[Plant::WriteKeepsCopy]);
+}
+
 /// A file is dropped and a new one gets its slot and chunk while another process evicts a block of the first. No block of the new
 /// file may become absent without being punched.
 #[test]
@@ -345,7 +371,9 @@ fn agents_eviction_punches_the_file_that_it_claimed() {
             let world = world.clone();
             thread::spawn(move || {
                 let map = world.map();
-                let Some(mut candidate) = map.next_candidate(&mut Default::default(), true) else { return };
+                let Some(mut candidate) = map.next_candidate(&mut Default::default(), true, Reach::Served) else {
+                    return;
+                };
                 while let Some(run) = map.begin_evict(&mut candidate, &Yield) {
                     world.put(usize::from(run.key == OTHER), 0);
                     map.finish_evict(&run, true, &Yield);

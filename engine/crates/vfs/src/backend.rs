@@ -172,7 +172,12 @@ impl Backend {
     /// for example while it waits for a buffer's lock. `ProcessInterrupts` cannot be called within a read: a barrier
     /// (`ProcSignalBarrierPending`) would close the file that is being read.
     pub fn is_told_to_cancel(&self, call: Call) -> bool {
-        self.cancel_pending.load(Relaxed) as c_int != 0 && self.takes_cancels(call)
+        self.is_cancel_pending() && self.takes_cancels(call)
+    }
+
+    /// Whether a user or a timeout has cancelled the statement.
+    pub fn is_cancel_pending(&self) -> bool {
+        self.cancel_pending.load(Relaxed) as c_int != 0
     }
 
     /// On a standby: whether an interrupt is pending. That this process conflicts with replay shows in no other way

@@ -415,11 +415,7 @@ unsafe extern "C" fn posix_fallocate(fd: c_int, offset: off_t, length: off_t) ->
     let call = || unsafe { real::posix_fallocate(fd, offset, length) };
     match relation(fd) {
         None => temporary::growing(fd, (Some(offset), length as u64), libc::ENOSPC, |error| *error == 0, call),
-        Some((server, relations, _)) => {
-            bulk_writer::pause(server, Call::RelationWrite);
-            // `posix_fallocate` returns the error instead of setting `errno`.
-            relations.with_room(call, |error| *error == libc::ENOSPC && relations.has_blocks())
-        }
+        Some((server, relations, _)) => relations.extend(server, fd, offset.saturating_add(length)),
     }
 }
 

@@ -15,6 +15,7 @@ use crate::{
 };
 use core::{ffi::c_int, sync::atomic::AtomicU32, sync::atomic::Ordering::SeqCst};
 use libc::{off_t, ssize_t};
+use std::time::{Duration, Instant};
 use vfs_abi::blocks::{
     BLOCK_BYTES, BlockMap, Blocked, EVICT_ALWAYS, FILE_BLOCKS_MAX, FileKey, FileRef, Hold, Kind, MapFull, Purpose,
     Requested, Signals, Word, WriteClaim, WriteOutcome,
@@ -26,6 +27,10 @@ const BLOCK: ssize_t = BLOCK_BYTES as ssize_t;
 /// after a second, and then needs a while.
 const ROOM_ATTEMPTS: u32 = 250;
 const ROOM_PAUSE_US: u32 = 20_000;
+/// How long a write waits for a full cache in which the agent makes no room at all.
+const FULL_CACHE_LIMIT: Duration = Duration::from_secs(30);
+const FULL_CACHE: &[u8] =
+    b"the cache (compute.cache.size) is full of pages that are in no WAL, and object storage does not take them";
 
 /// What a server needs for relation files.
 pub struct Relations {
@@ -37,7 +42,7 @@ pub struct Relations {
     pub backend: Backend,
     /// A page whose own LSN lies below this was never logged, since no WAL exists before the end of the first segment. Index
     /// builds and unlogged relations write the LSNs 0 and 1.
-    pub pinned_below: u64,
+    pub unlogged_below: u64,
 }
 
 /// A range of blocks of one file, half-open.
@@ -246,9 +251,53 @@ impl Relations {
         attempt()
     }
 
-    /// Writes `count` bytes at `offset` through `call`. `bytes_at` reads the written data. Without it all blocks are pinned:
-    /// plain `write` copies databases and init forks, which are in no WAL. The page of a sequence is pinned, too: PostgreSQL logs
-    /// it only once for 32 values ahead (`SEQ_LOG_VALS`, sequence.c), so the page service's copy has other values.
+    /// Waits while a write would add blocks to a full cache. A process that cannot handle an error writes after the longest wait.
+    ///
+    /// # Errors
+    /// `ENOSPC`: the agent makes no room, or the statement or session is to end.
+    #[inline]
+    fn wait_for_room(&self, server: &Server, range: Range) -> Result<(), c_int> {
+        let mut last_room: Option<(u32, Instant)> = None;
+        while let Some((room, seen)) = self.map.lacks_room(range.file, range.first, range.end) {
+            let _keep = KeepErrno::new();
+            let (_, since) = last_room.filter(|(before, _)| *before == seen).unwrap_or((seen, Instant::now()));
+            last_room = Some((seen, since));
+            let is_late = since.elapsed() >= FULL_CACHE_LIMIT;
+            let is_ended = self.backend.is_told_to_die() || self.backend.is_cancel_pending();
+            // A cancel usually meets a wait of a millisecond, and is then to end with PostgreSQL's own message.
+            let is_stuck = is_ended && since.elapsed() >= Duration::from_secs(1);
+            if (is_late || is_stuck) && self.backend.may_fail(Call::RelationWrite) {
+                server.errors.explain(FULL_CACHE);
+                return Err(libc::ENOSPC);
+            }
+            if is_late {
+                break;
+            }
+            self.publish_replayed();
+            self.publish_ended();
+            ring(self.doorbell);
+            self.map.wait_for(room, seen, &Futexes(server));
+        }
+        Ok(())
+    }
+
+    /// Lengthens a file to at least `length` bytes, by a hole: new blocks take no room before they are written and counted as
+    /// part of the cache. PostgreSQL lets one process at a time extend a relation. Returns 0 or an error number.
+    pub fn extend(&self, server: &Server, fd: c_int, length: off_t) -> c_int {
+        bulk_writer::pause(server, Call::RelationWrite);
+        // SAFETY: integer arguments. PostgreSQL does not use the descriptor's position, and moves it in the same way.
+        let result = match unsafe { libc::lseek(fd, 0, libc::SEEK_END) } {
+            ..0 => -1,
+            // SAFETY: integer arguments.
+            end if end < length => unsafe { crate::real::ftruncate(fd, length) },
+            _ => 0,
+        };
+        if result == 0 { 0 } else { futex::errno() }
+    }
+
+    /// Writes `count` bytes at `offset` through `call`. `bytes_at` reads the written data. Without it all blocks are unlogged:
+    /// plain `write` copies databases and init forks. The page of a sequence counts as unlogged, too: PostgreSQL logs it only once
+    /// for 32 values ahead (`SEQ_LOG_VALS`, sequence.c), so the page service's copy has other values.
     #[expect(clippy::too_many_arguments, reason = "the arguments of the intercepted call, and what it is made through")]
     pub fn write(
         &self,
@@ -262,6 +311,10 @@ impl Relations {
     ) -> ssize_t {
         let Some(range) = Range::of(file, offset, count) else { return call() };
         bulk_writer::pause(server, Call::RelationWrite);
+        if let Err(errno) = self.wait_for_room(server, range) {
+            set_errno(errno);
+            return -1;
+        }
         let signals = Futexes(server);
         let whole = (offset as u64).is_multiple_of(BLOCK_BYTES) && count.is_multiple_of(BLOCK_BYTES);
         let hold = bytes_at.filter(|_| whole).and_then(|bytes_at| self.held_for(bytes_at, range, offset as u64));
@@ -304,10 +357,13 @@ impl Relations {
             } else {
                 match bytes_at {
                     // Only a block that was written completely can be inspected.
-                    Some(bytes_at) if whole && !self.is_pinned(bytes_at, block, start - offset as u64) => match hold {
-                        Some(hold) => WriteOutcome::Held { horizon, hold },
-                        None => WriteOutcome::Evictable { horizon },
-                    },
+                    Some(bytes_at) if whole && !self.is_unlogged(bytes_at, block, start - offset as u64) => {
+                        match hold {
+                            Some(hold) => WriteOutcome::Held { horizon, hold },
+                            None => WriteOutcome::Evictable { horizon },
+                        }
+                    }
+                    _ if whole => WriteOutcome::Unlogged,
                     _ => WriteOutcome::Pinned,
                 }
             };
@@ -328,15 +384,15 @@ impl Relations {
         let now = transactions.now();
         let hold = (range.first..range.end).find_map(|block| {
             let at = u64::from(block) * BLOCK_BYTES - offset;
-            if self.is_pinned(bytes_at, block, at) { None } else { page::held_for(bytes_at, at, &now) }
+            if self.is_unlogged(bytes_at, block, at) { None } else { page::held_for(bytes_at, at, &now) }
         });
         set_errno(errno);
         hold
     }
 
     /// Whether the page service does not have this page as it is written. `at` is the offset of the page in the write.
-    fn is_pinned(&self, bytes_at: BytesAt<'_>, block: u32, at: u64) -> bool {
-        page::lsn(bytes_at, at) < self.pinned_below || block == 0 && page::is_sequence(bytes_at, at)
+    fn is_unlogged(&self, bytes_at: BytesAt<'_>, block: u32, at: u64) -> bool {
+        page::lsn(bytes_at, at) < self.unlogged_below || block == 0 && page::is_sequence(bytes_at, at)
     }
 
     /// On a standby: tells the agent how far this server has replayed. The agent requests pages as of that position, and may
@@ -441,7 +497,7 @@ impl Relations {
         false
     }
 
-    /// For the test mode that evicts every clean block after each access.
+    /// For the test mode that evicts every block after each access.
     #[inline]
     fn evict_if_always(&self, server: &Server, fd: c_int, range: Range) {
         if self.map.evict_mode() == EVICT_ALWAYS {
@@ -460,7 +516,11 @@ impl Relations {
                 // SAFETY: integer arguments. It fails for descriptors that are open for reading only: the block stays.
                 unsafe { libc::fallocate(fd, mode, offset, BLOCK_BYTES as off_t) == 0 }
             };
-            self.map.evict_block(range.file, block, punch, &Futexes(server));
+            if !self.map.evict_block(range.file, block, punch, &Futexes(server))
+                && self.map.request_spill(range.file, block)
+            {
+                ring(self.doorbell);
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Transactions and VACUUMs that may still need data in pages that is in no WAL.
 //!
 //! PostgreSQL keeps some data in pages only for transactions in progress and for VACUUMs of B-trees, and does not log it
-//! ([`crate::page::held_for`]). Such a page stays on the local disk until all transactions (or VACUUMs) that were running when it
+//! ([`crate::page::held_for`]). The page service cannot replace such a page before all transactions (or VACUUMs) that were running when it
 //! was written have ended. This module asks the server which ones run, through symbols that it exports to extensions.
 #![allow(unsafe_code, reason = "calls PostgreSQL's exported functions and reads its shared memory")]
 

@@ -138,7 +138,7 @@ pub fn establish() -> Result<Server, Refusal> {
             fd_table::set(doorbell, Entry::Own);
             let backend = Backend::find(facts, required)?;
             let buffers = sample.map(|sample| SharedBuffers::find(required, sample)).transpose()?;
-            (Some(Relations { map, doorbell, backend, pinned_below: area.segment_bytes.load(Relaxed) }), buffers)
+            (Some(Relations { map, doorbell, backend, unlogged_below: area.segment_bytes.load(Relaxed) }), buffers)
         }
     };
     let slots = relations.as_ref().map(|_| Slots::find(required)).transpose()?;

@@ -10,6 +10,7 @@ mod frame;
 mod hello;
 mod message;
 mod metadata_parts;
+mod scratch;
 
 pub use codec::{decode, encode, encode_to_vec};
 pub use failure::{PageErrorCode, PageFailed};
@@ -21,3 +22,4 @@ pub use message::{
     PutAdvisory, SIZES_MAX, Sizes, StripeLength, TakeLease,
 };
 pub use metadata_parts::{MetadataJoin, MetadataJoinError, metadata_parts};
+pub use scratch::{SCRATCH_PAGES_MAX, SCRATCH_REMOVALS_MAX, Scratch, ScratchAction};

@@ -1,17 +1,18 @@
 //! Evicts blocks when the cache exceeds its limit or the disk runs full.
 //!
-//! The eviction clock (`vfs_abi::blocks`) chooses blocks whose changes are committed and that were not read since it last passed
-//! them. Eviction is local work of microseconds, done in portions so that the thread's other tasks run in between.
+//! The eviction clock (`vfs_abi::blocks`) chooses blocks that were not read since it last passed them. Those that the page service
+//! lacks are copied first (`scratch.rs`). Eviction is local work, done in portions so that the thread's other tasks run in between.
 
-use std::{pin::pin, rc::Rc, time::Duration};
+use std::{io, pin::pin, rc::Rc, time::Duration};
 
 use compute_postgres::Futex;
 use futures_util::future::select;
-use vfs_abi::blocks::{BLOCK_BYTES, ClockHand};
+use vfs_abi::blocks::{BLOCK_BYTES, Candidate, ClockHand, EvictRun, Lack, Reach};
 
 use super::{
     Cache,
     files::{available_bytes, is_whole, punch},
+    scratch,
 };
 use crate::limits::Evict;
 
@@ -19,6 +20,11 @@ use crate::limits::Evict;
 const INTERVAL: Duration = Duration::from_millis(200);
 /// How often the limits are checked after a check that found nothing to evict.
 const INTERVAL_NOTHING_EVICTED: Duration = Duration::from_secs(1);
+/// How long the clock waits for an upload of spilled blocks. Then it passes over blocks that need a copy, and so takes the blocks
+/// of other sessions from the cache, however often they are read.
+const UPLOAD_WAIT: Duration = Duration::from_secs(1);
+/// How long a fill waits for room. Then it exceeds the limit: reads must go on while nothing can be spilled.
+const FILL_WAIT: Duration = Duration::from_millis(100);
 /// Space that is kept free on the disk, for WAL, sorts and new relations.
 const HEADROOM_BYTES: u64 = 256 << 20;
 /// Blocks evicted at once: about a millisecond of hole punching.
@@ -26,27 +32,43 @@ const PORTION_BLOCKS: u64 = 512;
 /// Blocks evicted when a write finds the disk full.
 const ROOM_BLOCKS: u64 = 2048;
 
-/// Numbers of blocks: above `high` eviction begins, at `low` it stops.
+/// Numbers of blocks: above `high` eviction begins, at `low` it stops. At `full` writes wait, and the rest is room for fills.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Watermarks {
+    full: u64,
     high: u64,
     low: u64,
 }
 
 impl Watermarks {
-    /// The marks for a limit in bytes. Eviction begins at 15/16, so that fills in progress find room, and stops at 7/8. `None`
-    /// without a limit.
+    /// The marks for a limit in bytes. `None` without a limit.
     fn of(cache_bytes: u64) -> Option<Watermarks> {
         let blocks = cache_bytes / BLOCK_BYTES;
-        (cache_bytes > 0).then_some(Watermarks { high: blocks - blocks / 16, low: blocks - blocks / 8 })
+        (cache_bytes > 0).then_some(Watermarks {
+            full: blocks - blocks / 32,
+            high: blocks - blocks / 16,
+            low: blocks - blocks / 8,
+        })
     }
 }
 
-/// Wakes the eviction task ([`run`]) if the cache holds more blocks than its high watermark. Called after fills.
+/// Wakes the eviction task ([`run`]) if the cache holds more blocks than its high watermark. Called after fills, and when
+/// PostgreSQL rings the doorbell.
 pub(super) fn wake_if_over_limit(cache: &Cache) {
     let marks = Watermarks::of(cache.setup.limits.cache_bytes);
     if marks.is_some_and(|marks| cache.setup.blocks.map().present_blocks() > marks.high) {
         cache.over_limit.set();
+    }
+}
+
+/// Waits until the cache has room for the blocks of a fill. Many fills may arrive at once, before the eviction task has its turn.
+pub(super) async fn until_room_for(cache: &Cache, blocks: usize) {
+    let limit = cache.setup.limits.cache_bytes / BLOCK_BYTES;
+    let fits = || limit == 0 || cache.setup.blocks.map().present_blocks() + blocks as u64 <= limit;
+    if cache.setup.limits.evict == Evict::AsNeeded && !fits() {
+        cache.wants_room.set(true);
+        cache.over_limit.set();
+        driver::timeout(FILL_WAIT, cache.evicted.until(|| fits().then_some(()))).await;
     }
 }
 
@@ -64,14 +86,18 @@ pub(super) fn capacity_blocks(cache: &Cache) -> u64 {
 /// Evicts blocks as needed until the cache ends.
 pub(super) async fn run(cache: Rc<Cache>) {
     if cache.setup.limits.evict == Evict::Always {
-        // In the test mode `Always`, the preloaded library evicts blocks, and the agent does not.
+        // In the test mode `Always`, the preloaded library chooses the blocks: see [`spill_at_once`].
         return;
     }
     let marks = Watermarks::of(cache.setup.limits.cache_bytes);
+    let map = cache.setup.blocks.map();
+    let write_limit = marks.map_or(0, |marks| u32::try_from(marks.full).unwrap_or(u32::MAX));
+    map.set_write_limit(write_limit);
     let mut hand = ClockHand::default();
     let mut error_log = ErrorLog::default();
+    let mut has_room = true;
     while !cache.ended.get() {
-        let map = cache.setup.blocks.map();
+        cache.wants_room.set(false);
         let present = map.present_blocks();
         let over = marks.filter(|marks| present > marks.high).map_or(0, |marks| present - marks.low);
         let short = match available_bytes(&cache.setup.pgdata) {
@@ -84,61 +110,108 @@ pub(super) async fn run(cache: Rc<Cache>) {
         let mut wanted = over.max(short);
         let mut nothing_evicted = false;
         while wanted > 0 && !cache.ended.get() {
-            let given = evict(&cache, &mut hand, wanted.min(PORTION_BLOCKS), false, &mut error_log);
+            if has_room && !cache.scratch.has_room() {
+                wait_for_upload(&cache).await;
+            }
+            has_room = cache.scratch.has_room();
+            let portion = wanted.min(PORTION_BLOCKS);
+            let result = evict(&cache, &mut hand, portion, false).and_then(|given| match given {
+                0 => evict(&cache, &mut hand, portion, true),
+                given => Ok(given),
+            });
+            // Writes must not wait for room that a file system without holes can never give.
+            map.set_write_limit(if result.is_ok() { write_limit } else { 0 });
+            map.announce_room(&Futex);
+            cache.evicted.set();
+            let given = result.inspect_err(|error| error_log.note(error)).unwrap_or(0);
             wanted = wanted.saturating_sub(given);
-            if given == 0 {
-                // Try again and take recently read blocks, too. If that fails, all other blocks are uncommitted or pinned.
-                nothing_evicted = evict(&cache, &mut hand, wanted.min(PORTION_BLOCKS), true, &mut error_log) == 0;
-                if nothing_evicted {
-                    break;
-                }
+            nothing_evicted = given == 0;
+            if nothing_evicted {
+                break;
             }
             driver::yield_now().await;
         }
         let interval = if nothing_evicted { INTERVAL_NOTHING_EVICTED } else { INTERVAL };
         let high = marks.map_or(u64::MAX, |marks| marks.high);
         let over_limit = cache.over_limit.until(|| {
-            let over_limit = !nothing_evicted && cache.setup.blocks.map().present_blocks() > high;
+            let may_evict = !nothing_evicted || cache.wants_room.get() || !has_room && cache.scratch.has_room();
+            let over_limit = may_evict && map.present_blocks() > high;
             (over_limit || cache.ended.get()).then_some(())
         });
         select(pin!(driver::sleep(interval)), pin!(over_limit)).await;
     }
 }
 
-/// Evicts some blocks, recently read or not, because a write found the disk full.
-pub(super) fn make_room_at_once(cache: &Cache) {
-    let given = evict(cache, &mut ClockHand::default(), ROOM_BLOCKS, true, &mut ErrorLog::default());
-    tracing::debug!(blocks = given, "the disk is full: blocks were given back");
+/// Waits until blocks can be spilled again, or a fill needs room.
+async fn wait_for_upload(cache: &Cache) {
+    let is_over = || (cache.scratch.has_room() || cache.wants_room.take() || cache.ended.get()).then_some(());
+    driver::timeout(UPLOAD_WAIT, cache.over_limit.until(is_over)).await;
 }
 
-/// Evicts about `wanted` blocks; returns how many.
-fn evict(cache: &Cache, hand: &mut ClockHand, wanted: u64, hurry: bool, error_log: &mut ErrorLog) -> u64 {
-    let map = cache.setup.blocks.map();
-    cache.around.take();
-    let mut given = 0;
-    while given < wanted {
-        let Some(mut candidate) = map.next_candidate(hand, hurry) else { break };
-        while let Some(run) = map.begin_evict(&mut candidate, &Futex) {
-            let file = cache.files.borrow_mut().get(run.file, &run.key);
-            let mut stays = true;
-            let result = file.and_then(|file| {
-                let result = punch(&file, run.first_block, run.blocks);
-                // Part of the hole may have been punched. Keep the blocks only if they are complete: PostgreSQL would take zeros
-                // for an empty page.
-                stays = result.is_err() && is_whole(&file, run.first_block, run.blocks);
-                result
-            });
-            map.finish_evict(&run, !stays, &Futex);
-            match result {
-                Ok(()) => given += u64::from(run.blocks),
-                Err(error) => {
-                    error_log.note(&error);
-                    return given;
-                }
-            }
-        }
+/// Evicts some blocks, recently read or not, because a write found the disk full.
+pub(super) fn make_room_at_once(cache: &Rc<Cache>) {
+    match evict(cache, &mut ClockHand::default(), ROOM_BLOCKS, true) {
+        Ok(blocks) => tracing::debug!(blocks, "the disk is full: blocks were given back"),
+        Err(error) => ErrorLog::default().note(&error),
     }
-    given
+}
+
+/// In the test mode [`Evict::Always`]: spills a block that the library has named.
+pub(super) fn spill_at_once(cache: &Rc<Cache>, candidate: Candidate) {
+    if cache.scratch.has_room()
+        && let Err(error) = evict_candidate(cache, candidate)
+    {
+        ErrorLog::default().note(&error);
+    }
+}
+
+/// Evicts about `wanted` blocks; returns how many. `hurry`: also recently read ones, and those whose WAL is not committed yet.
+fn evict(cache: &Rc<Cache>, hand: &mut ClockHand, wanted: u64, hurry: bool) -> io::Result<u64> {
+    // A cache that has ended may be waiting in `run`, and its files may belong to the next one.
+    if cache.ended.get() {
+        return Ok(0);
+    }
+    cache.around.take();
+    let reach = match cache.scratch.has_room() {
+        false => Reach::Served,
+        true if hurry => Reach::All,
+        true => Reach::Lasting,
+    };
+    let mut given = 0;
+    while given < wanted && (reach == Reach::Served || cache.scratch.has_room()) {
+        let Some(candidate) = cache.setup.blocks.map().next_candidate(hand, hurry, reach) else { break };
+        given += evict_candidate(cache, candidate)?;
+    }
+    Ok(given)
+}
+
+fn evict_candidate(cache: &Rc<Cache>, mut candidate: Candidate) -> io::Result<u64> {
+    let mut given = 0;
+    while let Some(run) = cache.setup.blocks.map().begin_evict(&mut candidate, &Futex) {
+        evict_run(cache, &run)?;
+        given += u64::from(run.blocks);
+    }
+    Ok(given)
+}
+
+/// Frees the blocks of a claimed run, and ends the claim.
+fn evict_run(cache: &Rc<Cache>, run: &EvictRun) -> io::Result<()> {
+    let map = cache.setup.blocks.map();
+    let file = cache.files.borrow_mut().get(run.file, &run.key);
+    let copied = file.and_then(|file| {
+        let are_zeros = (run.lack != Lack::Nothing).then(|| scratch::copy(cache, &file, run)).transpose()?;
+        Ok((file, are_zeros))
+    });
+    let (file, are_zeros) = copied.inspect_err(|_| map.finish_evict(run, false, &Futex))?;
+    let result = punch(&file, run.first_block, run.blocks);
+    // Part of the hole may have been punched. Keep the blocks only if they are complete: PostgreSQL would take zeros for an empty
+    // page.
+    let stays = result.is_err() && is_whole(&file, run.first_block, run.blocks);
+    match are_zeros.filter(|_| !stays) {
+        Some(are_zeros) => map.finish_spill(run, |block| are_zeros[(block - run.first_block) as usize], &Futex),
+        None => map.finish_evict(run, !stays, &Futex),
+    }
+    result
 }
 
 /// Logs once why blocks cannot be evicted.
@@ -146,7 +219,7 @@ fn evict(cache: &Cache, hand: &mut ClockHand, wanted: u64, hurry: bool, error_lo
 struct ErrorLog(bool);
 
 impl ErrorLog {
-    fn note(&mut self, error: &std::io::Error) {
+    fn note(&mut self, error: &io::Error) {
         if !std::mem::replace(&mut self.0, true) {
             tracing::error!(%error, "blocks cannot be given back to the file system: the cache will pass its limit");
         }
@@ -160,7 +233,7 @@ mod tests {
     #[test]
     fn marks_leave_room_for_fills_under_way() {
         assert_eq!(None, Watermarks::of(0));
-        assert_eq!(Some(Watermarks { high: 7680, low: 7168 }), Watermarks::of(64 << 20));
+        assert_eq!(Some(Watermarks { full: 7936, high: 7680, low: 7168 }), Watermarks::of(64 << 20));
         let smallest = Watermarks::of(16 << 20).expect("a limit");
         assert!(smallest.low < smallest.high && smallest.high + 64 < 2048, "{smallest:?}");
     }

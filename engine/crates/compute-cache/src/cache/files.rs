@@ -53,7 +53,7 @@ impl OpenFiles {
         Self { pgdata: pgdata.to_owned(), user: user.cloned(), open: HashMap::new() }
     }
 
-    /// The file, opened for writing. Valid only while a block of it is claimed under the same reference: the claim keeps the file
+    /// The file, opened for reading and writing. Valid only while a block of it is claimed under the same reference: the claim keeps the file
     /// from being unlinked.
     ///
     /// # Errors
@@ -67,7 +67,7 @@ impl OpenFiles {
         }
         let path = self.pgdata.join(relation_path(key));
         let _rights = FileRights::of(self.user.as_ref())?;
-        let open = Rc::new(OpenOptions::new().write(true).open(path)?);
+        let open = Rc::new(OpenOptions::new().read(true).write(true).open(path)?);
         self.open.insert(file, open.clone());
         Ok(open)
     }

@@ -7,7 +7,7 @@
 use std::{io, ops::Range, os::unix::fs::FileExt, pin::pin, rc::Rc, time::Duration};
 
 use compute_postgres::Futex;
-use futures_util::future::select;
+use futures_util::future::{join_all, select};
 use layers::ShardId;
 use pageclient::{BlockRead, Cause, PageError, ShardAddress};
 use pgtypes::{Instant, Lsn};
@@ -15,7 +15,13 @@ use vfs_abi::blocks::{BLOCK_BYTES, FILE_BLOCKS_MAX, FileKey, FileRef, FillReques
 use wal::{Fork, RelFileLocator};
 use wire::page::{NEWEST, PAGES_MAX, PageErrorCode};
 
-use super::{Cache, eviction, files::relation_path, read_ahead::ReaderNumber};
+use super::{
+    Cache, eviction,
+    files::relation_path,
+    read_ahead::ReaderNumber,
+    scratch::{self, CopyError},
+    spilled::Place,
+};
 
 /// How often the agent checks the progress of sequential readers, to request further blocks ahead of them. It also checks after
 /// each answer. At 1 GB/s a reader reads 2 MiB in this time.
@@ -59,7 +65,7 @@ impl Group {
     ///
     /// Sixteen blocks share a horizon, and another one of them may have been written since. The transaction that did so may have
     /// to read the requested blocks before it commits: page servers would wait for WAL that waits for them. So the position is at
-    /// most the committed one. That is enough: an absent block was evicted only after its own changes were committed.
+    /// most the committed one. That is enough: the page service is asked only for blocks whose own changes are committed.
     ///
     /// A standby requests pages as of a position that it has replayed, the `commit_lsn` of its map: later pages would be ahead of
     /// the standby's other pages. Page servers need not have reached that position. A later change of the block would have been
@@ -108,6 +114,8 @@ pub(super) async fn serve(cache: Rc<Cache>) {
     };
     while !cache.ended.get() {
         let announced = take_requests(&cache);
+        // A write that finds the cache full rings the doorbell, too.
+        eviction::wake_if_over_limit(&cache);
         if cache.queues.borrow().are_full() {
             let room = || (!cache.queues.borrow().are_full() || cache.ended.get()).then_some(());
             cache.filled.until(room).await;
@@ -164,7 +172,7 @@ fn take_requests(cache: &Rc<Cache>) -> bool {
     let map = cache.setup.blocks.map();
     let (mut group, mut announced): (Option<Group>, bool) = (None, false);
     while !cache.queues.borrow().are_full() {
-        let Some(request) = map.poll_request(&Futex) else {
+        let Some(request) = map.poll_request_or_spill(&Futex, |block| eviction::spill_at_once(cache, block)) else {
             let Some(group) = group.take() else { return announced };
             // Sending the group may put read-ahead requests into the ring, so poll the ring again.
             send(cache, group);
@@ -232,19 +240,17 @@ fn begin_fills(cache: &Rc<Cache>, shard: ShardId) {
 }
 
 async fn fill(cache: Rc<Cache>, Fill { group: Group { shard, requests }, began, reader }: Fill) {
-    // The time in the queue counts, too: PostgreSQL waits for all of it.
-    let deadline = began.after(cache.setup.limits.fill_timeout);
-    if let Err(error) = fetch(&cache, shard, &requests, deadline).await {
-        if is_of_one_page(&error) && requests.len() > 1 {
-            // Fetch the pages one by one, so that one bad page does not fail its neighbours.
-            for request in &requests {
-                if let Err(error) = fetch(&cache, shard, std::slice::from_ref(request), deadline).await {
-                    fail(&cache, std::slice::from_ref(request), &error, began);
-                }
-            }
-        } else {
-            fail(&cache, &requests, &error, began);
-        }
+    if requests.iter().any(|request| request.claim.is_spilled()) {
+        let sources: Vec<Source> = requests.iter().map(|request| source_of(&cache, request)).collect();
+        let mut rest = &requests[..];
+        let pieces = sources.chunk_by(Source::is_followed_by).map(|sources| {
+            let piece;
+            (piece, rest) = rest.split_at(sources.len());
+            fill_from(&cache, sources[0], shard, piece, began)
+        });
+        join_all(pieces).await;
+    } else {
+        fill_from_service(&cache, shard, &requests, began).await;
     }
     // The cast loses nothing: a fill has at most `PAGES_MAX` requests.
     let count = requests.len() as u32;
@@ -257,20 +263,104 @@ async fn fill(cache: Rc<Cache>, Fill { group: Group { shard, requests }, began, 
     cache.filled.set();
 }
 
+/// Where the page of an absent block is.
+#[derive(Clone, Copy)]
+enum Source {
+    Service,
+    Scratch(Place),
+    /// The block was written or cut off since it was requested, and its copy may be gone.
+    Nowhere,
+}
+
+impl Source {
+    /// Whether one read gets this page and the next.
+    fn is_followed_by(&self, next: &Source) -> bool {
+        match (self, next) {
+            (Source::Scratch(one), Source::Scratch(next)) => one.after(1) == *next,
+            (Source::Service, Source::Service) => true,
+            _ => false,
+        }
+    }
+}
+
+fn source_of(cache: &Cache, request: &FillRequest) -> Source {
+    let map = cache.setup.blocks.map();
+    if !request.claim.is_spilled() {
+        return Source::Service;
+    }
+    match cache.scratch.place_of(request.file, request.block) {
+        Some(place) if !map.is_served(place.lack) => Source::Scratch(place),
+        // A copy is given up only when the page service has the block, or when the block has changed or its file is being removed.
+        _ if request.claim.is_unlogged() || !map.is_wanted(request) || !map.is_current(request.file) => Source::Nowhere,
+        _ => Source::Service,
+    }
+}
+
+async fn fill_from(cache: &Rc<Cache>, source: Source, shard: ShardId, requests: &[FillRequest], began: Instant) {
+    let (map, first) = (cache.setup.blocks.map(), &requests[0]);
+    let pages = match source {
+        // The horizon is read again: a block that was spilled before its WAL was committed may have been requested before, too.
+        Source::Service => {
+            let now = |request: &FillRequest| request.with_horizon(map.horizon_of(request.file, request.block));
+            return fill_from_service(cache, shard, &requests.iter().map(now).collect::<Vec<_>>(), began).await;
+        }
+        Source::Scratch(place) => {
+            let hash = cache.client.hash_of(first.key.relation, block_in_relation(&first.key, first.block));
+            scratch::read(cache, hash, place, requests.len() as u32, began.after(cache.setup.limits.fill_timeout)).await
+        }
+        Source::Nowhere => Err(CopyError::Outdated),
+    };
+    match pages {
+        Ok(pages) => write(cache, requests, &pages).await,
+        Err(CopyError::Outdated) => requests.iter().for_each(|request| _ = map.give_up(request, &Futex)),
+        Err(CopyError::Unavailable(error)) => fail(cache, requests, &error, began),
+        Err(CopyError::Lost(text)) => {
+            let reason = format!(
+                "pages that are in no WAL are lost: {text}. Roll the transaction back, or restart the compute, which empties \
+                 unlogged tables and loses no commit"
+            );
+            cache.outages.borrow_mut().note_lost(&cache.read_of(requests), shard, &reason);
+            cache.setup.area.tell_failure(&reason);
+            requests.iter().for_each(|request| map.fail_fill(request, &Futex));
+        }
+    }
+}
+
+async fn fill_from_service(cache: &Rc<Cache>, shard: ShardId, requests: &[FillRequest], began: Instant) {
+    // The time in the queue counts, too: PostgreSQL waits for all of it.
+    let deadline = began.after(cache.setup.limits.fill_timeout);
+    let Err(error) = fetch(cache, shard, requests, deadline).await else { return };
+    if !is_of_one_page(&error) || requests.len() == 1 {
+        return fail(cache, requests, &error, began);
+    }
+    // Fetch the pages one by one, so that one bad page does not fail its neighbours.
+    for request in requests {
+        if let Err(error) = fetch(cache, shard, std::slice::from_ref(request), deadline).await {
+            fail(cache, std::slice::from_ref(request), &error, began);
+        }
+    }
+}
+
 /// Fetches the pages and writes them to the local file.
-async fn fetch(cache: &Cache, shard: ShardId, requests: &[FillRequest], deadline: Instant) -> Result<(), PageError> {
+async fn fetch(
+    cache: &Rc<Cache>,
+    shard: ShardId,
+    requests: &[FillRequest],
+    deadline: Instant,
+) -> Result<(), PageError> {
     let read = cache.read_of(requests);
     let pages = cache.client.get_pages(&read, deadline).await?;
     cache.outages.borrow_mut().note_answer(shard, driver::now());
-    if !cache.ended.get() {
-        write(cache, requests, &pages.bytes);
-        eviction::wake_if_over_limit(cache);
-    }
+    write(cache, requests, &pages.bytes).await;
     Ok(())
 }
 
 /// Writes pages to the file, except those of blocks that are no longer wanted.
-fn write(cache: &Cache, requests: &[FillRequest], pages: &[u8]) {
+async fn write(cache: &Rc<Cache>, requests: &[FillRequest], pages: &[u8]) {
+    eviction::until_room_for(cache, requests.len()).await;
+    if cache.ended.get() {
+        return;
+    }
     let map = cache.setup.blocks.map();
     let mut next = 0;
     while next < requests.len() {
@@ -303,9 +393,10 @@ fn write(cache: &Cache, requests: &[FillRequest], pages: &[u8]) {
             }
         }
     }
+    eviction::wake_if_over_limit(cache);
 }
 
-fn write_run(cache: &Cache, run: &[FillRequest], bytes: &[u8]) -> io::Result<()> {
+fn write_run(cache: &Rc<Cache>, run: &[FillRequest], bytes: &[u8]) -> io::Result<()> {
     let first = &run[0];
     let file = cache.files.borrow_mut().get(first.file, &first.key)?;
     let mut attempts = 0;
@@ -343,7 +434,7 @@ fn fail(cache: &Cache, requests: &[FillRequest], error: &PageError, began: Insta
         }
         _ if is_of_one_page(error) => {
             let read = cache.read_of(requests);
-            cache.outages.borrow_mut().note_lost(&read, error);
+            cache.outages.borrow_mut().note_lost(&read, error.shard, error);
         }
         _ => cache.outages.borrow_mut().note_silence(error, requests.len() as u32, began),
     }

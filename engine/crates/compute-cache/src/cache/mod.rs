@@ -2,7 +2,7 @@
 //! while the page service lags.
 //!
 //! Runs on the pages thread (`pages.rs`). `vfs_abi::blocks` defines the states of a block and the order of their changes; this
-//! module does the work between two states. Read next: `fills.rs`, `eviction.rs`.
+//! module does the work between two states. Read next: `fills.rs`, `eviction.rs`, `scratch.rs`.
 
 mod eviction;
 pub mod files;
@@ -13,6 +13,8 @@ mod outage;
 mod queues;
 mod read_ahead;
 mod read_around;
+mod scratch;
+mod spilled;
 #[cfg(test)]
 mod tests;
 mod warming;
@@ -34,6 +36,7 @@ use pageclient::{PageClient, ShardAddress};
 
 use self::{
     files::OpenFiles, fills::Fill, outage::Outages, queues::Queues, read_ahead::ReadAhead, read_around::ReadAround,
+    scratch::Scratch,
 };
 pub use self::{hot_fetch::fetch_hot_blocks, lease::LEASE_SECONDS};
 use crate::{
@@ -79,12 +82,16 @@ pub struct Cache {
     /// While the hot blocks are fetched, a miss brings no neighbours: the list knows better which blocks will be read.
     fetches_hot_blocks: Cell<bool>,
     queues: RefCell<Queues<Fill>>,
+    scratch: Scratch,
     /// Number of fills that have ended.
     answers: Cell<u64>,
     /// Set when a fill has ended.
     filled: Event,
-    /// Set when the cache has more blocks than it should.
+    /// Set when the cache has more blocks than it should, and when an upload of spilled ones has ended.
     over_limit: Event,
+    /// Whether a fill waits for room, and the event of each eviction.
+    wants_room: Cell<bool>,
+    evicted: Event,
     /// Set when the shard map was replaced, and when the cache ends.
     lease_due: Event,
     ended: Cell<bool>,
@@ -102,6 +109,7 @@ impl Cache {
             around: RefCell::new(
                 (setup.limits.evict == Evict::AsNeeded).then(|| ReadAround::new(setup.limits.cache_bytes)),
             ),
+            scratch: Scratch::new(setup.limits.evict),
             setup,
             client,
             fetches_hot_blocks: Cell::new(false),
@@ -109,6 +117,8 @@ impl Cache {
             answers: Cell::new(0),
             filled: Event::new(),
             over_limit: Event::new(),
+            wants_room: Cell::new(false),
+            evicted: Event::new(),
             lease_due: Event::new(),
             ended: Cell::new(false),
             ending: Event::new(),
@@ -116,6 +126,7 @@ impl Cache {
         });
         driver::spawn(fills::serve(cache.clone()));
         driver::spawn(eviction::run(cache.clone()));
+        driver::spawn(scratch::sweep(cache.clone()));
         driver::spawn(watch(cache.clone()));
         driver::spawn(lease::renew(cache.clone()));
         if !cache.setup.area.is_writer() {
@@ -137,6 +148,7 @@ impl Cache {
         self.ending.set();
         self.filled.set();
         self.over_limit.set();
+        self.scratch.changed.set();
         self.lease_due.set();
     }
 

@@ -2,7 +2,10 @@
 //!
 //! Knows nothing about the causes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+};
 
 use layers::ShardId;
 use pageclient::{BlockRead, PageError, ShardAddress};
@@ -39,14 +42,14 @@ impl Outages {
     }
 
     /// Notes that a shard answers, but cannot return a page.
-    pub fn note_lost(&mut self, read: &BlockRead, error: &PageError) {
+    pub fn note_lost(&mut self, read: &BlockRead, shard: ShardId, error: &impl Display) {
         if self.logged_pages.len() >= LOGGED_PAGES_MAX {
             self.logged_pages.clear();
         }
         let relation = read.relation;
         let name = (relation.tablespace, relation.database, relation.relation, read.fork as u8, read.first_block);
         if self.logged_pages.insert(name) {
-            tracing::error!(shard = error.shard.0, "a read of PostgreSQL fails: {error}");
+            tracing::error!(shard = shard.0, "a read of PostgreSQL fails: {error}");
         }
     }
 

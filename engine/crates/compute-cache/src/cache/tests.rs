@@ -1,7 +1,8 @@
 //! Tests the cache between a block map, used as PostgreSQL uses it, and a page server that speaks the protocol over TCP.
 
 use std::{
-    cell::RefCell,
+    cell::{Cell, RefCell},
+    collections::BTreeMap,
     fs::{self, File},
     os::unix::fs::{FileExt, MetadataExt},
     path::PathBuf,
@@ -21,18 +22,20 @@ use layers::{HashRange, ShardGeneration, ShardId, Striping, stripe_hash};
 use pageclient::{ClientConfig, PageClient};
 use pgtypes::{LogId, Lsn, SystemId, Term};
 use vfs_abi::{
-    blocks::{FileKey, FileRef, Kind, Layout, Purpose},
+    blocks::{FileKey, FileRef, Hold, Kind, Layout, Purpose, WriteClaim, WriteOutcome},
     buffer_sample::BlockName,
 };
 use wire::page::{
     AdvisoryTaken, GetPages, LeaseGranted, NEWEST, PageErrorCode, PageFailed, PageFrameReader, PageMessage,
-    PageWelcome, Pages, ReaderRole, decode, encode_to_vec,
+    PageWelcome, Pages, ReaderRole, Scratch, ScratchAction, decode, encode_to_vec,
 };
 
 use super::{files::relation_path, *};
 use crate::{AdvisoryFiles, PagesCommand, PagesThread, limits::Evict};
 
 const BASE: u64 = 0x100_0000;
+/// The bytes of blocks that a test writes.
+const WRITTEN: u8 = 0xEE;
 const KEY: FileKey = FileKey { tablespace: 1663, database: 5, relation: 16384, fork: 0, segment: 0 };
 
 /// The page server's answer to a request.
@@ -53,6 +56,8 @@ struct Server {
     leases: Rc<RefCell<Vec<Lsn>>>,
     files: Rc<RefCell<Vec<String>>>,
     say: Answers,
+    scratch: Rc<RefCell<BTreeMap<u64, Vec<u8>>>>,
+    refuses_scratch: Rc<Cell<bool>>,
 }
 
 impl Server {
@@ -64,7 +69,15 @@ impl Server {
         let listener = Listener::listen("127.0.0.1:0").expect("listening");
         let address = listener.local_address().expect("bound").to_string();
         let say = Rc::new(RefCell::new(say));
-        let server = Server { range, asked: Rc::default(), leases: Rc::default(), files: Rc::default(), say };
+        let server = Server {
+            range,
+            asked: Rc::default(),
+            leases: Rc::default(),
+            files: Rc::default(),
+            say,
+            scratch: Rc::default(),
+            refuses_scratch: Rc::default(),
+        };
         let accepting = server.clone();
         drop(driver::spawn(async move {
             while let Ok(connection) = listener.accept().await {
@@ -72,6 +85,24 @@ impl Server {
             }
         }));
         (server, address)
+    }
+
+    fn answer_scratch(&self, Scratch { id, action, .. }: Scratch<'_>) -> Vec<u8> {
+        let mut objects = self.scratch.borrow_mut();
+        let encoded = |message: PageMessage<'_>| encode_to_vec(&message).expect("encoded");
+        let failed = |code| encoded(PageMessage::PageFailed(PageFailed { id, code, text: "as the test says".into() }));
+        match action {
+            _ if self.refuses_scratch.get() => return failed(PageErrorCode::Busy),
+            ScratchAction::Put { object, pages } => drop(objects.insert(object, pages.to_vec())),
+            ScratchAction::Get { object, first, count } => {
+                let Some(pages) = objects.get(&object) else { return failed(PageErrorCode::LayerLost) };
+                let pages = &pages[usize::from(first) * 8192..][..usize::from(count) * 8192];
+                return encoded(PageMessage::Pages(Pages::new(id, Lsn::INVALID, pages)));
+            }
+            ScratchAction::Remove(removed) => objects.retain(|object, _| !removed.contains(object)),
+            ScratchAction::RemoveAll => objects.clear(),
+        }
+        encoded(PageMessage::ScratchDone(id))
     }
 
     async fn talk(self, mut connection: Connection) {
@@ -119,6 +150,7 @@ impl Server {
                         let taken = AdvisoryTaken { id: file.id, lsn: Lsn(BASE) };
                         out.extend(encode_to_vec(&PageMessage::AdvisoryTaken(taken)).expect("encoded"));
                     }
+                    PageMessage::Scratch(request) => out.extend(self.answer_scratch(request)),
                     message => panic!("unexpected {message:?}"),
                 }
             }
@@ -232,6 +264,24 @@ impl Fixture {
             self.cache.setup.blocks.doorbell().ring();
         }
         assert_eq!(None, requested.ring_full);
+    }
+
+    /// Writes blocks as a process of PostgreSQL does, without waiting for room. Each byte is [`WRITTEN`].
+    fn write(&self, blocks: std::ops::Range<u32>, outcome: WriteOutcome) {
+        let (map, file) =
+            (self.cache.setup.blocks.map(), File::options().write(true).open(&self.path).expect("opened"));
+        for block in blocks {
+            assert_eq!(Ok(WriteClaim::Claimed), map.claim_write(self.file, block, block + 1, true, &Futex));
+            file.write_all_at(&[WRITTEN; 8192], u64::from(block) * 8192).expect("written");
+            map.finish_write(self.file, block, outcome, &Futex);
+        }
+    }
+
+    /// Requests a block, and returns its first byte; `None` if its fill fails.
+    async fn read(&self, block: u32) -> Option<u8> {
+        self.request(block, block + 1);
+        wait_for("the fill", || self.kinds([block]) != [Kind::Filling]).await;
+        (self.kinds([block]) == [Kind::Present]).then(|| self.first_byte(block))
     }
 
     /// Replaces the shard map by shards with new numbers.
@@ -440,25 +490,80 @@ fn blocks_damaged_by_a_failed_eviction_are_fetched_again() {
     });
 }
 
-/// Changes that only this machine has are never evicted.
+/// Writes 3,000 blocks into a cache of 2,048, and waits until the first 1,024 are in stored objects.
+async fn overfilled(outcome: WriteOutcome) -> (Server, Fixture) {
+    let (server, address) = Server::start(|_| Say::Pages);
+    let fixture = Fixture::new(&address, 8192, 16 << 20, Duration::from_secs(60));
+    fixture.write(0..3000, outcome);
+    wait_for("room", || fixture.cache.setup.blocks.map().present_blocks() <= 1792).await;
+    wait_for("the uploads", || server.scratch.borrow().len() == 2).await;
+    // The answer to this read follows those to the uploads.
+    fixture.read(8000).await;
+    (server, fixture)
+}
+
+/// The page service has another byte for each block, and is asked only once it has all that is needed.
 #[test]
-fn uncommitted_blocks_are_not_evicted() {
-    use vfs_abi::blocks::{WriteClaim, WriteOutcome};
+fn uncommitted_and_held_blocks_come_back_as_they_were_written() {
     on_core(async {
-        let (_server, address) = Server::start(|_| Say::Pages);
+        let (horizon, hold) = (BASE + 1000, Hold::Transactions);
+        for outcome in [WriteOutcome::Evictable { horizon }, WriteOutcome::Held { horizon, hold }] {
+            let (server, fixture) = overfilled(outcome).await;
+            let map = fixture.cache.setup.blocks.map();
+            assert_eq!(vec![Kind::Absent; 2], fixture.kinds([7, 1100]));
+            assert_eq!([Some(WRITTEN); 2], [fixture.read(7).await, fixture.read(1100).await], "stored, and in memory");
+            map.set_commit_lsn(horizon);
+            if matches!(outcome, WriteOutcome::Held { .. }) {
+                assert_eq!(Some(WRITTEN), fixture.read(300).await);
+                map.set_ended_lsn(hold, horizon);
+            }
+
+            wait_for("the removal of the objects", || server.scratch.borrow().is_empty()).await;
+
+            assert_eq!(Some(600u32 as u8), fixture.read(600).await);
+            assert_eq!(
+                Lsn(horizon),
+                server.asked.borrow().iter().find(|get| get.first_block == 600).expect("asked").not_modified_since
+            );
+        }
+    });
+}
+
+/// The page service would answer, with a wrong page.
+#[test]
+fn lost_or_damaged_copy_fails_the_read() {
+    on_core(async {
+        let (server, fixture) = overfilled(WriteOutcome::Unlogged).await;
+        server.scratch.borrow_mut().pop_last();
+        server.scratch.borrow_mut().first_entry().expect("one is left").get_mut()[5 * 8192 + 100] ^= 1;
+
+        assert_eq!(
+            [Some(WRITTEN), None, None],
+            [fixture.read(200).await, fixture.read(5).await, fixture.read(700).await]
+        );
+
+        fixture.cache.end();
+        wait_for("the removal of the space", || server.scratch.borrow().is_empty()).await;
+    });
+}
+
+#[test]
+fn writes_wait_and_reads_go_on_while_object_storage_is_away() {
+    on_core(async {
+        let (server, address) = Server::start(|_| Say::Pages);
+        server.refuses_scratch.set(true);
         let fixture = Fixture::new(&address, 8192, 16 << 20, Duration::from_secs(60));
         let map = fixture.cache.setup.blocks.map();
-        let horizon = BASE + 1000;
-        for block in 0..3000 {
-            assert_eq!(Ok(WriteClaim::Claimed), map.claim_write(fixture.file, block, block + 1, true, &Futex));
-            map.finish_write(fixture.file, block, WriteOutcome::Evictable { horizon }, &Futex);
-        }
-        driver::sleep(Duration::from_millis(500)).await;
-        assert_eq!(3000, map.present_blocks());
-        map.set_commit_lsn(horizon);
-        wait_for("room", || map.present_blocks() < 2048).await;
-        let gone = (0..3000).find(|block| fixture.kinds([*block]) == [Kind::Absent]).expect("something left");
-        assert_eq!(horizon, map.horizon_of(fixture.file, gone));
+        fixture.write(0..5000, WriteOutcome::Unlogged);
+        wait_for("all uploads to begin", || !fixture.cache.scratch.has_room()).await;
+        assert!(map.lacks_room(fixture.file, 5000, 5001).is_some());
+        fixture.request(8000, 8001);
+        fixture.request(7, 8);
+        wait_for("both pages", || map.counters().fills == 2).await;
+
+        server.refuses_scratch.set(false);
+
+        wait_for("room", || map.lacks_room(fixture.file, 5000, 5001).is_none()).await;
     });
 }
 
@@ -466,7 +571,6 @@ fn uncommitted_blocks_are_not_evicted() {
 /// for WAL that is flushed only when that transaction ends. PostgreSQL's regression suite hung for 10 s at a time because of it.
 #[test]
 fn reads_never_wait_for_uncommitted_wal() {
-    use vfs_abi::blocks::{WriteClaim, WriteOutcome};
     on_core(async {
         let (server, address) = Server::start(|_| Say::Pages);
         let fixture = Fixture::new(&address, 64, 0, Duration::from_secs(60));

@@ -1,21 +1,18 @@
-//! The agent's half of the block map: takes requests for pages, fills and evicts blocks, reads the counters.
+//! The agent's half of the block map: takes requests for pages, fills blocks, reads the counters. Read next: `eviction.rs`.
 
 use super::{
-    BlockMap, Counters, Plant, Signals,
+    BlockMap, Candidate, Counters, Plant, Signals,
     files::{FileKey, FileRef, MapFull},
     layout::{
-        ASLEEP, CHUNK_BLOCKS, CHUNK_EXTENTS, DOZING, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HELD, HIT_LANES, MAP_MAGIC, chunk,
-        narrow, slot, wide,
+        ASLEEP, CHUNK_BLOCKS, DOZING, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HELD, HIT_LANES, MAP_MAGIC, chunk, narrow, wide,
     },
+    ring::Wanted,
     sync::{
         AtomicU32,
         Ordering::{Acquire, Relaxed, Release, SeqCst},
     },
     word::{Kind, Word},
 };
-
-/// Longest run of blocks that is evicted at once: 2 MiB, so that a write waits for one short hole punch only.
-const RUN_BLOCKS_MAX: u32 = 256;
 
 /// A block that PostgreSQL wants to read. The agent must choose the position that it asks the page service for *after* it took
 /// this request from the ring, and the page must contain every change up to `horizon`.
@@ -30,42 +27,23 @@ pub struct FillRequest {
     pub horizon: u64,
     /// A prefetch: no process waits for the block.
     pub prefetch: bool,
-    version: u32,
+    /// The block's word while this request stands. Its flags say whether the agent has a copy.
+    pub claim: Word,
     chunk: u32,
-}
-
-/// Blocks that may be evicted unless they have changed since. All lie in one chunk.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Candidate {
-    chunk: u32,
-    index: u32,
-    end: u32,
-}
-
-/// Blocks that are being evicted: between [`BlockMap::begin_evict`] and [`BlockMap::finish_evict`] their holes are punched
-/// (`FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EvictRun {
-    pub file: FileRef,
-    pub key: FileKey,
-    /// First block, numbered in the file.
-    pub first_block: u32,
-    /// At least 1.
-    pub blocks: u32,
-    chunk: u32,
-}
-
-/// Position of the eviction clock.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ClockHand {
-    chunk: u32,
-    extent: u32,
 }
 
 /// Word of a chunk, and bit in it, that marks the extent of a block as read.
 fn referenced(block: u32) -> (usize, u32) {
     let extent = block % CHUNK_BLOCKS / EXTENT_BLOCKS;
     (chunk::REFERENCED + extent as usize / 32, 1 << (extent % 32))
+}
+
+impl FillRequest {
+    /// The same request for a page with at least the changes up to `horizon`.
+    #[must_use]
+    pub fn with_horizon(&self, horizon: u64) -> FillRequest {
+        FillRequest { horizon: self.horizon.max(horizon), ..*self }
+    }
 }
 
 impl<'a> BlockMap<'a> {
@@ -106,21 +84,34 @@ impl<'a> BlockMap<'a> {
     /// Takes the next request from the ring; only one thread may call it. Skips requests whose block was truncated or written
     /// since.
     pub fn poll_request(&self, signals: &impl Signals) -> Option<FillRequest> {
+        self.poll_request_or_spill(signals, drop)
+    }
+
+    /// As [`BlockMap::poll_request`], and passes the blocks of [`BlockMap::request_spill`] to `spill`.
+    pub fn poll_request_or_spill(
+        &self,
+        signals: &impl Signals,
+        mut spill: impl FnMut(Candidate),
+    ) -> Option<FillRequest> {
         while let Some(entry) = self.pop(signals) {
+            if entry.wanted == Wanted::Spill {
+                spill(Candidate::of_block(entry.chunk, entry.block % CHUNK_BLOCKS));
+                continue;
+            }
             let file = FileRef { slot: entry.slot, incarnation: entry.incarnation };
             let key = self.key_of(entry.slot);
             let index = entry.block % CHUNK_BLOCKS;
             let horizon = self.horizon_to_ask_for(entry.chunk, index);
             // Check last that the block is still claimed for this request: while it is, its chunk belongs to this file, so the
             // key and the horizon read above are right.
-            if self.chunk_block(entry.chunk, index).load(SeqCst) == Word::of(Kind::Filling, entry.version).0 {
+            if self.chunk_block(entry.chunk, index).load(SeqCst) == entry.claim.0 {
                 return Some(FillRequest {
                     file,
                     key,
                     block: entry.block,
                     horizon,
-                    prefetch: entry.prefetch,
-                    version: entry.version,
+                    prefetch: entry.wanted == Wanted::Prefetch,
+                    claim: entry.claim,
                     chunk: entry.chunk,
                 });
             }
@@ -180,11 +171,11 @@ impl<'a> BlockMap<'a> {
             block,
             horizon: self.horizon_to_ask_for(request.chunk, block % CHUNK_BLOCKS),
             prefetch: true,
-            version: claimed.version(),
+            claim: claimed,
             ..*request
         };
         // Check the claim of `request` after claiming this block: while it stands, the chunk still belongs to the file.
-        if self.requested(request).load(SeqCst) == Word::of(Kind::Filling, request.version).0 {
+        if self.is_wanted(request) {
             self.count(wide::PREFETCHES, 1);
             return Some(ahead);
         }
@@ -194,9 +185,19 @@ impl<'a> BlockMap<'a> {
 
     /// Gives up a prefetch whose page was not asked for yet. A process that wants the block requests it again.
     pub fn drop_prefetch(&self, request: &FillRequest, signals: &impl Signals) {
-        if self.unclaim(self.requested(request), Word::of(Kind::Filling, request.version), signals) {
+        if self.give_up(request, signals) {
             self.count(wide::PREFETCHES_DROPPED, 1);
         }
+    }
+
+    /// Ends a request without an answer: a process that waits for the block requests it again. False: it had ended already.
+    pub fn give_up(&self, request: &FillRequest, signals: &impl Signals) -> bool {
+        self.unclaim(self.requested(request), request.claim, signals)
+    }
+
+    /// Whether a request still stands: its block was neither written nor cut off since.
+    pub fn is_wanted(&self, request: &FillRequest) -> bool {
+        self.requested(request).load(SeqCst) == request.claim.0
     }
 
     /// Whether a block in the extent of `block` was read since the eviction clock or [`BlockMap::forget_reads`] last passed it: a
@@ -230,7 +231,7 @@ impl<'a> BlockMap<'a> {
     /// [`BlockMap::fail_fill`]. The caller must call one of them, and may wait for nothing but the local disk before.
     #[must_use]
     pub fn begin_fill_write(&self, request: &FillRequest) -> bool {
-        let expected = Word::of(Kind::Filling, request.version);
+        let expected = request.claim;
         let word = self.requested(request);
         if self.planted(Plant::FillWithoutSwap) {
             word.store(expected.with(Kind::Overwriting).0, SeqCst);
@@ -242,12 +243,9 @@ impl<'a> BlockMap<'a> {
     /// Marks the block as filled after its page was written, and wakes the processes that wait for it.
     pub fn finish_fill(&self, request: &FillRequest, signals: &impl Signals) {
         let word = self.requested(request);
-        let kind = if self.is_pinned(request.file.slot) { Kind::Pinned } else { Kind::Present };
         self.count(wide::FILLS, 1);
-        if kind == Kind::Present {
-            self.count(wide::PRESENT, 1);
-        }
-        word.store(Word::of(kind, request.version).0, SeqCst);
+        self.count(wide::PRESENT, 1);
+        word.store(request.claim.with(Kind::Present).0, SeqCst);
         self.wake_block(word, signals);
     }
 
@@ -255,7 +253,7 @@ impl<'a> BlockMap<'a> {
     /// error, later readers request the block again. The agent has logged the reason.
     pub fn fail_fill(&self, request: &FillRequest, signals: &impl Signals) {
         let word = self.requested(request);
-        let failed = Word::of(Kind::Failed, request.version);
+        let failed = request.claim.with(Kind::Failed);
         let from = |kind: Kind| word.compare_exchange(failed.with(kind).0, failed.0, SeqCst, Relaxed).is_ok();
         if from(Kind::Filling) || from(Kind::Overwriting) {
             self.count(wide::FAILURES, 1);
@@ -271,16 +269,21 @@ impl<'a> BlockMap<'a> {
         }
     }
 
-    /// State of a block, for tests and diagnosis.
-    pub fn kind_of(&self, file: FileRef, block: u32) -> Kind {
+    /// The word of a block at this moment. `block` is below [`FILE_BLOCKS_MAX`].
+    pub fn word_of(&self, file: FileRef, block: u32) -> Word {
         match self.chunk_of(file, block) {
-            Some(chunk) => Word(self.chunk_block(chunk, block % CHUNK_BLOCKS).load(SeqCst)).kind(),
-            None if self.is_absent_without_chunk(file, block) => Kind::Absent,
-            None => Kind::Pinned,
+            Some(chunk) => Word(self.chunk_block(chunk, block % CHUNK_BLOCKS).load(SeqCst)),
+            None if self.is_absent_without_chunk(file, block) => Word::of(Kind::Absent, 0),
+            None => Word::of(Kind::Pinned, 0),
         }
     }
 
-    /// Number of blocks that eviction could free if their horizons were committed.
+    /// The state of a block at this moment.
+    pub fn kind_of(&self, file: FileRef, block: u32) -> Kind {
+        self.word_of(file, block).kind()
+    }
+
+    /// Number of blocks in the cache.
     pub fn present_blocks(&self) -> u64 {
         self.wide(wide::PRESENT).load(Relaxed)
     }
@@ -298,147 +301,5 @@ impl<'a> BlockMap<'a> {
             present: get(wide::PRESENT),
             chunks: self.narrow(narrow::CHUNKS_USED).load(Relaxed).into(),
         }
-    }
-
-    /// The next blocks that were not read since the clock last passed them and whose horizon is committed. `None` after a full
-    /// turn without any; a second turn finds the blocks whose mark the first turn only cleared. `hurry` also takes recently read
-    /// blocks.
-    pub fn next_candidate(&self, hand: &mut ClockHand, hurry: bool) -> Option<Candidate> {
-        let chunks = self.narrow(narrow::CHUNKS_HIGH).load(Acquire).min(self.layout.chunks_max());
-        let mut extents_left = u64::from(chunks) * u64::from(CHUNK_EXTENTS);
-        while extents_left > 0 {
-            if hand.extent >= CHUNK_EXTENTS {
-                *hand = ClockHand { chunk: hand.chunk + 1, extent: 0 };
-            }
-            if hand.chunk >= chunks {
-                *hand = ClockHand::default();
-            }
-            let (chunk, extent) = (hand.chunk, hand.extent);
-            if extent == 0 && self.chunk_word(chunk, chunk::INCARNATION).load(Acquire) == 0 {
-                extents_left = extents_left.saturating_sub(CHUNK_EXTENTS.into());
-                hand.extent = CHUNK_EXTENTS;
-                continue;
-            }
-            if !self.is_cold(chunk, extent, hurry) {
-                extents_left -= 1;
-                hand.extent += 1;
-                continue;
-            }
-            // Take neighbouring extents along: small holes would fragment the file.
-            let mut end = extent + 1;
-            hand.extent = end;
-            while end < CHUNK_EXTENTS && (end - extent) * EXTENT_BLOCKS < RUN_BLOCKS_MAX {
-                // Move the clock hand past the extent first: `is_cold` clears its read mark, so the next call would evict a
-                // recently read extent at once.
-                hand.extent = end + 1;
-                if !self.is_cold(chunk, end, hurry) {
-                    break;
-                }
-                end += 1;
-            }
-            return Some(Candidate { chunk, index: extent * EXTENT_BLOCKS, end: end * EXTENT_BLOCKS });
-        }
-        None
-    }
-
-    /// Whether an extent has a block to evict and was not read since the last turn; clears its read mark.
-    fn is_cold(&self, chunk: u32, extent: u32, hurry: bool) -> bool {
-        if !self.may_leave(self.horizon(chunk, extent).load(Acquire)) {
-            return false;
-        }
-        let first = extent * EXTENT_BLOCKS;
-        let present = |index| Word(self.chunk_block(chunk, index).load(Relaxed)).kind() == Kind::Present;
-        if !(first..first + EXTENT_BLOCKS).any(present) {
-            return false;
-        }
-        let marks = self.chunk_word(chunk, chunk::REFERENCED + extent as usize / 32);
-        let bit = 1 << (extent % 32);
-        if hurry || marks.load(Relaxed) & bit == 0 {
-            return true;
-        }
-        marks.fetch_and(!bit, Relaxed);
-        false
-    }
-
-    /// Claims the next run of blocks of `candidate` for eviction and removes it from `candidate`. `None`: no block is left.
-    pub fn begin_evict(&self, candidate: &mut Candidate, signals: &impl Signals) -> Option<EvictRun> {
-        let chunk = candidate.chunk;
-        let early =
-            self.planted(Plant::KeyFirst).then(|| self.key_of(self.chunk_word(chunk, chunk::SLOT).load(Acquire)));
-        while candidate.index < candidate.end {
-            let first = candidate.index;
-            candidate.index += 1;
-            if !self.claim_evict(chunk, first, None, signals) {
-                continue;
-            }
-            let mut end = first + 1;
-            while end < candidate.end && self.claim_evict(chunk, end, None, signals) {
-                end += 1;
-            }
-            candidate.index = end;
-            // Slot and incarnation stay right while the claim stands: a process that takes the chunk away waits for the claim.
-            let slot = self.chunk_word(chunk, chunk::SLOT).load(Acquire);
-            let file = FileRef { slot, incarnation: self.chunk_word(chunk, chunk::INCARNATION).load(Acquire) };
-            let first_block = self.chunk_word(chunk, chunk::ORDINAL).load(Acquire) * CHUNK_BLOCKS + first;
-            let key = early.unwrap_or_else(|| self.key_of(slot));
-            return Some(EvictRun { file, key, first_block, blocks: end - first, chunk });
-        }
-        None
-    }
-
-    /// Ends an eviction. The blocks are absent if their holes were `punched`, and stay present otherwise.
-    pub fn finish_evict(&self, run: &EvictRun, punched: bool, signals: &impl Signals) {
-        for block in run.first_block..run.first_block + run.blocks {
-            self.release_evict(run.chunk, block % CHUNK_BLOCKS, punched, signals);
-        }
-    }
-
-    /// Changes a block from Present to Evicting if its horizon is committed and the chunk still belongs to `file`.
-    pub(super) fn claim_evict(&self, chunk: u32, index: u32, file: Option<FileRef>, signals: &impl Signals) -> bool {
-        let word = self.chunk_block(chunk, index);
-        let horizon = self.horizon(chunk, index / EXTENT_BLOCKS);
-        let old = Word(word.load(Acquire));
-        if old.kind() != Kind::Present || !self.may_leave(horizon.load(SeqCst)) {
-            return false;
-        }
-        let keeps = self.planted(Plant::EvictKeepsVersion);
-        // Raise the version before the bytes are removed, so that a reader in progress notices.
-        let claimed = if keeps { old.with(Kind::Evicting) } else { old.next(Kind::Evicting) };
-        if word.compare_exchange(old.0, claimed.0, SeqCst, Relaxed).is_err() {
-            return false;
-        }
-        // Check the horizon again under the claim: a write may have raised it since the check above, and the version does not
-        // show that, because writes keep it. The chunk may also belong to another file by now.
-        let slot = self.chunk_word(chunk, chunk::SLOT).load(Acquire);
-        let incarnation = self.slot_word(slot, slot::INCARNATION).load(Acquire);
-        let owner = FileRef { slot, incarnation: self.chunk_word(chunk, chunk::INCARNATION).load(Acquire) };
-        let ours = owner.incarnation == incarnation && file.is_none_or(|file| file == owner)
-            || self.planted(Plant::OwnerUnchecked);
-        let committed = self.planted(Plant::HorizonOnce) || self.may_leave(horizon.load(SeqCst));
-        let pinned = ours && self.is_pinned(slot);
-        if ours && committed && !pinned {
-            return true;
-        }
-        if pinned {
-            // The file turned out to be unlogged after this block was written: never evict it.
-            self.wide(wide::PRESENT).fetch_sub(1, Relaxed);
-        }
-        word.store(claimed.with(if pinned { Kind::Pinned } else { Kind::Present }).0, SeqCst);
-        self.wake_block(word, signals);
-        false
-    }
-
-    pub(super) fn release_evict(&self, chunk: u32, index: u32, punched: bool, signals: &impl Signals) {
-        let word = self.chunk_block(chunk, index);
-        let old = Word(word.load(Relaxed));
-        debug_assert_eq!(Kind::Evicting, old.kind(), "only its evictor takes a block out of this state");
-        if punched {
-            self.wide(wide::PRESENT).fetch_sub(1, Relaxed);
-            self.count(wide::EVICTIONS, 1);
-            word.store(old.with(Kind::Absent).0, SeqCst);
-        } else {
-            word.store(old.with(Kind::Present).0, SeqCst);
-        }
-        self.wake_block(word, signals);
     }
 }

@@ -166,11 +166,11 @@ impl<'a> BlockMap<'a> {
         })
     }
 
-    pub(super) fn is_pinned(&self, slot: u32) -> bool {
-        self.slot_word(slot, slot::PINNED).load(Acquire) != 0
+    pub(super) fn is_of_unlogged_relation(&self, slot: u32) -> bool {
+        self.slot_word(slot, slot::UNLOGGED).load(Acquire) != 0
     }
 
-    /// Adds a file whose blocks below `absent_below` are not local. `pinned`: none of its blocks is ever evicted.
+    /// Adds a file whose blocks below `absent_below` are not local. `unlogged`: its relation is.
     ///
     /// Replaces the entry of a file that is in the map already; no process may use that file then.
     ///
@@ -180,7 +180,7 @@ impl<'a> BlockMap<'a> {
         &self,
         key: FileKey,
         absent_below: u32,
-        pinned: bool,
+        unlogged: bool,
         signals: &impl Signals,
     ) -> Result<FileRef, MapFull> {
         if absent_below > FILE_BLOCKS_MAX {
@@ -190,7 +190,7 @@ impl<'a> BlockMap<'a> {
         if let Some(old) = locked.find(&key) {
             locked.forget(&key, old);
         }
-        locked.insert(&key, absent_below, pinned)
+        locked.insert(&key, absent_below, unlogged)
     }
 
     pub fn find_file(&self, key: &FileKey, signals: &impl Signals) -> Option<FileRef> {
@@ -318,7 +318,7 @@ impl<S: Signals> Locked<'_, '_, S> {
         Some(index)
     }
 
-    fn insert(&self, key: &FileKey, absent_below: u32, pinned: bool) -> Result<FileRef, MapFull> {
+    fn insert(&self, key: &FileKey, absent_below: u32, unlogged: bool) -> Result<FileRef, MapFull> {
         let map = self.map;
         let files_max = map.layout.files_max();
         let next_of = |slot| map.slot_word(slot, slot::NEXT).load(Relaxed);
@@ -332,7 +332,7 @@ impl<S: Signals> Locked<'_, '_, S> {
         set(slot::SEGMENT, key.segment);
         set(slot::ABSENT_BELOW, absent_below);
         let init = FileKey { fork: INIT_FORK, segment: 0, ..*key };
-        set(slot::PINNED, u32::from(pinned || key.fork == INIT_FORK || self.find(&init).is_some()));
+        set(slot::UNLOGGED, u32::from(unlogged || key.fork == INIT_FORK || self.find(&init).is_some()));
         let bucket = map.bucket(key);
         set(slot::NEXT, bucket.load(Relaxed));
         bucket.store(slot + 1, Relaxed);
@@ -340,17 +340,17 @@ impl<S: Signals> Locked<'_, '_, S> {
         let incarnation = map.slot_word(slot, slot::INCARNATION).load(Relaxed).wrapping_add(1);
         map.slot_word(slot, slot::INCARNATION).store(incarnation, SeqCst);
         if key.fork == INIT_FORK {
-            self.pin_relation(key);
+            self.mark_unlogged(key);
         }
         Ok(FileRef { slot, incarnation })
     }
 
-    /// Pins all blocks of a relation that gets an init fork: it is unlogged, and its pages are in no WAL.
-    fn pin_relation(&self, init: &FileKey) {
+    /// Marks all files of a relation that gets an init fork: it is unlogged, and its pages are in no WAL.
+    fn mark_unlogged(&self, init: &FileKey) {
         for fork in [0, 2] {
             for segment in 0.. {
                 let Some(file) = self.find(&FileKey { fork, segment, ..*init }) else { break };
-                self.map.slot_word(file.slot, slot::PINNED).store(1, SeqCst);
+                self.map.slot_word(file.slot, slot::UNLOGGED).store(1, SeqCst);
             }
         }
     }
@@ -438,7 +438,7 @@ impl<'a> BlockMap<'a> {
                 continue;
             }
             let keeps = self.planted(Plant::NoVersions);
-            let new = if keeps { old.with(Kind::Pinned) } else { old.next(Kind::Pinned) };
+            let new = if keeps { old.with(Kind::Pinned) } else { old.next(Kind::Pinned) }.without_flags();
             if word.compare_exchange(old.0, new.0, SeqCst, Relaxed).is_ok() {
                 if old.kind() == Kind::Present {
                     self.wide(wide::PRESENT).fetch_sub(1, Relaxed);

@@ -3,7 +3,7 @@
 use super::sync::{AtomicU64, Ordering::Acquire};
 
 /// First word of the region: `LBBLK` and the version of the layout.
-pub const MAP_MAGIC: u64 = u64::from_le_bytes(*b"LBBLK\0\0\x01");
+pub const MAP_MAGIC: u64 = u64::from_le_bytes(*b"LBBLK\0\0\x02");
 
 /// Bytes of a block: `BLCKSZ` of every packaged PostgreSQL.
 pub const BLOCK_BYTES: u64 = 8192;
@@ -21,7 +21,7 @@ pub const RING_ENTRIES: u32 = if cfg!(feature = "loom") { 4 } else { 4096 };
 pub const HIT_LANES: usize = if cfg!(feature = "loom") { 2 } else { 16 };
 
 /// Flags in a horizon: a block of the extent contains data that is in no WAL and that running transactions or VACUUMs still need
-/// ([`super::Hold`]). The block stays until [`super::BlockMap::set_ended_lsn`] has reached the horizon.
+/// ([`super::Hold`]). The page service cannot replace it before [`super::BlockMap::set_ended_lsn`] has reached the horizon.
 pub const HELD_BY_TRANSACTIONS: u64 = 1 << 63;
 pub const HELD_BY_VACUUMS: u64 = 1 << 62;
 pub const HELD: u64 = HELD_BY_TRANSACTIONS | HELD_BY_VACUUMS;
@@ -66,6 +66,10 @@ pub mod narrow {
     pub const CHUNKS_USED: usize = 5;
     pub const WAITERS: usize = 16;
     pub const EVICT_MODE: usize = 32;
+    /// The number of present blocks at which writes wait; 0 for none.
+    pub const WRITE_LIMIT: usize = 33;
+    /// Rises when an eviction has brought the cache below that limit.
+    pub const ROOM: usize = 34;
     pub const RING_TAIL: usize = 48;
     pub const RING_HEAD: usize = 64;
     pub const RING_WAITERS: usize = 65;
@@ -86,8 +90,8 @@ pub mod ring {
     pub const INCARNATION: usize = 2;
     pub const CHUNK: usize = 3;
     pub const BLOCK: usize = 4;
-    pub const VERSION: usize = 5;
-    pub const PREFETCH: usize = 6;
+    pub const CLAIM: usize = 5;
+    pub const PURPOSE: usize = 6;
     pub const WORDS: usize = 8;
 }
 
@@ -103,7 +107,7 @@ pub mod slot {
     /// Odd while the slot is in use. Rises when a file takes the slot and when it leaves.
     pub const INCARNATION: usize = 6;
     pub const ABSENT_BELOW: usize = 7;
-    pub const PINNED: usize = 8;
+    pub const UNLOGGED: usize = 8;
     pub const WORDS: usize = 16;
 }
 

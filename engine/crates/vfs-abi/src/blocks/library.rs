@@ -4,12 +4,12 @@
 //! the map ignores them.
 
 use super::{
-    BlockMap, Hold, Plant, Signals,
+    BlockMap, Hold, Plant, Reach, Signals,
     files::{FileRef, MapFull},
     layout::{
         ASLEEP, CHUNK_BLOCKS, DOZING, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HIT_LANES, RING_ENTRIES, chunk, narrow, wide,
     },
-    ring::RingEntry,
+    ring::{RingEntry, Wanted},
     sync::{
         AtomicU32,
         Ordering::{Acquire, Relaxed, SeqCst},
@@ -74,7 +74,9 @@ pub enum WriteOutcome {
         /// Whether transactions or VACUUMs need the data.
         hold: Hold,
     },
-    /// The whole block was written. The page service does not have it, so it must stay.
+    /// The whole block was written, with bytes that are in no WAL.
+    Unlogged,
+    /// A part of the block was written, as the caller wanted. It must stay.
     Pinned,
     /// The write failed, or wrote only a part of the block.
     NotWritten,
@@ -205,8 +207,8 @@ impl<'a> BlockMap<'a> {
                 incarnation: file.incarnation,
                 chunk,
                 block,
-                version: claimed.version(),
-                prefetch: purpose == Purpose::Prefetch,
+                claim: claimed,
+                wanted: if purpose == Purpose::Prefetch { Wanted::Prefetch } else { Wanted::Read },
             };
             if let Err(head) = self.push(request, reserve) {
                 self.unclaim(word, claimed, signals);
@@ -222,9 +224,13 @@ impl<'a> BlockMap<'a> {
             self.count(wide::PREFETCHES, pushed);
         }
         // Also wake the agent for a full ring: it may have gone to sleep after the ring was found full.
+        Ok(Requested { ring: (pushed > 0 || full.is_some()) && self.end_sleep(), ring_full: full })
+    }
+
+    /// Whether the agent sleeps. If so, the caller must ring its doorbell.
+    fn end_sleep(&self) -> bool {
         let sleeps = self.narrow(narrow::AGENT_SLEEPS);
-        let ring = (pushed > 0 || full.is_some()) && sleeps.load(SeqCst) == ASLEEP && sleeps.swap(0, SeqCst) != 0;
-        Ok(Requested { ring, ring_full: full })
+        sleeps.load(SeqCst) == ASLEEP && sleeps.swap(0, SeqCst) != 0
     }
 
     /// Called by a process that is about to wait for a block: ends the doze of the agent if the ring has requests. True: ring the
@@ -265,6 +271,16 @@ impl<'a> BlockMap<'a> {
             });
         }
         None
+    }
+
+    /// If a write of the range has to wait because it would add blocks to a full cache: the word that changes when the agent has
+    /// made room, and its value, for [`BlockMap::wait_for`].
+    #[inline]
+    pub fn lacks_room(&self, file: FileRef, first: u32, end: u32) -> Option<(&'a AtomicU32, u32)> {
+        let room = self.narrow(narrow::ROOM);
+        let seen = room.load(SeqCst);
+        let adds = || Self::clamp(first, end).any(|block| self.kind_of(file, block) != Kind::Present);
+        (self.is_full() && adds()).then_some((room, seen))
     }
 
     /// Claims the blocks of the range for a write, in ascending order. Waits for local work only. `whole`: the write covers every
@@ -350,25 +366,26 @@ impl<'a> BlockMap<'a> {
             // The block was written without a claim, since its chunk was taken only afterwards.
             return;
         }
+        let written = if self.planted(Plant::WriteKeepsCopy) { old } else { old.without_flags() };
         let new = match outcome {
             WriteOutcome::Evictable { horizon } | WriteOutcome::Held { horizon, .. } => {
                 // Raise the horizon before the state changes: an evictor that sees the block as present must see the new horizon,
                 // too.
                 let hold = if let WriteOutcome::Held { hold, .. } = outcome { Some(hold) } else { None };
                 let raise = || self.raise_horizon(self.horizon(chunk, index / EXTENT_BLOCKS), horizon, hold);
-                let pinned = self.is_pinned(file.slot);
                 if self.planted(Plant::HorizonLate) {
                     word.store(old.with(Kind::Present).0, SeqCst);
                     raise();
                     return;
                 }
                 raise();
-                old.with(if pinned { Kind::Pinned } else { Kind::Present })
+                written.with(Kind::Present)
             }
-            WriteOutcome::Pinned => old.with(Kind::Pinned),
+            WriteOutcome::Unlogged => written.with(Kind::Present).unlogged(),
+            WriteOutcome::Pinned => written.with(Kind::Pinned),
             WriteOutcome::NotWritten if old.kind() == Kind::Overwriting => old.next(Kind::Absent),
             // After a failed write, pin the block: a part of it may be written, with an unknown horizon.
-            WriteOutcome::NotWritten => old.with(Kind::Pinned),
+            WriteOutcome::NotWritten => written.with(Kind::Pinned),
         };
         if new.kind() == Kind::Present {
             self.wide(wide::PRESENT).fetch_add(1, Relaxed);
@@ -401,11 +418,24 @@ impl<'a> BlockMap<'a> {
         }
         let Some(chunk) = self.chunk_of(file, block) else { return false };
         let index = block % CHUNK_BLOCKS;
-        if !self.claim_evict(chunk, index, Some(file), signals) {
+        if self.claim_evict(chunk, index, Some(file), Reach::Served, signals).is_none() {
             return false;
         }
         let punched = punch();
-        self.release_evict(chunk, index, punched, signals);
+        self.release_evict(chunk, index, |word| word.with(if punched { Kind::Absent } else { Kind::Present }), signals);
         punched
+    }
+
+    /// For the same mode: asks the agent to spill a block if it is held or unlogged. True: ring the agent's doorbell. If the ring
+    /// is nearly full, the block stays until its next access.
+    pub fn request_spill(&self, file: FileRef, block: u32) -> bool {
+        let Some(chunk) = self.chunk_of(file, block) else { return false };
+        let claim = self.word_of(file, block);
+        let FileRef { slot, incarnation } = file;
+        let request = RingEntry { slot, incarnation, chunk, block, claim, wanted: Wanted::Spill };
+        claim.kind() == Kind::Present
+            && self.lack(chunk, block % CHUNK_BLOCKS, claim).outlasts_commit()
+            && self.push(request, RING_ENTRIES / 4).is_ok()
+            && self.end_sleep()
     }
 }

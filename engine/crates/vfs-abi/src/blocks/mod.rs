@@ -7,9 +7,10 @@
 //! provide the futex ([`Signals`]).
 //!
 //! Where to read next: `word.rs` (states), `files.rs` (slots and chunks), `library.rs` (reads, writes, truncation),
-//! `agent.rs` (fills, eviction), `ring.rs` (requests).
+//! `agent.rs` (fills), `eviction.rs`, `ring.rs` (requests).
 
 mod agent;
+mod eviction;
 mod files;
 mod layout;
 mod library;
@@ -19,7 +20,8 @@ mod sync;
 mod tests;
 mod word;
 
-pub use agent::{Candidate, ClockHand, EvictRun, FillRequest};
+pub use agent::FillRequest;
+pub use eviction::{Candidate, ClockHand, EvictRun, Lack, Reach};
 pub use files::{FileKey, FileRef, MapFull};
 pub use layout::{
     BLOCK_BYTES, CHUNK_BLOCKS, EXTENT_BLOCKS, FILE_BLOCKS_MAX, HEADER_WORDS, Layout, LayoutFault, MAP_MAGIC,
@@ -40,7 +42,8 @@ pub const ENV_BLOCKS_DOORBELL: &str = "LAKEBASE_VFS_BLOCKS_DOORBELL";
 
 /// [`BlockMap::evict_mode`]: the agent alone evicts.
 pub const EVICT_BY_AGENT: u32 = 0;
-/// [`BlockMap::evict_mode`]: test mode, the library evicts every clean block after each access.
+/// [`BlockMap::evict_mode`]: test mode, the library evicts every clean block after each access, and asks the agent to
+/// spill the held and unlogged ones.
 pub const EVICT_ALWAYS: u32 = 1;
 
 /// How a process waits on a word of the map and wakes others. Processes share the words, so a private futex would not do.
@@ -123,6 +126,8 @@ pub enum Plant {
     TruncateIgnoresFill,
     /// Neither eviction nor a request checks whether the chunk still belongs to the file.
     OwnerUnchecked,
+    /// A write leaves the mark that the agent has a copy of the block.
+    WriteKeepsCopy,
     /// The agent's eviction reads the name of the file before its claim.
     KeyFirst,
     /// A page is requested as of a position from before the claim. The model itself makes this mistake, since it plays the agent
@@ -219,7 +224,7 @@ impl<'a> BlockMap<'a> {
         self.wide(hold.held_lsn()).load(Relaxed) > self.wide(hold.ended_lsn()).load(Relaxed)
     }
 
-    /// Whether a block with this horizon may be evicted.
+    /// Whether the page service has all that is needed of a block with this horizon.
     fn may_leave(&self, horizon: u64) -> bool {
         let lsn = horizon & !HELD;
         let is_free = |hold: Hold| horizon & hold.bit() == 0 || lsn <= self.wide(hold.ended_lsn()).load(SeqCst);

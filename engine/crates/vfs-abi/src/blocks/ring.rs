@@ -7,9 +7,19 @@ use super::{
         AtomicU32,
         Ordering::{Acquire, Relaxed, Release, SeqCst},
     },
+    word::Word,
 };
 
-/// A request in the ring: a claimed block and the version of its claim.
+/// What a request in the ring asks for. The numbers are part of the format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wanted {
+    Read = 0,
+    Prefetch = 1,
+    /// An eviction, in the test mode [`super::EVICT_ALWAYS`]. The block is not claimed.
+    Spill = 2,
+}
+
+/// A request in the ring: a block, and its word as it was claimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct RingEntry {
     pub slot: u32,
@@ -17,8 +27,8 @@ pub(super) struct RingEntry {
     pub chunk: u32,
     /// Number of the block in its file.
     pub block: u32,
-    pub version: u32,
-    pub prefetch: bool,
+    pub claim: Word,
+    pub wanted: Wanted,
 }
 
 /// The turn word of a filled entry at `position`: the lap of the ring, made odd. So zeroed memory never looks filled. The count
@@ -63,8 +73,8 @@ impl<'a> BlockMap<'a> {
         self.entry(position, ring::INCARNATION).store(request.incarnation, Relaxed);
         self.entry(position, ring::CHUNK).store(request.chunk, Relaxed);
         self.entry(position, ring::BLOCK).store(request.block, Relaxed);
-        self.entry(position, ring::VERSION).store(request.version, Relaxed);
-        self.entry(position, ring::PREFETCH).store(u32::from(request.prefetch), Relaxed);
+        self.entry(position, ring::CLAIM).store(request.claim.0, Relaxed);
+        self.entry(position, ring::PURPOSE).store(request.wanted as u32, Relaxed);
         self.entry(position, ring::TURN).store(turn(position), SeqCst);
         Ok(())
     }
@@ -82,8 +92,12 @@ impl<'a> BlockMap<'a> {
             incarnation: field(ring::INCARNATION),
             chunk: field(ring::CHUNK),
             block: field(ring::BLOCK),
-            version: field(ring::VERSION),
-            prefetch: field(ring::PREFETCH) != 0,
+            claim: Word(field(ring::CLAIM)),
+            wanted: match field(ring::PURPOSE) {
+                0 => Wanted::Read,
+                1 => Wanted::Prefetch,
+                _ => Wanted::Spill,
+            },
         };
         // Mark the ring entry as free with 0, which no filled entry has in any lap of the ring, even when the count of laps
         // wraps.

@@ -83,6 +83,8 @@ fn numbers_are_those_of_the_format() {
         (14, wide::PRESENT),
         (16, narrow::WAITERS),
         (32, narrow::EVICT_MODE),
+        (33, narrow::WRITE_LIMIT),
+        (34, narrow::ROOM),
         (48, narrow::RING_TAIL),
         (64, narrow::RING_HEAD),
         (66, narrow::AGENT_SLEEPS),
@@ -104,8 +106,10 @@ fn numbers_are_those_of_the_format() {
         assert_eq!(expected, actual);
     }
     assert_eq!(257_536, layout.region_bytes());
-    assert_eq!(*b"LBBLK\0\0\x01", MAP_MAGIC.to_le_bytes());
+    assert_eq!(*b"LBBLK\0\0\x02", MAP_MAGIC.to_le_bytes());
     assert_eq!(0x2B, Word::of(Kind::Filling, 5).0);
+    let last = Word::of(Kind::Present, (1 << 27) - 1);
+    assert_eq!([0x4000_0002, 0x8000_0002], [last.unlogged(), last.spilled()].map(|word| word.next(Kind::Absent).0));
 }
 
 #[test]
@@ -469,14 +473,14 @@ fn block_held_for_transactions_does_not_wait_for_vacuum() {
 }
 
 #[test]
-fn unlogged_blocks_are_never_evicted() {
+fn unlogged_blocks_are_not_evicted_without_a_copy() {
     let region = Region::new(8, 8);
     let map = region.map();
     let signals = Alone::default();
     map.set_commit_lsn(u64::MAX);
     let evict = |file, block| map.evict_block(file, block, || panic!("punched"), &signals);
     let file = map.add_file(key(1), 100, false, &signals).unwrap();
-    write(&map, file, 3, WriteOutcome::Pinned);
+    write(&map, file, 3, WriteOutcome::Unlogged);
     assert!(!evict(file, 3));
     // A relation turns out to be unlogged after its main fork was written.
     let main = map.open_file(&key(2), true, || true, &signals).unwrap().unwrap();
@@ -489,9 +493,101 @@ fn unlogged_blocks_are_never_evicted() {
     assert!(!evict(main, 0) && !evict(second, 0));
     let map_fork = map.open_file(&FileKey { fork: 2, ..key(2) }, true, || true, &signals).unwrap().unwrap();
     write(&map, map_fork, 0, WriteOutcome::Evictable { horizon: BASE });
-    assert_eq!(Kind::Pinned, map.kind_of(map_fork, 0));
     assert_eq!(None, clock(&map, true).first());
+    assert_eq!(
+        std::vec![(3, 1), (0, 1), (0, 1), (0, 1)],
+        spill(&map, Reach::Lasting).iter().map(|run| (run.0, run.1)).collect::<Vec<_>>()
+    );
+    assert!([main, second, map_fork].iter().all(|file| map.word_of(*file, 0).is_unlogged()));
     assert_eq!(0, map.present_blocks());
+}
+
+/// Evicts all blocks within `reach`, as the agent does with copies. Returns the runs as (first block, blocks, lack).
+fn spill(map: &BlockMap, reach: Reach) -> Vec<(u32, u32, Lack)> {
+    let (signals, mut hand, mut runs) = (Alone::default(), ClockHand::default(), Vec::new());
+    while let Some(mut candidate) = map.next_candidate(&mut hand, true, reach) {
+        while let Some(run) = map.begin_evict(&mut candidate, &signals) {
+            match run.lack {
+                Lack::Nothing => map.finish_evict(&run, true, &signals),
+                _ => map.finish_spill(&run, |block| block == ZEROS, &signals),
+            }
+            runs.push((run.first_block, run.blocks, run.lack));
+        }
+    }
+    runs
+}
+
+/// The block that [`spill`] finds to be zeros.
+const ZEROS: u32 = 99;
+
+#[test]
+fn runs_say_what_the_page_service_lacks_and_for_how_long() {
+    let region = Region::new(2, 1);
+    let map = region.map();
+    let file = map.add_file(key(1), 100, false, &Alone::default()).unwrap();
+    let hold = Hold::Transactions;
+    fill(&map, file, 13, 14);
+    write(&map, file, 14, WriteOutcome::Unlogged);
+    write(&map, file, 31, WriteOutcome::Held { horizon: BASE + 16, hold });
+    write(&map, file, 32, WriteOutcome::Held { horizon: BASE + 8, hold });
+    write(&map, file, 48, WriteOutcome::Evictable { horizon: BASE + 24 });
+    write(&map, file, ZEROS, WriteOutcome::Unlogged);
+    let (held, uncommitted) = (Lack::Until(hold.bit() | (BASE + 16)), Lack::Until(BASE + 24));
+
+    let expected = [(13, 1, Lack::Nothing), (14, 1, Lack::Everything), (31, 2, held), (ZEROS, 1, Lack::Everything)];
+    assert_eq!(expected[..], spill(&map, Reach::Lasting));
+    assert_eq!([(48, 1, uncommitted)][..], spill(&map, Reach::All));
+
+    assert_eq!(
+        [false, true, true, true, false],
+        [13, 14, 31, 48, ZEROS].map(|block| map.word_of(file, block).is_spilled())
+    );
+    assert_eq!((Kind::Pinned, 0), (map.kind_of(file, ZEROS), map.present_blocks()));
+    let served = || [uncommitted, held, Lack::Everything].map(|lack| map.is_served(lack));
+    assert_eq!([false; 3], served());
+    map.set_commit_lsn(BASE + 24);
+    assert_eq!([true, false, false], served());
+    map.set_ended_lsn(hold, BASE + 16);
+    assert_eq!([true, true, false], served());
+}
+
+/// Without this, each scan of a table in the transaction that loaded it would upload the table again.
+#[test]
+fn copy_of_a_block_counts_until_the_block_changes() {
+    let region = Region::new(2, 1);
+    let map = region.map();
+    let signals = Alone::default();
+    let file = map.add_file(key(1), 0, false, &signals).unwrap();
+    (0..4).for_each(|block| write(&map, file, block, WriteOutcome::Unlogged));
+    spill(&map, Reach::Lasting);
+
+    assert!(fill(&map, file, 0, 1)[0].claim.is_spilled());
+    assert_eq!([(0, 1, Lack::Nothing)][..], spill(&map, Reach::Served));
+    write(&map, file, 1, WriteOutcome::NotWritten);
+    write(&map, file, 2, WriteOutcome::Evictable { horizon: BASE });
+    map.truncate(file, 3, &signals);
+
+    let flags = [0, 1, 2, 3].map(|block| map.word_of(file, block)).map(|word| (word.is_spilled(), word.is_unlogged()));
+    assert_eq!([(true, true), (true, true), (false, false), (false, false)], flags);
+}
+
+#[test]
+fn only_writes_that_add_blocks_wait_for_a_full_cache() {
+    let region = Region::new(2, 1);
+    let map = region.map();
+    let signals = Alone::default();
+    let file = map.add_file(key(1), 10, false, &signals).unwrap();
+    fill(&map, file, 0, 2);
+    let waits = || [(0, 2), (1, 3), (50, 51)].map(|(first, end)| map.lacks_room(file, first, end).is_some());
+    assert_eq!([false; 3], waits(), "no limit");
+    map.set_write_limit(2);
+    assert_eq!([false, true, true], waits());
+    let (room, seen) = map.lacks_room(file, 50, 51).unwrap();
+    map.announce_room(&signals);
+    assert_eq!(seen, room.load(SeqCst));
+    clock(&map, true);
+    map.announce_room(&signals);
+    assert!(waits() == [false; 3] && seen != room.load(SeqCst));
 }
 
 #[test]
@@ -534,7 +630,7 @@ fn clock(map: &BlockMap, hurry: bool) -> Vec<(u32, u32)> {
     let signals = Alone::default();
     let mut hand = ClockHand::default();
     let mut runs = Vec::new();
-    while let Some(mut candidate) = map.next_candidate(&mut hand, hurry) {
+    while let Some(mut candidate) = map.next_candidate(&mut hand, hurry, Reach::Served) {
         while let Some(run) = map.begin_evict(&mut candidate, &signals) {
             map.finish_evict(&run, true, &signals);
             runs.push((run.first_block, run.blocks));

@@ -1,12 +1,12 @@
-//! The word of a block: its state and a version. Knows nothing about where the words lie.
+//! The word of a block: its state, a version, and where else its bytes are. Knows nothing about where the words lie.
 
 /// State of a block. The numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Local, and not to be evicted before it is written again, since the page service may not have it. Every block that the base
-    /// backup does not list starts in this state; that is why it is 0, the value of fresh memory.
+    /// Local, and not to be evicted before it is written whole: a new block, which is a hole, or one whose write failed. Every
+    /// block that the base backup does not list starts in this state; that is why it is 0, the value of fresh memory.
     Pinned = 0,
-    /// Local; the page service has it once the horizon is committed.
+    /// Local, and counted as part of the cache.
     Present = 1,
     /// Not local.
     Absent = 2,
@@ -40,15 +40,19 @@ impl Kind {
 }
 
 const KIND_BITS: u32 = 3;
+const VERSION_MASK: u32 = (1 << 27) - 1;
+const UNLOGGED: u32 = 1 << 30;
+const SPILLED: u32 = 1 << 31;
+const FLAGS: u32 = UNLOGGED | SPILLED;
 
-/// State in the low 3 bits, version in the upper 29. The version rises whenever the local bytes become invalid or another process
-/// claims the block, so that a process with an old version notices. It wraps after 5 x 10^8 such changes of one block.
+/// State in the low 3 bits, version in the next 27, then two flags. The version rises whenever the local bytes become invalid or
+/// another process claims the block, so that a process with an old version notices. It wraps after 10^8 such changes of one block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Word(pub u32);
 
 impl Word {
     pub fn of(kind: Kind, version: u32) -> Word {
-        Word(version << KIND_BITS | kind as u32)
+        Word((version & VERSION_MASK) << KIND_BITS | kind as u32)
     }
 
     pub fn kind(self) -> Kind {
@@ -65,16 +69,39 @@ impl Word {
     }
 
     pub fn version(self) -> u32 {
-        self.0 >> KIND_BITS
+        self.0 >> KIND_BITS & VERSION_MASK
     }
 
-    /// Changes the state and keeps the version.
+    /// Whether the block's bytes are in no WAL, so that the page service will never have them.
+    pub fn is_unlogged(self) -> bool {
+        self.0 & UNLOGGED != 0
+    }
+
+    /// Whether the agent has copied the block since its last write. It keeps the copy until the page service can replace it.
+    pub fn is_spilled(self) -> bool {
+        self.0 & SPILLED != 0
+    }
+
+    /// Changes the state, and keeps version and flags.
     pub fn with(self, kind: Kind) -> Word {
         Word(self.0 & !7 | kind as u32)
     }
 
-    /// Changes the state and raises the version.
+    /// Changes the state, raises the version, and keeps the flags.
     pub fn next(self, kind: Kind) -> Word {
-        Word::of(kind, self.version().wrapping_add(1))
+        Word(Word::of(kind, self.version() + 1).0 | self.0 & FLAGS)
+    }
+
+    /// The word of a block with other bytes, of which the flags say nothing.
+    pub(super) fn without_flags(self) -> Word {
+        Word(self.0 & !FLAGS)
+    }
+
+    pub(super) fn unlogged(self) -> Word {
+        Word(self.0 | UNLOGGED)
+    }
+
+    pub(super) fn spilled(self) -> Word {
+        Word(self.0 | SPILLED)
     }
 }

@@ -522,9 +522,9 @@ fn dropped_database_files_are_emptied_before_unlink() {
     assert_eq!(0, file.metadata().unwrap().len());
 }
 
-/// A page that was never logged stays on the disk until it is written again.
+/// A page that was never logged must not be asked of the page service.
 #[test]
-fn pages_in_no_wal_are_pinned() {
+fn pages_in_no_wal_are_marked() {
     let (pages, server) = emptied("pinned", &[], Options { commit_lsn: u64::MAX, ..Options::default() });
     let mut client = server.connect();
     client.query("CREATE UNLOGGED TABLE n AS SELECT n FROM generate_series(1, 1000) n");
@@ -534,7 +534,7 @@ fn pages_in_no_wal_are_pinned() {
     let database = client.value("SELECT oid FROM pg_database WHERE datname = 'copied'").parse().unwrap();
     for key in [key, FileKey { database, relation: 1255, ..key }] {
         let file = pages.map.find_file(&key, &crate::pages::Futexes).unwrap();
-        assert_eq!(Kind::Pinned, pages.map.kind_of(file, 0), "{key:?}");
+        assert!(pages.map.word_of(file, 0).is_unlogged(), "{key:?}");
     }
 }
 
@@ -542,7 +542,7 @@ fn pages_in_no_wal_are_pinned() {
 /// and fetched again would skip them: the regression suite's test of sequences found 33 instead of 2, in a cache that keeps no
 /// clean block.
 #[test]
-fn written_page_of_a_sequence_is_pinned() {
+fn written_page_of_a_sequence_is_marked_as_unlogged() {
     let (pages, server) = emptied("sequence", &[], Options { commit_lsn: u64::MAX, ..Options::default() });
     let mut client = server.connect();
     client.query("CREATE SEQUENCE s; CREATE TABLE beside AS SELECT 1 AS n");
@@ -550,12 +550,13 @@ fn written_page_of_a_sequence_is_pinned() {
         assert_eq!(value.to_string(), client.value("SELECT nextval('s')"));
         client.query("CHECKPOINT");
         let file = pages.map.find_file(&file_of(&mut client, "s"), &crate::pages::Futexes).unwrap();
-        assert_eq!(Kind::Pinned, pages.map.kind_of(file, 0));
+        assert!(pages.map.word_of(file, 0).is_unlogged());
     }
-    // The first page of a table, written by the same checkpoint, is not pinned.
+    // The first page of a table, written by the same checkpoint, is not marked.
     client.query("UPDATE beside SET n = 2; CHECKPOINT");
     let file = pages.map.find_file(&file_of(&mut client, "beside"), &crate::pages::Futexes).unwrap();
-    assert_eq!(Kind::Present, pages.map.kind_of(file, 0));
+    let word = pages.map.word_of(file, 0);
+    assert_eq!((Kind::Present, false), (word.kind(), word.is_unlogged()));
 }
 
 /// A missing block would end recovery, so the startup process requests it until it arrives.

@@ -333,7 +333,10 @@ impl Server {
     fn evict(&mut self) {
         let limit = if self.control.empties.load(SeqCst) { 0 } else { self.present_max };
         while self.map.present_blocks() > limit {
-            let Some(mut candidate) = self.map.next_candidate(&mut self.hand, true) else { return };
+            let Some(mut candidate) = self.map.next_candidate(&mut self.hand, true, vfs_abi::blocks::Reach::Served)
+            else {
+                return;
+            };
             while let Some(run) = self.map.begin_evict(&mut candidate, &Futexes) {
                 let punched = self.punch(&run);
                 self.map.finish_evict(&run, punched, &Futexes);

@@ -11,7 +11,7 @@ use wal::{Fork, RelFileLocator};
 use super::{
     ADVISORY_BYTES_MAX, ADVISORY_NAME_BYTES_MAX, AdvisoryTaken, FindLsn, GetMetadata, GetPages, GetSizes, LeaseGranted,
     LsnFound, MetadataPart, MetadataPiece, NEWEST, PAGE_BYTES, PAGES_MAX, PageErrorCode, PageFailed, PageFrame,
-    PageHello, PageMessage, PageMessageType, PageProgress, PageWelcome, Pages, PutAdvisory, SIZES_MAX, Sizes,
+    PageHello, PageMessage, PageMessageType, PageProgress, PageWelcome, Pages, PutAdvisory, SIZES_MAX, Scratch, Sizes,
     StripeLength, TakeLease,
 };
 use crate::{
@@ -101,6 +101,11 @@ fn put_body(message: &PageMessage<'_>, body: &mut Vec<u8>) -> Result<usize, Wire
             put_id(body, find.id)?;
             body.put_i64(find.timestamp);
         }
+        PageMessage::Scratch(scratch) => {
+            put_id(body, scratch.id)?;
+            scratch.put(body)?;
+        }
+        PageMessage::ScratchDone(id) => put_id(body, *id)?,
         PageMessage::PageWelcome(welcome) => welcome.put(body),
         PageMessage::Pages(pages) => {
             check_pages(pages.bytes)?;
@@ -206,6 +211,8 @@ pub fn decode(frame: PageFrame<'_>) -> Result<PageMessage<'_>, WireError> {
         PageMessageType::FindLsn => {
             PageMessage::FindLsn(FindLsn { id: take_id(&mut fields)?, timestamp: fields.i64("timestamp")? })
         }
+        PageMessageType::Scratch => PageMessage::Scratch(Scratch::take(take_id(&mut fields)?, &mut fields)?),
+        PageMessageType::ScratchDone => PageMessage::ScratchDone(take_id(&mut fields)?),
         PageMessageType::PageWelcome => PageMessage::PageWelcome(PageWelcome::take(&mut fields)?),
         PageMessageType::Pages => {
             let id = take_id(&mut fields)?;

@@ -23,6 +23,8 @@ pub enum PageMessageType {
     PutAdvisory = 0x45,
     /// Reader asks for the position that belongs to a time.
     FindLsn = 0x46,
+    /// Compute writes, reads or removes scratch objects.
+    Scratch = 0x47,
     /// Server introduces itself: its first answer.
     PageWelcome = 0xC0,
     Pages = 0xC1,
@@ -37,6 +39,8 @@ pub enum PageMessageType {
     LsnFound = 0xC6,
     /// The server reports its progress.
     PageProgress = 0xC7,
+    /// Scratch objects were written or removed.
+    ScratchDone = 0xC8,
     /// A request failed, or the connection ends.
     PageFailed = 0xCF,
 }
@@ -44,7 +48,7 @@ pub enum PageMessageType {
 /// A frame of the page protocol.
 pub type PageFrame<'a> = Frame<'a, PageMessageType>;
 /// Cuts a byte stream into frames of the page protocol; make one with `default()`. Its buffer holds at most one frame
-/// and one read: 8.1 MiB on a connection that hands in advisory files, otherwise 1.3 MiB.
+/// and one read: 8.1 MiB on a connection that hands in advisory files or scratch objects, otherwise 1.3 MiB.
 pub type PageFrameReader = FrameReader<PageMessageType>;
 
 /// Largest body of frames with few fixed fields, and of the welcome.
@@ -53,10 +57,12 @@ const SMALL_BODY_BYTES_MAX: u32 = 1 << 10;
 const BODY_BYTES_MAX: u32 = 1 << 20;
 /// Largest body of a frame with an advisory file: the file, its name and the other fields.
 const ADVISORY_BODY_BYTES_MAX: u32 = super::ADVISORY_BYTES_MAX as u32 + SMALL_BODY_BYTES_MAX;
+/// Largest body of a frame with a scratch object.
+const SCRATCH_BODY_BYTES_MAX: u32 = (super::SCRATCH_PAGES_MAX * super::PAGE_BYTES) as u32 + SMALL_BODY_BYTES_MAX;
 
 impl PageMessageType {
     /// Every type, for tests and fuzzing.
-    pub const ALL: [PageMessageType; 16] = [
+    pub const ALL: [PageMessageType; 18] = [
         PageMessageType::PageHello,
         PageMessageType::GetPages,
         PageMessageType::GetSizes,
@@ -73,6 +79,8 @@ impl PageMessageType {
         PageMessageType::LsnFound,
         PageMessageType::PageProgress,
         PageMessageType::PageFailed,
+        PageMessageType::Scratch,
+        PageMessageType::ScratchDone,
     ];
 }
 
@@ -97,12 +105,14 @@ impl FrameType for PageMessageType {
             | PageMessageType::LeaseGranted
             | PageMessageType::AdvisoryTaken
             | PageMessageType::LsnFound
+            | PageMessageType::ScratchDone
             | PageMessageType::PageProgress => SMALL_BODY_BYTES_MAX,
             PageMessageType::Pages
             | PageMessageType::Sizes
             | PageMessageType::MetadataPart
             | PageMessageType::PageFailed => BODY_BYTES_MAX,
             PageMessageType::PutAdvisory => ADVISORY_BODY_BYTES_MAX,
+            PageMessageType::Scratch => SCRATCH_BODY_BYTES_MAX,
         }
     }
 }

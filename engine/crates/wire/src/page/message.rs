@@ -9,7 +9,7 @@ use layers::{KEY_BYTES, Key};
 use pgtypes::Lsn;
 use wal::{Fork, RelFileLocator, crc32c};
 
-use super::{PageFailed, PageHello, PageMessageType, PageWelcome};
+use super::{PageFailed, PageHello, PageMessageType, PageWelcome, Scratch};
 
 pub const PAGE_BYTES: usize = 8192;
 /// Most pages in one request: 512 KiB in one answer.
@@ -33,6 +33,7 @@ pub enum PageMessage<'a> {
     TakeLease(TakeLease),
     PutAdvisory(PutAdvisory<'a>),
     FindLsn(FindLsn),
+    Scratch(Scratch<'a>),
     PageWelcome(PageWelcome),
     Pages(Pages<'a>),
     Sizes(Sizes),
@@ -40,6 +41,8 @@ pub enum PageMessage<'a> {
     LeaseGranted(LeaseGranted),
     AdvisoryTaken(AdvisoryTaken),
     LsnFound(LsnFound),
+    /// Object storage has carried out the [`Scratch`] request with this id.
+    ScratchDone(u64),
     PageProgress(PageProgress),
     PageFailed(PageFailed),
 }
@@ -232,6 +235,8 @@ impl PageMessage<'_> {
             PageMessage::TakeLease(_) => PageMessageType::TakeLease,
             PageMessage::PutAdvisory(_) => PageMessageType::PutAdvisory,
             PageMessage::FindLsn(_) => PageMessageType::FindLsn,
+            PageMessage::Scratch(_) => PageMessageType::Scratch,
+            PageMessage::ScratchDone(_) => PageMessageType::ScratchDone,
             PageMessage::PageWelcome(_) => PageMessageType::PageWelcome,
             PageMessage::Pages(_) => PageMessageType::Pages,
             PageMessage::Sizes(_) => PageMessageType::Sizes,

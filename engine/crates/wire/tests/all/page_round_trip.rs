@@ -10,8 +10,8 @@ use wire::{
         ADVISORY_BYTES_MAX, AdvisoryTaken, FindLsn, GetMetadata, GetPages, GetSizes, LeaseGranted, LsnFound,
         MetadataJoin, MetadataJoinError, MetadataPart, MetadataPiece, NEWEST, PAGE_BYTES, PAGES_MAX, PageErrorCode,
         PageFailed, PageFrame, PageFrameReader, PageHello, PageMessage, PageMessageType, PageProgress, PageWelcome,
-        Pages, PutAdvisory, ReaderRole, SIZES_MAX, Sizes, StripeLength, TakeLease, decode, encode_to_vec,
-        metadata_parts,
+        Pages, PutAdvisory, ReaderRole, SIZES_MAX, Scratch, ScratchAction, Sizes, StripeLength, TakeLease, decode,
+        encode_to_vec, metadata_parts,
     },
 };
 
@@ -101,6 +101,19 @@ fn failed() -> impl Strategy<Value = PageFailed> {
     (any::<u64>(), code, ".{0,200}").prop_map(|(id, code, text)| PageFailed { id, code, text })
 }
 
+fn scratch() -> impl Strategy<Value = Scratch<'static>> {
+    let action = prop_oneof![
+        (any::<u64>(), any::<u16>(), 1..=PAGES_MAX).prop_map(|(object, first, count)| ScratchAction::Get {
+            object,
+            first,
+            count
+        }),
+        vec(any::<u64>(), 0..20).prop_map(ScratchAction::Remove),
+        Just(ScratchAction::RemoveAll),
+    ];
+    (id(), any::<u128>(), action).prop_map(|(id, space, action)| Scratch { id, space, action })
+}
+
 /// Messages that borrow nothing.
 fn message() -> impl Strategy<Value = PageMessage<'static>> {
     let at = || (id(), lsn_or_newest());
@@ -127,6 +140,8 @@ fn message() -> impl Strategy<Value = PageMessage<'static>> {
         (lsn(), lsn(), lsn()).prop_map(|(ingested_lsn, durable_lsn, horizon_lsn)| {
             PageMessage::PageProgress(PageProgress { ingested_lsn, durable_lsn, horizon_lsn })
         }),
+        scratch().prop_map(PageMessage::Scratch),
+        id().prop_map(PageMessage::ScratchDone),
         sizes().prop_map(PageMessage::Sizes),
         failed().prop_map(PageMessage::PageFailed),
     ]
@@ -176,6 +191,8 @@ proptest! {
     ) {
         let bytes = vec![byte; count * PAGE_BYTES];
         assert_round_trip(&PageMessage::Pages(Pages::new(id, lsn, &bytes)), cut);
+        let action = ScratchAction::Put { object: lsn.0, pages: &bytes[PAGE_BYTES..] };
+        assert_round_trip(&PageMessage::Scratch(Scratch { id, space: 7, action }), cut);
         assert_round_trip(&PageMessage::PutAdvisory(PutAdvisory { id, name: &name, contents: &contents }), cut);
         let pieces = pieces.iter().map(|(key, continues, bytes)| MetadataPiece { key: Key::from_bytes(*key), continues: *continues, bytes });
         assert_round_trip(&PageMessage::MetadataPart(MetadataPart { id, lsn, pieces: pieces.collect(), last }), cut);
