@@ -18,7 +18,7 @@ _QUIET = {"autovacuum": "off"}
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[SharedCluster]:
-    """The compute keeps no clean block on its disk."""
+    """The compute keeps no block on its disk."""
     with closing(SharedCluster(PageServiceSettings(shards=1, evict="always"), _QUIET)) as cluster:
         yield cluster
 

@@ -22,7 +22,6 @@ ROWS = 5000
 TABLE = "(i int, note text) with (fillfactor = 10)"
 ROWS_QUERY = f"select i, repeat(md5(i::text), 16) from generate_series(1, {ROWS}) i"
 PARAMETERS = {"shared_buffers": "2MB", "autovacuum": "off", "max_parallel_workers_per_gather": "0"}
-PROMISE = "A statement or transaction may write any amount, and the compute's cache keeps to its size"
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +86,7 @@ def differences(connection: Connection, table: str) -> int:
     return number(connection, f"select count(*) from {joined} where found.note is distinct from wanted.note")
 
 
-@pytest.mark.promise(PROMISE)
+@pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")
 def test_a_migration_in_one_transaction_outgrows_the_cache(cluster: LocalCluster, writer: Writer) -> None:
     """WAL lacks which command wrote a row, by which the cursor tells old rows from new ones. Page servers keep nothing of the
     copies, so they may be lost meanwhile.
@@ -114,7 +113,7 @@ def test_a_migration_in_one_transaction_outgrows_the_cache(cluster: LocalCluster
         assert differences(connection, "moved") == 0
 
 
-@pytest.mark.promise(PROMISE)
+@pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")
 def test_indexes_that_are_logged_at_the_end_outgrow_the_cache(cluster: LocalCluster, writer: Writer) -> None:
     """GIN, GiST and SP-GiST are built without WAL. The next primary has only what was logged of the pages that came back."""
     words = "array(select md5(i || ' ' || j) || repeat(md5(j::text), 6) from generate_series(1, 12) j)"
@@ -140,7 +139,7 @@ def test_indexes_that_are_logged_at_the_end_outgrow_the_cache(cluster: LocalClus
         assert [number(connection, f"select count(*) from indexed where {it}") for it in indexes.values()] == [1, 1, 1]
 
 
-@pytest.mark.promise(PROMISE)
+@pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")
 def test_unlogged_tables_and_copied_databases_outgrow_the_cache(cluster: LocalCluster, writer: Writer) -> None:
     """A replica copies the files of a database, too, and keeps its copies when it is promoted. They go with a clean stop."""
     cluster.expect_log("WARN", "ERROR.*fenced")
@@ -170,7 +169,7 @@ def test_unlogged_tables_and_copied_databases_outgrow_the_cache(cluster: LocalCl
     wait_for("the removal of its objects", lambda: len(spaces - {it.parent for it in scratch_objects(cluster)}) == 1)
 
 
-@pytest.mark.promise(PROMISE)
+@pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")
 def test_a_full_cache_stops_a_load_with_the_reason_while_object_storage_is_away(
     cluster: LocalCluster, writer: Writer
 ) -> None:

@@ -27,7 +27,7 @@ _MAIN = 0
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[SharedCluster]:
-    """The compute keeps no clean block on its disk, and page servers lag at random."""
+    """The compute keeps no block on its disk, and page servers lag at random."""
     with closing(SharedCluster(PageServiceSettings(shards=2, evict="always", ingest_delay_ms=3), _QUIET)) as cluster:
         yield cluster
 

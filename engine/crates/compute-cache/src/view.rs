@@ -22,6 +22,8 @@ pub struct CacheView {
     page_time_ns: AtomicU64,
     spills: AtomicU64,
     scratch_bytes: AtomicU64,
+    /// The caches, running or ended, that have objects in object storage.
+    pub(crate) scratch_spaces: AtomicU64,
 }
 
 impl CacheView {
@@ -46,6 +48,14 @@ impl CacheView {
             page_time: Duration::from_nanos(self.page_time_ns.load(Relaxed)),
         };
         (lag, throttle)
+    }
+
+    /// Waits for the removal of the scratch objects of caches that have ended, but only for half a second: a page server that has
+    /// the request goes on by itself.
+    pub fn wait_for_scratch_removal(&self) {
+        for _ in (0..100).take_while(|_| self.scratch_spaces.load(Relaxed) > 0) {
+            std::thread::sleep(Duration::from_millis(5));
+        }
     }
 
     /// How many blocks were spilled so far, and the bytes of the scratch objects that are in use.

@@ -342,6 +342,10 @@ impl Agent {
     /// # Errors
     /// The agent's directory is unusable, or a thread has ended.
     pub fn run(mut self) -> Result<(), AgentError> {
+        self.run_until_stopped().inspect(|()| self.status.cache().wait_for_scratch_removal())
+    }
+
+    fn run_until_stopped(&mut self) -> Result<(), AgentError> {
         let mut idle = State::WaitingForGrant;
         loop {
             let (grant, outcome) = match self.grant {

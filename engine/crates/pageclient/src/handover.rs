@@ -70,7 +70,10 @@ impl Handover {
 
     /// Sends a read of pages to the parent that had `hash`. `None` for other requests, and if no such parent can take it.
     pub fn ask_parent(&self, hash: u32, request: &Request<'_>) -> Option<Sent> {
-        if !matches!(request, Request::Pages { .. }) {
+        if !matches!(
+            request,
+            Request::Pages { .. } | Request::Scratch { action: wire::page::ScratchAction::Get { .. }, .. }
+        ) {
             return None;
         }
         let place = HashRange { begin: u64::from(hash), end: u64::from(hash) + 1 };

@@ -13,7 +13,7 @@ use crate::{
     server::{Server, ring},
     wal::AGENT_CHECK_MS,
 };
-use core::{ffi::c_int, sync::atomic::AtomicU32, sync::atomic::Ordering::SeqCst};
+use core::{cell::Cell, ffi::c_int, sync::atomic::AtomicU32, sync::atomic::Ordering::SeqCst};
 use libc::{off_t, ssize_t};
 use std::time::{Duration, Instant};
 use vfs_abi::blocks::{
@@ -31,6 +31,11 @@ const ROOM_PAUSE_US: u32 = 20_000;
 const FULL_CACHE_LIMIT: Duration = Duration::from_secs(30);
 const FULL_CACHE: &[u8] =
     b"the cache (compute.cache.size) is full of pages that are in no WAL, and object storage does not take them";
+
+thread_local! {
+    /// When this process found the cache full, and the map's word for room at that time. It counts over all its writes.
+    static FULL_SINCE: Cell<Option<(u32, Instant)>> = const { Cell::new(None) };
+}
 
 /// What a server needs for relation files.
 pub struct Relations {
@@ -251,17 +256,21 @@ impl Relations {
         attempt()
     }
 
-    /// Waits while a write would add blocks to a full cache. A process that cannot handle an error writes after the longest wait.
+    /// Waits until the agent has made room, if a write would add blocks to a full cache. After [`FULL_CACHE_LIMIT`] without any, the
+    /// checkpointer and other processes that cannot handle an error write all the same: they have only the shared buffers to write.
+    /// Replay goes on waiting, except in a promotion.
     ///
     /// # Errors
     /// `ENOSPC`: the agent makes no room, or the statement or session is to end.
     #[inline]
     fn wait_for_room(&self, server: &Server, range: Range) -> Result<(), c_int> {
-        let mut last_room: Option<(u32, Instant)> = None;
-        while let Some((room, seen)) = self.map.lacks_room(range.file, range.first, range.end) {
-            let _keep = KeepErrno::new();
-            let (_, since) = last_room.filter(|(before, _)| *before == seen).unwrap_or((seen, Instant::now()));
-            last_room = Some((seen, since));
+        let lacks_room = || self.map.lacks_room(range.file, range.first, range.end);
+        let Some((room, seen)) = lacks_room() else { return Ok(()) };
+        let _keep = KeepErrno::new();
+        let (_, since) = FULL_SINCE.get().filter(|(before, _)| *before == seen).unwrap_or((seen, Instant::now()));
+        FULL_SINCE.set(Some((seen, since)));
+        // A write that was woken does not look again: fills may have taken the room, and would always be quicker.
+        while lacks_room().is_some_and(|(_, now)| now == seen) && !self.hurries(server) {
             let is_late = since.elapsed() >= FULL_CACHE_LIMIT;
             let is_ended = self.backend.is_told_to_die() || self.backend.is_cancel_pending();
             // A cancel usually meets a wait of a millisecond, and is then to end with PostgreSQL's own message.
@@ -270,7 +279,7 @@ impl Relations {
                 server.errors.explain(FULL_CACHE);
                 return Err(libc::ENOSPC);
             }
-            if is_late {
+            if is_late && !self.backend.is_startup() {
                 break;
             }
             self.publish_replayed();

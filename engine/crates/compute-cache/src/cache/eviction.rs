@@ -98,6 +98,8 @@ pub(super) async fn run(cache: Rc<Cache>) {
     let mut has_room = true;
     while !cache.ended.get() {
         cache.wants_room.set(false);
+        // A removed file makes room, too.
+        map.announce_room(&Futex);
         let present = map.present_blocks();
         let over = marks.filter(|marks| present > marks.high).map_or(0, |marks| present - marks.low);
         let short = match available_bytes(&cache.setup.pgdata) {
@@ -129,7 +131,10 @@ pub(super) async fn run(cache: Rc<Cache>) {
             if nothing_evicted {
                 break;
             }
-            driver::yield_now().await;
+            // Fills get no turn before writes have had room: they could use up each portion.
+            if !map.is_full() {
+                driver::yield_now().await;
+            }
         }
         let interval = if nothing_evicted { INTERVAL_NOTHING_EVICTED } else { INTERVAL };
         let high = marks.map_or(u64::MAX, |marks| marks.high);

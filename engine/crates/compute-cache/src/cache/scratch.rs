@@ -9,6 +9,7 @@ use std::{
     io,
     os::unix::fs::FileExt,
     rc::Rc,
+    sync::atomic::Ordering::Relaxed,
     time::Duration,
 };
 
@@ -135,6 +136,7 @@ fn begin_uploads(cache: &Rc<Cache>) {
     loop {
         let Some((object, pages)) = cache.scratch.spilled.borrow_mut().poll_upload() else { return };
         if !cache.scratch.is_used.replace(true) {
+            cache.setup.view.scratch_spaces.fetch_add(1, Relaxed);
             driver::spawn(keep_space(cache.clone()));
         }
         driver::spawn(upload(cache.clone(), object, pages));
@@ -219,4 +221,5 @@ async fn keep_space(cache: Rc<Cache>) {
     if let Err(error) = ask(&cache, 0, &ScratchAction::RemoveAll, ATTEMPT_LIMIT).await {
         tracing::info!(%error, "scratch objects stay until a page server finds them abandoned");
     }
+    cache.setup.view.scratch_spaces.fetch_sub(1, Relaxed);
 }

@@ -106,8 +106,9 @@ impl BlockMap<'_> {
         self.narrow(narrow::WRITE_LIMIT).store(blocks, Relaxed);
     }
 
+    /// Whether the cache has reached that limit.
     #[inline]
-    pub(super) fn is_full(&self) -> bool {
+    pub fn is_full(&self) -> bool {
         let limit = self.narrow(narrow::WRITE_LIMIT).load(Relaxed);
         limit != 0 && self.wide(wide::PRESENT).load(SeqCst) >= u64::from(limit)
     }
