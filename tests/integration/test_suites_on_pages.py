@@ -1,8 +1,8 @@
 """PostgreSQL's own test suites pass when every page may have to come from page servers.
 
 There are four shards and few shared buffers. One run has a small cache, so that blocks are evicted and fetched again. The other
-one keeps no block at all, held and unlogged ones included, and its page servers lag at random. Afterwards, a compute on an empty disk has the same contents,
-and page servers have the same blocks as a stock PostgreSQL that replays the same log.
+one keeps no block at all, held and unlogged ones included, and its page servers lag at random. Afterwards, a compute on an empty
+disk has the same contents, and page servers have the same blocks as a stock PostgreSQL that replays the same log.
 """
 
 import difflib
