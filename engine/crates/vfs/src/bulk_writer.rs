@@ -47,7 +47,7 @@ pub fn pause(server: &Server, call: Call) {
             wait_for_rate(server, &relations.backend, step_bytes);
             give_way(server, &relations.backend);
             let lsn = relations.backend.horizon();
-            server.wal_budget.wait_for_room(server, &relations.backend, lsn, |limits| limits.bulk_lsn);
+            server.wal_budget.wait_for_room(server, &relations.backend, call, lsn, |limits| limits.bulk_lsn);
         }
         IS_BULK.store(last_commit_lsn == LAST_COMMIT_LSN.load(Relaxed), Relaxed);
     } else if last_commit_lsn == LAST_COMMIT_LSN.load(Relaxed) {
@@ -55,7 +55,9 @@ pub fn pause(server: &Server, call: Call) {
     } else if !IS_BULK.swap(false, Relaxed) {
         server.area.note_small_commit(last_commit_lsn);
         if relations.backend.may_sleep(call) {
-            server.wal_budget.wait_for_room(server, &relations.backend, last_commit_lsn, |limits| limits.full_lsn);
+            server
+                .wal_budget
+                .wait_for_room(server, &relations.backend, call, last_commit_lsn, |limits| limits.full_lsn);
         }
     }
     STEP_BEGIN.store(inserted, Relaxed);

@@ -5,7 +5,7 @@
 #![allow(unsafe_code, reason = "calls PostgreSQL's functions")]
 
 use crate::{
-    backend::Backend,
+    backend::{Backend, Call},
     fd_table::WalFile,
     futex::{self, KeepErrno},
     report,
@@ -72,9 +72,9 @@ impl WalBudget {
         }
     }
 
-    /// Waits while `lsn` lies behind the `limit`. The process holds no lightweight lock, so no checkpoint waits for it. A cancel,
-    /// a timeout or a shutdown ends the wait, so that PostgreSQL can act on it.
-    pub fn wait_for_room(&self, server: &Server, backend: &Backend, lsn: u64, limit: fn(WalLimits) -> u64) {
+    /// Waits while `lsn` lies behind the `limit`. The process must hold no lightweight lock, or the checkpoint would wait for it.
+    /// A cancel, a timeout or a shutdown ends the wait, so that PostgreSQL can act on it.
+    pub fn wait_for_room(&self, server: &Server, backend: &Backend, call: Call, lsn: u64, limit: fn(WalLimits) -> u64) {
         let (mut looks, mut looks_max) = (0, REQUEST_LOOKS.0);
         let mut is_reported = false;
         // A WAL sender logs its slot, and must go on: only its consumer can release the slot's WAL.
@@ -87,6 +87,10 @@ impl WalBudget {
             }
             self.request(IMMEDIATE | FORCE);
             (looks, looks_max) = (0, (looks_max * 2).min(REQUEST_LOOKS.1));
+            // A read goes on after two seconds: others may wait for its buffer while they hold a lock that the checkpoint needs.
+            if matches!(call, Call::RelationRead) && looks_max > 4 * REQUEST_LOOKS.0 {
+                return;
+            }
             if looks_max == REQUEST_LOOKS.1 && !is_reported {
                 is_reported = true;
                 report::line(format_args!(
