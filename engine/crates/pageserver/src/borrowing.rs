@@ -7,11 +7,16 @@ use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 use backup_store::Loan;
 use remote_storage::Borrowed;
 
-use crate::{layer_files::Purpose, owner::Owner};
+use crate::{
+    layer_files::{NoRoom, Purpose},
+    owner::Owner,
+};
 
 /// Pause after a failure, and while another page server copies. It doubles, since each attempt reads a damaged layer again.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
+/// Pause while other layers have the room on the disk.
+const ROOM_PAUSE: Duration = Duration::from_millis(50);
 
 pub const TROUBLE: &str = "layers of the backup cannot be copied";
 
@@ -69,7 +74,18 @@ async fn attempt(owner: &Owner) -> Result<(), Box<dyn std::error::Error>> {
         }
         let scratch = owner.process.config.data_dir.clone();
         // The scratch file needs room on the disk, which cached layers may have filled.
-        let _room = owner.files.reserve(copy.bytes, Purpose::Upload)?;
+        let _room = loop {
+            // Frozen layers go first, or ingest would stand still until the last copy.
+            if owner.state.borrow().frozen().is_empty() {
+                match owner.files.reserve(copy.bytes, Purpose::Upload) {
+                    Err(NoRoom::Limit { .. }) => {}
+                    room => break room?,
+                }
+            }
+            if !owner.tasks.pause(ROOM_PAUSE).await {
+                return Ok(());
+            }
+        };
         // One lost layer must not keep the others in the backup.
         match behind(&loan, move |loan| loan.copy_if_needed(&copy, &scratch)).await {
             Ok(()) => left -= copy.bytes,

@@ -190,7 +190,10 @@ pub async fn write(owner: Rc<Owner>) {
             false => owner.state.borrow().frozen().front().cloned().map(Some),
         });
         let Some(frozen): Option<Arc<Frozen>> = frozen.await else { return };
-        let room = match owner.files.reserve(frozen.layer.bytes() + ENDS_BYTES, Purpose::Flush) {
+        // An export with a lost layer uploads nothing, so no room would ever come back.
+        let is_stuck = owner.storage.holds_uploads() && owner.process.config.safekeepers.is_empty();
+        let purpose = if is_stuck { Purpose::CopiedPages } else { Purpose::Flush };
+        let room = match owner.files.reserve(frozen.layer.bytes() + ENDS_BYTES, purpose) {
             Ok(room) => room,
             Err(error) => {
                 // Uploads and fetches give their room back. If that takes long, ingest reports that it waits.

@@ -18,6 +18,9 @@ use crate::{
     owner::Owner,
 };
 
+/// Pause while other files have the room on the disk.
+const ROOM_PAUSE: std::time::Duration = std::time::Duration::from_millis(50);
+
 /// Layers of a row that are uploaded at once. A merge of level 0 makes a small layer for each tile, and each waits for a round trip.
 /// They leave one of the store's four transfers to ingest and fetches.
 const UPLOADS_MAX: usize = 3;
@@ -107,9 +110,14 @@ impl Owner {
         while let Some(request) = requests.next().await {
             match request {
                 Request::Room(bytes, grant) => {
-                    // Waits only for its own uploads. Those of ingest may wait for a copied database, which waits for compaction.
+                    // Waits for its own uploads, and for files under way. The uploads of ingest may wait for a copied database,
+                    // which waits for compaction.
                     while let Err(error) = room.grow(bytes) {
-                        self.until_uploaded(uploads.pop_front().ok_or(error)?).await?;
+                        if let Some(oldest) = uploads.pop_front() {
+                            self.until_uploaded(oldest).await?;
+                        } else if !room.has_others() || !self.tasks.pause(ROOM_PAUSE).await {
+                            return Err(error.into());
+                        }
                     }
                     grant.send(()).map_err(|_| CompactionError::Interrupted)?;
                 }

@@ -97,6 +97,11 @@ impl Reservation<'_> {
         Ok(())
     }
 
+    /// Whether other files are being written or fetched, whose room will soon be free or evictable.
+    pub fn has_others(&self) -> bool {
+        self.files.reserved_bytes.get() > self.bytes
+    }
+
     /// Gives up the room of a finished file of `bytes`, which the caller adds to the files at once.
     pub fn hand_over(&mut self, bytes: u64) {
         let bytes = on_disk(bytes).min(self.bytes);

@@ -560,6 +560,9 @@ fn local_files_stay_within_their_limit() {
     for round in 0..8 {
         world.write(some_blocks(round, 100));
     }
+    // Ingest waits for room that compaction has, which runs at a low priority.
+    let is_ingested = || world.server.position("ingested_lsn") >= world.end();
+    crate::harness::within(std::time::Duration::from_secs(300), "ingest", is_ingested);
     world.freeze();
     eventually("files to go", || world.server.status()["local_bytes"].as_u64().unwrap() <= 1 << 20);
     assert!(world.server.metric("evictions_total") > 0.0);

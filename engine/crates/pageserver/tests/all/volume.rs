@@ -71,7 +71,7 @@ fn exchange(one: &Path, other: &Path) {
 fn load(world: &mut World, blocks: std::ops::Range<u32>) {
     for first in blocks.clone().step_by(64) {
         let end = world.write(first..(first + 64).min(blocks.end));
-        within(Duration::from_secs(120), "the pages to be ingested", || world.server.position("ingested_lsn") >= end);
+        within(Duration::from_secs(300), "the pages to be ingested", || world.server.position("ingested_lsn") >= end);
     }
 }
 
@@ -91,7 +91,7 @@ fn directory_stays_within_the_limit_through_load_outage_and_reads() {
         world.freeze();
         let is_compacted =
             |world: &World| world.server.try_call("POST", "/v1/compact").is_some_and(|(status, _)| status == 200);
-        within(Duration::from_secs(120), "compaction to come to an end", || is_compacted(&world));
+        within(Duration::from_secs(300), "compaction to come to an end", || is_compacted(&world));
 
         let away = world.objects.with_extension("away");
         std::fs::write(&away, "not a directory").unwrap();
@@ -103,9 +103,9 @@ fn directory_stays_within_the_limit_through_load_outage_and_reads() {
         assert!(world.server.position("ingested_lsn") < world.end());
         exchange(&world.objects, &away);
 
-        within(Duration::from_secs(120), "ingest to go on", || world.server.position("ingested_lsn") >= world.end());
+        within(Duration::from_secs(300), "ingest to go on", || world.server.position("ingested_lsn") >= world.end());
         world.freeze();
-        within(Duration::from_secs(120), "compaction to come to an end", || is_compacted(&world));
+        within(Duration::from_secs(300), "compaction to come to an end", || is_compacted(&world));
         world.check(world.end());
     });
 
