@@ -174,8 +174,9 @@ def test_a_lagging_replica_takes_the_rest_from_the_archive_and_is_promoted(
             reader.execute("select pg_wal_replay_pause()")
             # Its replay waits for every process, also for a WAL receiver that waits for replay.
             connection.execute("drop database dropped")
-            write_segments(connection, 16)
-            connection.execute("checkpoint")
+            for _ in range(4):
+                write_segments(connection, 4)
+                connection.execute("checkpoint")
         wait_for("the replica to fill its budget", lambda: segments(replica) >= _SEGMENTS_MAX)
         received = lsn_of(replica.status()["received_lsn"])
 

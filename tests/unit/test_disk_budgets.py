@@ -44,6 +44,7 @@ def made(store: ApiInMemory, **spec: Any) -> tuple[Any, dict[str, object]]:  # P
         ({"compute": CACHE}, 2048, 256, "3840Mi"),
         ({"compute": CACHE, "postgres": LOGICAL}, 6144, 256, "7936Mi"),
         ({"compute": CACHE, "postgres": {"parameters": {"max_wal_size": "4GB"}}}, 8192, 256, "9984Mi"),
+        ({"compute": CACHE, "postgres": {"parameters": {"max_slot_wal_keep_size": "100GB"}}}, 153600, 256, "9984Mi"),
         ({"compute": {**CACHE, "walSize": "512Mi", "temporarySize": "2Gi"}, "postgres": LOGICAL}, 512, 2048, "4Gi"),
     ],
 )

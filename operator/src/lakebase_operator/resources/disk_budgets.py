@@ -22,6 +22,8 @@ _OTHER_BYTES = 512 * _MIB
 _MAX_WAL_SIZE_DEFAULT = 1024 * _MIB
 _WAL_BYTES_MIN = 128 * _MIB
 _TEMPORARY_BYTES_DEFAULT_MIN = 256 * _MIB
+_WAL_REQUEST_DEFAULT_MAX = 8192 * _MIB
+"""A generous `max_slot_wal_keep_size` must not make a pod too large for every node."""
 
 
 @dataclass(frozen=True)
@@ -36,8 +38,9 @@ class DiskBudgets:
 
     @property
     def total_bytes(self) -> int:
-        """The room that a compute needs beside its cache."""
-        return self.wal_bytes + self.temporary_bytes + self.other_bytes
+        """The room that a compute requests beside its cache."""
+        wal_bytes = min(self.wal_bytes, _WAL_REQUEST_DEFAULT_MAX) if self.wal_may_grow else self.wal_bytes
+        return wal_bytes + self.temporary_bytes + self.other_bytes
 
     @property
     def text(self) -> str:
