@@ -75,7 +75,8 @@ impl ScratchSpaces {
     /// than a compute's signs of life. It compares no clocks.
     ///
     /// # Errors
-    /// See [`StorageError`]. The watch then begins anew: computes may not have reached the store either.
+    /// See [`StorageError`]. An error resets the counts in `watch`: the same outage may have kept computes from writing their
+    /// signs of life.
     pub async fn remove_abandoned(&self, watch: &mut ScratchWatch) -> Result<usize, StorageError> {
         let (before, mut now, mut removed) = (std::mem::take(&mut watch.0), BTreeMap::new(), 0);
         for name in self.storage.list_directories(&keys::scratch(self.log)).await? {

@@ -1,7 +1,7 @@
 //! Removes archived WAL that no page server can need any more.
 //!
 //! Only page servers depend on the archive, and only when no safekeeper still has the WAL that their shard needs next. A replica
-//! that finds its WAL neither on a safekeeper nor here is made anew, and exports read pages. The owner of a
+//! whose WAL is gone from both is restarted from the last checkpoint, and exports read pages instead of WAL. The owner of a
 //! shard continues from the last manifest that it wrote, and a new owner from the newest manifest that it finds: WAL before these
 //! manifests is never read again. The decision uses only what the object store says. What page servers report to safekeepers may
 //! be wrong, and then the archive is the last copy of the WAL:
