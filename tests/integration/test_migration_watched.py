@@ -115,6 +115,8 @@ def test_a_branch_is_the_rehearsal_and_a_restore_ends_the_migration(lakebase: Lo
         old.run("insert into acknowledged (note) select 'later' from generate_series(1, 100)")
         with inside(lakebase) as connection:
             wait_for("the rows", lambda: len(stored_ids(connection)) == 101)
+        # The apply worker commits asynchronously, and a branch has only what is durable. This commit flushes the rows.
+        run_inside(lakebase, "select pg_logical_emit_message(true, 'flush', '')", "postgres")
         trial, traces = lakebase.branch("trial"), old.traces()
 
         assert "The source was not touched" in migrate(lakebase, "finish", "--branch", "trial")
