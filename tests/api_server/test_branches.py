@@ -147,7 +147,7 @@ def test_an_expired_branch_loses_its_members_and_data_and_its_child_goes_on(
     wait_for("its members are gone", lambda: not parent.pods(), 60)
     wait_for("its data is gone", lambda: expired not in simulation.stored_branches(lakebase.status()), 60)
     wait_for("the lakebase lists it as expired", lambda: listed_branches(lakebase).get(parent.name) == "Expired", 60)
-    assert child.status()["phase"] == "Ready"
+    child.wait_phase("Ready")
     wait_for("its metrics are gone", lambda: f'cluster="demo/{parent.name}"' not in operator.metrics(), 60)
     parent.delete()
 
@@ -180,9 +180,10 @@ def test_branches_wait_for_their_deleted_lakebase(lakebase: Lakebase, operator: 
 
     lakebase.delete()
 
-    waiting = wait_phase(lakebase, operator, "Unavailable")
+    wait_phase(lakebase, operator, "Unavailable")
     wait_for("the branches have no pods", lambda: not pods(lakebase), _READY_SECONDS)
-    assert all(status.reason("LakebaseMissing") for status in waiting.values())
+    # A branch's last round may have found it unavailable for another reason: the safekeepers had gone.
+    wait_for("each says why", lambda: all(it.reason("LakebaseMissing") for it in statuses(lakebase).values()), 60)
 
     lakebase.namespace.kubectl(
         "apply", "-f", "-", text=json.dumps({**found, "metadata": {"name": "demo"}, "status": None})

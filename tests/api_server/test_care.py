@@ -31,6 +31,8 @@ def uid(lakebase: Lakebase, which: str) -> str:
 @pytest.fixture(scope="module")
 def quiet(lakebase: Lakebase, simulation: Simulation) -> None:
     """A third party has added to a Service, and then the operator has been quiet for long."""
+    # The status names a member that is silent for the detection time. On a busy machine that happens for the default 1.5 s.
+    lakebase.change(failover={"detection": "10s"})
     added = {"/spec/ports/-": {"name": "more", "port": 9187, "protocol": "TCP"}, "/metadata/annotations/note": "x"}
     patch = json.dumps([{"op": "add", "path": path, "value": value} for path, value in added.items()])
     lakebase.namespace.kubectl("patch", "service/demo-sk-1", "--type=json", "--patch", patch)
@@ -63,6 +65,8 @@ def test_an_idle_lakebase_is_not_written_even_by_a_restarted_operator(
 
     assert simulation.proxy.written_at == before, f"the last writes were {list(simulation.proxy.writes)[-10:]}"
     assert lakebase.pods() == present
+    lakebase.change(failover={"detection": None})
+    lakebase.wait_ready()
 
 
 @pytest.mark.promise("A deleted Service, Secret or policy is made again, and no pod restarts")
@@ -289,7 +293,12 @@ def test_pod_lost_under_an_invalid_overlay_is_recreated_as_it_was(lakebase: Lake
 
     lakebase.namespace.kubectl("delete", "pod", "demo-sk-1", "--wait=false")
 
-    wait_for("there is another one", lambda: lakebase.pod("demo-sk-1") not in (before, None), 60)
+    def another_runs() -> bool:
+        # A pod gets its address when it starts. Its entry in `pods` changes then, as in a restart.
+        found = lakebase.pod("demo-sk-1")
+        return found is not None and found != before and found.address != ""
+
+    wait_for("another one runs", another_runs, 60)
     wait_for("all safekeepers answer", lambda: lakebase.condition("WriteQuorum").startswith("AllMembers"), 60)
     present = lakebase.pods()
     lakebase.change(overlay=None)

@@ -74,7 +74,13 @@ def test_api_errors_cause_no_failover_and_changes_are_applied_afterwards(
 @pytest.mark.promise("The operator catches up with what its watches have missed")
 def test_deletion_between_two_watches_is_noticed(lakebase: Lakebase, simulation: Simulation) -> None:
     """The API server ends every watch after some minutes and keeps only a short history, so a watch can miss a deletion."""
-    with simulation.proxy.failing(lambda method, address, body: LOST if method == "GET" else None):
+
+    def lose_reads(method: str, address: str, body: bytes) -> int | None:
+        del body
+        # If the cut hits a renewal, the operator reads its lease again, and exits if it cannot for some seconds.
+        return LOST if method == "GET" and "/leases/" not in address else None
+
+    with simulation.proxy.failing(lose_reads):
         simulation.cut_watches()
         lakebase.namespace.kubectl("delete", "service", "demo-ro", "--wait=false")
 

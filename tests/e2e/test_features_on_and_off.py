@@ -28,9 +28,11 @@ _READ = "PGHOST=demo-ro psql -AtXc 'SELECT count(*) FROM features'"
 @pytest.fixture(scope="module")
 def pod(lakebase: Lakebase) -> Iterator[Client]:
     """Runs scripts with the declared user's login."""
-    lakebase.wait_ready()
-    run = run_client(lakebase, _POD, {"PGCONNECT_TIMEOUT": "60"})
-    yield run
+    # New members keep the nodes busy. A primary that stood still for the default 1.5 s would be replaced under a client.
+    with declared(lakebase, "failover.detection", "10s"):
+        lakebase.wait_ready()
+        run = run_client(lakebase, _POD, {"PGCONNECT_TIMEOUT": "60"})
+        yield run
     run("psql -Xc 'DROP TABLE IF EXISTS features'")
     lakebase.namespace.kubectl("delete", "pod", _POD, "--wait=false")
     lakebase.wait_ready()
