@@ -2,6 +2,7 @@
 
 import threading
 import time
+from dataclasses import replace
 
 import psycopg
 import pytest
@@ -53,6 +54,8 @@ def test_a_replaced_writer_that_wakes_up_reads_and_answers_nothing(restart_page_
             connection.execute("alter system set work_mem = '11111kB'")
         reader = Reader(old)
         wait_for("three answers", lambda: len(reader.answers) >= 3)
+        # Only the old writer's reads may give up early. Its successors read every page from page servers, which may stall.
+        cluster.page_service = replace(settings, fill_timeout="60s")
         old.process.freeze()
         try:
             new = cluster.start_writer({"shared_buffers": "128kB"}, timeout_seconds=120)

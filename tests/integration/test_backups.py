@@ -96,7 +96,8 @@ class Restored(LocalCluster):
 def original() -> Generator[Original]:
     """One lakebase for all tests; each has backups of its own."""
     with LocalCluster(members=1, page_service=SETTINGS) as cluster:
-        writer = cluster.start_writer()
+        # Tests name moments after the newest commit, and an automatic ANALYZE would commit behind them.
+        writer = cluster.start_writer({"autovacuum": "off"})
         with writer.connect() as connection:
             connection.execute("create table notes (id serial primary key, note text)")
         yield Original(cluster, writer)
@@ -169,7 +170,7 @@ def test_each_moment_of_a_backup_comes_back(original: Original, tmp_path: Path) 
 def test_a_quiet_time_comes_back_from_a_backup_that_was_complete_by_then(original: Original, tmp_path: Path) -> None:
     """Regression: it was refused, as after the newest commit. The backup is unchanged here, so only its mark tells."""
     url, state = tmp_path.as_uri(), original.write()
-    # Later than any commit of autovacuum.
+    # Later than any commit.
     seconds = int(time.time()) + 3600
     for lsn, until in ((state.lsn, seconds - 1), (state.lsn, seconds), ("FF/0", seconds + 1)):
         original.back_up(url, "--keep-last=2", **create_variables(0, (lsn, until * 1000)))

@@ -19,7 +19,7 @@ import pytest
 from lakebase_testing.admin import AdminClient, Json
 from lakebase_testing.cluster import LocalCluster, Safekeeper, Writer, lsn_of
 from lakebase_testing.environment import IS_SOAK, environment
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 from lakebase_testing.wal import assert_safekeepers_equal
 
 # Ten attempts of each kind must not cost more than this; the limit of a frame is 1 MiB (docs/formats/append-protocol.md).
@@ -92,8 +92,8 @@ def throw(port: int, data: bytes, context: ssl.SSLContext | None = None) -> None
 def unharmed(safekeeper: Safekeeper) -> Generator[None]:
     """Asserts that the block leaves the process alive, with the same memory and files, and few new log lines."""
     pid = safekeeper.process.pid
-    # The safekeeper writes its spare segments for a moment after the start.
-    wait_for("spare segments", lambda: len(list((safekeeper.data / "spares").glob("*"))) >= 2)
+    # The safekeeper writes its spare segments for a moment after the start; an unfinished one has another name.
+    wait_for("spare segments", lambda: len(list((safekeeper.data / "spares").glob("spare-*"))) >= 2)
     before, memory, decided = files_of(safekeeper.data), resident_bytes(pid), decisions_of(safekeeper)
     lines = len(safekeeper.process.log_text().splitlines())
     yield
@@ -205,7 +205,8 @@ def test_a_flood_of_half_open_connections_does_not_keep_the_writer_out(cluster: 
     flood: list[socket.socket] = []
     for safekeeper in flooded:
         for _ in range(500):
-            connection = socket.create_connection(("127.0.0.1", safekeeper.ports["append"]), timeout=5)
+            # While the safekeeper's queue of connections is full, the kernel tries again only after 1, 3 and 7 s.
+            connection = socket.create_connection(("127.0.0.1", safekeeper.ports["append"]), timeout=PATIENCE_SECONDS)
             # The header of a TLS record, without the rest.
             connection.sendall(b"\x16\x03\x01\x02\x00")
             connection.setblocking(False)

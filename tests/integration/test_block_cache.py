@@ -5,7 +5,9 @@ servers.
 import re
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from itertools import pairwise
+from statistics import median
 from typing import cast
 
 import psycopg
@@ -60,13 +62,15 @@ def test_a_table_larger_than_the_cache_is_read_and_written() -> None:
 def test_a_query_fails_with_the_reason_when_page_servers_do_not_answer() -> None:
     """The query gets an ordinary I/O error with the reason, the agent logs it once, and other queries work."""
     named = re.compile(r"relation 166[34]/\d+/\d+ blocks? \d+.* as of .* at 127\.0\.0\.1:")
-    settings = PageServiceSettings(shards=2, fill_timeout="2s", hot_blocks=False)
+    settings = PageServiceSettings(shards=2, hot_blocks=False)
     with LocalCluster(members=1, page_service=settings) as cluster:
         cluster.expect_log("reads of PostgreSQL fail", "no connection to the page server", "no WAL from a safekeeper")
         writer = cluster.start_writer()
         with writer.connect() as connection:
             connection.execute("create table t as select i, repeat('x', 1000) note from generate_series(1, 2000) i")
         writer.process.kill()
+        # Only this writer gets the short limit, which a page server on a busy machine may miss, too.
+        cluster.page_service = replace(settings, fill_timeout="2s")
         writer = cluster.start_writer()
         with writer.connect() as connection:
             connection.execute("set max_parallel_workers_per_gather = 0")
@@ -122,7 +126,8 @@ def test_a_writer_is_slowed_but_not_stopped_while_page_servers_lag() -> None:
 def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
     """Regression: loads filled the WAL buffers at full speed, and a commit waited until all of that was written at the low rate.
 
-    The test measures the WAL that a commit may have to wait for: 4 MiB pass without a wait.
+    The test measures the WAL that a commit may have to wait for, which is what the loads have inserted ahead of the rate: 4 MiB
+    pass without a wait. The WAL between two commits counts only by its median, since the loads go on while the test stalls.
     """
     loads = [
         b"insert into bulk select repeat('x', 1000) from generate_series(1, 100000)",
@@ -142,9 +147,10 @@ def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
             began, positions = time.monotonic(), [number(small, position)]
             running = [threads.submit(one.execute, load) for one, load in zip(connections, loads, strict=True)]
             try:
-                while positions[-1] - positions[0] < 8 * _MIB:
+                while positions[-1] - positions[0] < 8 * _MIB or len(positions) < 20:
                     small.execute("insert into small values (1)")
                     positions.append(number(small, position))
+                    assert positions[-1] - positions[0] < (2 * (time.monotonic() - began) + 4) * _MIB
                 seconds = time.monotonic() - began
             finally:
                 for connection in connections:
@@ -152,7 +158,7 @@ def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
 
             assert all(isinstance(load.exception(), psycopg.errors.QueryCanceled) for load in running)
             assert positions[-1] - positions[0] < (2 * seconds + 3) * _MIB
-            assert max(after - before for before, after in pairwise(positions)) < 4 * _MIB
+            assert median(after - before for before, after in pairwise(positions)) < 4 * _MIB
             for connection in connections:
                 connection.close()
 

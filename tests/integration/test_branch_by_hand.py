@@ -149,10 +149,20 @@ def clock(compute: Writer) -> int:
         return number(connection, "select (extract(epoch from clock_timestamp()) * 1000000)::bigint")
 
 
+def moment(cluster: LocalCluster, query: str = "") -> Json:
+    """The page server's answer about a moment. It waits only 2 s for WAL; after `not_yet`, a caller has to ask again."""
+
+    def answer() -> Json | None:
+        body = cluster.page_servers[0].admin.call("GET", f"/v1/moment{query}").body
+        return None if body.get("error") == "not_yet" else body
+
+    return wait_for("the page server to have the whole log", answer)
+
+
 def position(cluster: LocalCluster, time_us: int) -> int | str:
     """The position of a time as a number, or the word of the refusal."""
-    reply = cluster.page_servers[0].admin.call("GET", f"/v1/moment?time_us={time_us}")
-    return lsn_of(str(reply.body["lsn"])) if reply.status == 200 else str(reply.body["error"])
+    body = moment(cluster, f"?time_us={time_us}")
+    return str(body["error"]) if "error" in body else lsn_of(str(body["lsn"]))
 
 
 @pytest.mark.promise("A branch has its parent's commits up to its position, and none of the later ones")
@@ -174,7 +184,7 @@ def test_a_branch_answers_no_time_with_a_later_state_or_with_its_parents_later_c
         assert position(with_history, times[0]) == one
         assert position(without, times[0]) == "before_history"
         for branch in (with_history, without):
-            newest = branch.page_servers[0].admin.call("GET", "/v1/moment").body
+            newest = moment(branch)
             assert times[0] // 1000 < int(str(newest["commit_ms"])) <= times[1] // 1000 + 1
             assert position(branch, times[1]) == position(branch, times[2]) == lsn_of(str(newest["lsn"]))
 

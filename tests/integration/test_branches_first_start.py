@@ -135,7 +135,8 @@ def one_more_backup(lakebase: LocalLakebase) -> Generator[None]:
     before = lakebase.status().backup
     assert before is not None
     yield
-    after = lakebase.wait_status("a backup of the new state", lambda status: status.holds("BackedUp")).backup
+    # The job runs at the lowest priority, so other suites can starve it for minutes.
+    after = lakebase.wait_status("a backup of the new state", lambda status: status.holds("BackedUp"), 480).backup
     assert after is not None
     assert (after.backups.ended, after.vanished_ms) == (before.backups.ended + 1, before.vanished_ms)
 
