@@ -40,6 +40,13 @@ def ask(dsn: str, statement: str) -> object:
         return value(connection, statement)
 
 
+def leads_to_replica(dsn: str) -> bool:
+    """Whether a replica answers. An endpoint resets the sessions of a compute that it no longer leads to."""
+    with suppress(psycopg.OperationalError):
+        return ask(dsn, "select pg_is_in_recovery()") is True
+    return False
+
+
 def get(host: str, port: int, path: str) -> int:
     """Returns the status of an HTTP request. Raises: OSError."""
     with closing(http.client.HTTPConnection(host, port, timeout=30)) as connection:
@@ -78,7 +85,8 @@ def test_lakebase_on_ipv6_fails_over_pools_branches_sleeps_and_exports() -> None
 
         lakebase.settled()
         assert ask(lakebase.dsn(pooler=True), ROWS) == rows
-        assert ask(lakebase.dsn(read_only=True), "select pg_is_in_recovery()")
+        # The status counts a replica just before the read-only endpoint moves to it from the primary.
+        wait_for("a replica at the read-only endpoint", lambda: leads_to_replica(lakebase.dsn(read_only=True)))
         assert ask(lakebase.branch("trial").dsn(), ROWS) == rows
         assert lakebase.command("export", str(lakebase.root / "exported")).returncode == 0
         page = urlsplit(lakebase.command("ui").stdout.strip())

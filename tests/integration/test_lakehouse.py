@@ -61,7 +61,9 @@ def lakebase() -> Iterator[LocalLakebase]:
     s3_url()
     allow_s3()
     keys = {f"LAKEHOUSE_{name}": text for name, text in os.environ.items() if name.startswith("AWS_")}
-    with LocalLakebase(shards=1, up=False, environment=keys | {"AWS_SECRET_ACCESS_KEY": "wrong"}) as made:
+    environment = keys | {"AWS_SECRET_ACCESS_KEY": "wrong"}
+    # After an ANALYZE between the mirror's last round and a sleep, the next mirror rightly compares all blocks.
+    with LocalLakebase(shards=1, up=False, parameters={"autovacuum": "off"}, environment=environment) as made:
         yield made
 
 

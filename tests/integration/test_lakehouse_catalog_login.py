@@ -1,9 +1,11 @@
 """How the mirror logs in at a REST catalog. `test_lakehouse_spark.py` does so with a real lakebase and a real catalog."""
 
+import time
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -100,8 +102,12 @@ def test_hanging_token_endpoint_costs_one_timeout_for_all_tables(
     catalog = client({"credential": CREDENTIAL})
     front.issuing.clear()
 
-    assert all("token endpoint does not answer" in _failure(catalog) for _ in range(2))
-    assert front.token_requests == 1
+    with monkeypatch.context() as patch:
+        # The client's clock stops at the first timeout, so its pause is not over at the second call, however late that comes.
+        timeout_at = time.monotonic() + 1
+        patch.setattr(catalogs, "time", SimpleNamespace(monotonic=lambda: min(time.monotonic(), timeout_at)))
+        assert all("token endpoint does not answer" in _failure(catalog) for _ in range(2))
+    assert wait_for("the request for a token", lambda: front.token_requests) == 1
     front.issuing.set()
     wait_for("a login after the pause", lambda: _logs_in(catalog))
 

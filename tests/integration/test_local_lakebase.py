@@ -3,6 +3,7 @@
 These lakebases have no read replicas: a compute that ends is started again from storage.
 """
 
+import itertools
 import json
 import os
 import re
@@ -211,18 +212,21 @@ def test_an_idle_lakebase_writes_no_status(shared: LocalLakebase) -> None:
 def test_a_frozen_member_goes_on_by_itself(shared: LocalLakebase) -> None:
     """`freeze --seconds`: clients of the member wait that long."""
     primary = shared.wait_ready().primary
-    waited = 0.0
-    with shared.connect() as connection, shared.spawn("freeze", "primary", "--seconds", "1") as freezing:
-        while freezing.poll() is None:
-            began = time.monotonic()
-            connection.execute("select 1")
-            waited = max(waited, time.monotonic() - began)
-            hold(0.01)
-        said, errors = freezing.communicate()
+    with shared.connect() as connection:
+        # The intervals have no gaps, since this process may itself stand still while the freeze begins. The freeze lies within
+        # two of them, so one lasts half a second.
+        moments = [time.monotonic()]
+        with shared.spawn("freeze", "primary", "--seconds", "1") as freezing:
+            while freezing.poll() is None:
+                connection.execute("select 1")
+                moments.append(time.monotonic())
+                hold(0.01)
+            moments.append(time.monotonic())
+            said, errors = freezing.communicate()
 
     frozen = rf"{primary}: \d+ processes are frozen for 1 s \(Ctrl-C ends it\)\n"
     assert re.fullmatch(rf"{frozen}{primary}: goes on\n", said)
-    assert waited > 0.4
+    assert max(later - earlier for earlier, later in itertools.pairwise(moments)) > 0.4
     assert (errors, freezing.returncode) == ("", 0)
 
 

@@ -173,7 +173,7 @@ def test_a_table_with_the_same_ddl_on_both_sides_gets_the_same_rows(lakebase: Lo
             """On a busy machine an attempt may rightly leave the table to the pause."""
             interrupt(lakebase, "ALLOW_CONNECTIONS false", "SIGKILL", *line).communicate()
             first = "select md5(string_agg(t::text, '' order by id)) from acknowledged t where id between -4500 and -1"
-            with old.server.connect("shop") as there, inside(lakebase) as here:
+            with old.superuser() as there, inside(lakebase) as here:
                 return value(there, first) == value(here, first)
 
         allow_subscriptions(old, TESTED_MAJOR)

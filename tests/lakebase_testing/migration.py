@@ -16,6 +16,7 @@ import pytest
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
+from lakebase_operator.platform.local import procfs
 from lakebase_testing.clients import Inserters
 from lakebase_testing.environment import TESTED_MAJOR, as_ordinary_user, environment, give_to_postgres, is_root, scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
@@ -93,9 +94,17 @@ class Source:
         """Connects as the owner."""
         return psycopg.connect(self.url, autocommit=True)
 
+    @contextmanager
+    def superuser(self, database: str = "shop") -> Generator[Connection]:
+        """Yields a session, and then waits for the end of its backend: `migrate finish` refuses while a superuser has one."""
+        with self.server.connect(database) as connection:
+            pid = connection.info.backend_pid
+            yield connection
+        wait_for("the end of the superuser's backend", lambda: procfs.find(pid) is None)
+
     def run(self, statements: str, database: str = "shop") -> None:
         """Runs statements as the superuser."""
-        with self.server.connect(database) as connection:
+        with self.superuser(database) as connection:
             connection.execute("set default_transaction_read_only = off")
             connection.execute(statements.encode())
 
@@ -103,7 +112,7 @@ class Source:
         """Returns the slots, publications and subscriptions."""
         query = """select slot_name from pg_replication_slots union all select pubname from pg_publication
                    union all select subname from pg_subscription"""
-        with self.server.connect("shop") as connection:
+        with self.superuser() as connection:
             return [name for (name,) in connection.execute(query)]
 
     def is_open(self) -> bool:
