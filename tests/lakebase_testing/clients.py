@@ -20,7 +20,7 @@ import psycopg
 
 from lakebase_testing.environment import SAVES_CPU, environment
 from lakebase_testing.postgres import Connection
-from lakebase_testing.waiting import wait_for
+from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
 
 # A client that lost its server reconnects after this time.
 _RETRY_SECONDS = 0.2 if SAVES_CPU else 0.05
@@ -83,7 +83,7 @@ class Inserters:
             thread.join(max(deadline - time.monotonic(), 0.1))
         self.drop_connections()
         for thread in self._threads:
-            thread.join(10)
+            thread.join(PATIENCE_SECONDS)
             assert not thread.is_alive(), f"{thread.name} hangs"
         assert not self._failures, f"clients met: {self._failures}"
 

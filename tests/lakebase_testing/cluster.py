@@ -41,7 +41,7 @@ from lakebase_testing.page_service import (
 from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import Connection, base_backup
 from lakebase_testing.process import Process, is_suspicious
-from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
+from lakebase_testing.waiting import CONNECT_SECONDS, PATIENCE_SECONDS, wait_for
 
 NAME = "demo"
 _ONE_SHARD = PageServiceSettings(shards=1)
@@ -255,7 +255,7 @@ metrics = "127.0.0.1:{self.metrics_port}"
 
     def connect(self, database: str = "postgres") -> Connection:
         """Opens a connection in autocommit mode."""
-        return psycopg.connect(self.dsn(database), autocommit=True)
+        return psycopg.connect(self.dsn(database), autocommit=True, connect_timeout=CONNECT_SECONDS)
 
     def status(self) -> Json:
         """The status of the agent."""

@@ -54,7 +54,7 @@ from lakebase_testing.environment import (
 from lakebase_testing.forked_command import run_forked
 from lakebase_testing.postgres import Connection, parse_lsn, run_as_postgres
 from lakebase_testing.settled import unsettled
-from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
+from lakebase_testing.waiting import CONNECT_SECONDS, PATIENCE_SECONDS, wait_for
 
 NAME = "demo"
 LONG_DETECTION = "10s"
@@ -331,7 +331,7 @@ class LocalLakebase:
 
     def connect(self, *, read_only: bool = False) -> Connection:
         """Opens a connection in autocommit mode through an endpoint."""
-        seconds = _WAKE_SECONDS if self.may_sleep else 5
+        seconds = _WAKE_SECONDS if self.may_sleep else CONNECT_SECONDS
         return psycopg.connect(f"{self.dsn(read_only=read_only)}?connect_timeout={seconds}", autocommit=True)
 
     @property
@@ -534,7 +534,7 @@ class LocalBranch:
 
     def connect(self) -> Connection:
         """Opens a connection in autocommit mode through the read-write endpoint."""
-        seconds = _WAKE_SECONDS if self._lakebase.may_sleep else 15
+        seconds = _WAKE_SECONDS if self._lakebase.may_sleep else CONNECT_SECONDS
         return psycopg.connect(f"{self.dsn()}?connect_timeout={seconds}", autocommit=True)
 
     def superuser(self, database: str = "app") -> str:

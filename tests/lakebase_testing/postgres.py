@@ -14,7 +14,7 @@ import psycopg
 from lakebase_testing.environment import environment, give_to_postgres, is_root, postgres_owner, scratch
 from lakebase_testing.ports import free_port
 from lakebase_testing.process import Process
-from lakebase_testing.waiting import PATIENCE_SECONDS, wait_for
+from lakebase_testing.waiting import CONNECT_SECONDS, PATIENCE_SECONDS, wait_for
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
@@ -167,7 +167,7 @@ class StockServer:
 
     def connect(self, database: str = "postgres") -> Connection:
         """Opens a connection in autocommit mode."""
-        return psycopg.connect(self.dsn(database), autocommit=True)
+        return psycopg.connect(self.dsn(database), autocommit=True, connect_timeout=CONNECT_SECONDS)
 
     def stop(self) -> None:
         """Stops the server with a fast shutdown."""

@@ -16,6 +16,9 @@ _INTERVAL_SHARE = 0.5 if SAVES_CPU else 0.05
 # Only failing tests reach this timeout. An action that takes a second on an idle machine may take ten on a slower one that runs
 # four suites; the benchmarks measure durations.
 PATIENCE_SECONDS = 90.0
+# A new session needs a fork, and often pages from a page server; each process may stand still for seconds. The limit is a part of
+# the patience, so that a wait can try another connection.
+CONNECT_SECONDS = 30
 
 
 def wait_for(
