@@ -4,6 +4,7 @@ import itertools
 import random
 import time
 from collections.abc import Sequence
+from functools import partial
 
 import psycopg
 
@@ -13,15 +14,19 @@ from failovers.kinds import KINDS, Scene
 from failovers.verdict import Change, Reign, overlaps, reigns, table
 from lakebase_operator.api.status import ClusterStatus, FailoverRecord
 from lakebase_testing.clients import create_table, stored_ids
+from lakebase_testing.environment import SAVES_CPU
 from lakebase_testing.estimate import remaining
-from lakebase_testing.local import SHORT_DETECTION, LocalLakebase
+from lakebase_testing.local import LONG_DETECTION, SHORT_DETECTION, LocalLakebase
 from lakebase_testing.postgres import Connection
-from lakebase_testing.waiting import hold, wait_for
+from lakebase_testing.waiting import CONNECT_SECONDS, hold, wait_for
 
 _REPLICAS = 2
 _SHARDS = 2
 _SAFEKEEPERS = 3
 _CLIENTS = 4
+# Beside other suites, a healthy primary may stand still for longer than the short time. The operator would replace it, and the
+# next change would hit a compute that is no longer the primary.
+_DETECTION = LONG_DETECTION if SAVES_CPU else SHORT_DETECTION
 # Far more than a lakebase needs to recover; the run prints the real time.
 _WELL_SECONDS = 120
 _READ_SECONDS = 60
@@ -55,7 +60,7 @@ class Run:
     def connect(self, dsn: str) -> Connection:
         """Opens a session whose statements have a timeout."""
         return psycopg.connect(
-            dsn, autocommit=True, connect_timeout=10, options=f"-c statement_timeout={_READ_SECONDS}s"
+            dsn, autocommit=True, connect_timeout=CONNECT_SECONDS, options=f"-c statement_timeout={_READ_SECONDS}s"
         )
 
     def wait_well(self) -> ClusterStatus:
@@ -154,10 +159,16 @@ class Run:
         status = self.wait_well()
         self.lakebase.administer(status.primary, "psql", "--command", "create extension amcheck", "app")
         for grant in status.computes:
+            wait_for(f"{grant.name} to have amcheck", partial(self.has_amcheck, grant.name))
             result = self.lakebase.administer(grant.name, "pg_amcheck", "--heapallindexed", "app", check=False)
             remark = (result.stdout + result.stderr).strip()[:500]
             self.checks.holds(f"pg_amcheck --heapallindexed of {grant.name} is clean", result.returncode == 0, remark)
         print(table(self.changes), flush=True)
+
+    def has_amcheck(self, compute: str) -> bool:
+        """Whether a compute has the extension. On a replica that has not replayed its creation, pg_amcheck fails."""
+        query = "select count(*) from pg_extension where extname = 'amcheck'"
+        return self.lakebase.administer(compute, "psql", "-XAt", "--command", query, "app").stdout.strip() == "1"
 
 
 def first_of_another(signed: list[Signed]) -> Signed | None:
@@ -182,9 +193,7 @@ def run(checks: Checks, kinds: Sequence[str], seed: int) -> list[Change]:
 
     Raises: AssertionError where a check fails; then the logs are printed and the directory is kept.
     """
-    with LocalLakebase(
-        replicas=_REPLICAS, shards=_SHARDS, safekeepers=_SAFEKEEPERS, detection=SHORT_DETECTION
-    ) as lakebase:
+    with LocalLakebase(replicas=_REPLICAS, shards=_SHARDS, safekeepers=_SAFEKEEPERS, detection=_DETECTION) as lakebase:
         state = Run(checks, lakebase, seed)
         with state.connect(state.dsn) as connection:
             create_table(connection)
