@@ -9,11 +9,13 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from lakebase_testing.api_in_memory import ApiInMemory
+from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.operator_scene import first_objects
 
 # By default Hypothesis allows 200 ms of wall-clock time per example, and one second to generate the first ten. This
-# suite runs at low priority beside other suites, so any example may take longer.
-settings.register_profile("busy", deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# suite runs at low priority beside other suites, so any example may take longer. Only `make soak` draws
+# new examples in each run: a rare counterexample must not fail a change that has nothing to do with it.
+settings.register_profile("busy", deadline=None, derandomize=not IS_SOAK, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("busy")
 
 
