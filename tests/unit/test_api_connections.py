@@ -15,6 +15,7 @@ from lakebase_operator.platform.kubernetes.kubeconfig import Access
 from lakebase_operator.platform.kubernetes.watch_cache import KINDS, METADATA_KINDS
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
+from lakebase_testing.steady_loop import run_steadily
 
 NAMESPACES = 20
 
@@ -36,7 +37,7 @@ def test_watches_of_many_namespaces_do_not_starve_requests() -> None:
             async with asyncio.timeout(5):
                 assert await api.get("Pod", "shop-0", "demo-0") is None
 
-    asyncio.run(whole())
+    run_steadily(whole())
 
 
 def test_concurrent_requests_are_bounded_and_none_is_dropped() -> None:
@@ -58,7 +59,7 @@ def test_concurrent_requests_are_bounded_and_none_is_dropped() -> None:
             await api.close()
             assert found == [None] * 300
 
-    asyncio.run(whole())
+    run_steadily(whole())
     assert 32 <= most <= 64
 
 
@@ -119,7 +120,7 @@ def test_dead_connections_cost_only_one_request(monkeypatch: pytest.MonkeyPatch)
             assert await api.get("Pod", "shop", "demo-0") is None
             await api.close()
 
-    asyncio.run(whole())
+    run_steadily(whole())
 
 
 @pytest.mark.parametrize(("seconds", "answered"), [("1", [429, 200]), ("3600", [429]), ("soon", [429])])

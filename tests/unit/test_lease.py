@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -11,13 +12,15 @@ from lakebase_operator.platform.kubernetes import lease
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
 from lakebase_testing.api_in_memory import ApiInMemory, served
+from lakebase_testing.steady_loop import loop_time, run_steadily
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/system/leases/lakebase-operator"
 
 
 @pytest.fixture(autouse=True)
 def tenths(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Divides all times of the lease by ten."""
+    """Divides all times of the lease by ten, and measures them with the clock of the event loop."""
+    monkeypatch.setattr(lease, "time", SimpleNamespace(monotonic=loop_time))
     for name in ("DURATION", "RENEW", "_GIVE_UP", "_RETRY", "_READ", "_OVERDUE", "_CONNECT"):
         monkeypatch.setattr(lease, f"{name}_SECONDS", getattr(lease, f"{name}_SECONDS") / 10)
 
@@ -51,7 +54,7 @@ def test_a_leader_that_gets_no_answer_ends_before_another_one_begins() -> None:
             await first.close()
             await second.close()
 
-    asyncio.run(whole())
+    run_steadily(whole())
 
 
 def test_a_lease_is_renewed_by_one_request_and_taken_for_lost_only_when_it_is() -> None:
@@ -79,7 +82,7 @@ def test_a_lease_is_renewed_by_one_request_and_taken_for_lost_only_when_it_is() 
                 await asyncio.wait_for(keeping, 10)
             await api.close()
 
-    asyncio.run(whole())
+    run_steadily(whole())
 
 
 def test_one_request_without_an_answer_does_not_cost_the_leadership() -> None:
@@ -106,7 +109,7 @@ def test_one_request_without_an_answer_does_not_cost_the_leadership() -> None:
             keeping.cancel()
             await api.close()
 
-    asyncio.run(whole())
+    run_steadily(whole())
 
 
 @pytest.mark.parametrize(
@@ -167,4 +170,4 @@ def test_a_lease_is_taken_early_only_when_two_signals_agree(
             await first.close()
             await second.close()
 
-    asyncio.run(whole())
+    run_steadily(whole())

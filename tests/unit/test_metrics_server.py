@@ -11,6 +11,7 @@ import pytest
 from prometheus_client import CollectorRegistry, Gauge
 
 from lakebase_operator.metrics import MetricsServer
+from lakebase_testing.waiting import wait_for
 
 PROBE = "/metrics?name[]=none"
 """The path of the chart's probe."""
@@ -53,5 +54,6 @@ def test_silent_connections_do_not_keep_probes_out(server: MetricsServer) -> Non
         assert get(server, PROBE) == ""
 
         assert time.monotonic() - began < 5  # The probe's timeout. Idle connections are closed after 10 s.
-        assert threading.active_count() - threads <= 16
+        # A thread frees its slot before it ends.
+        wait_for("at most 16 threads", lambda: threading.active_count() - threads <= 16, timeout_seconds=5)
         assert silent[0].recv(1) == b""

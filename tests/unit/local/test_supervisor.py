@@ -48,7 +48,14 @@ class Site:
         return process
 
     def want(
-        self, script: str, *, name: str = "m", incarnation: int = 1, restart: bool = False, order: int = 0
+        self,
+        script: str,
+        *,
+        name: str = "m",
+        incarnation: int = 1,
+        restart: bool = False,
+        order: int = 0,
+        stop_seconds: int = 1,
     ) -> None:
         """Declares a member that runs a shell script."""
         self.files.want(
@@ -61,7 +68,7 @@ class Site:
                 revision="r",
                 restart=restart,
                 stop_order=order,
-                stop_timeout_seconds=1,
+                stop_timeout_seconds=stop_seconds,
             )
         )
 
@@ -253,8 +260,9 @@ def test_everything_ends_with_the_supervisor_in_order(site: Site) -> None:
     """Computes end before the safekeepers that they write to."""
     supervisor = site.start()
     script = "trap 'echo {0} >> ends; exit 0' TERM; echo $$ > {0}; while :; do sleep 0.05; done"
-    site.want(script.format("second"), name="a", order=2)
-    site.want(script.format("first"), name="b", order=1)
+    # A script that gets no processor for a second must not be killed before it has written its line.
+    site.want(script.format("second"), name="a", order=2, stop_seconds=30)
+    site.want(script.format("first"), name="b", order=1, stop_seconds=30)
     pids = [site.pid("first"), site.pid("second")]
 
     site.shutdown()
