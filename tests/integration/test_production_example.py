@@ -15,7 +15,7 @@ from lakebase_testing.amazon_rules import BUSY
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.environment import IS_SOAK, scratch
 from lakebase_testing.examples import example_manifest
-from lakebase_testing.local import NAME, LocalLakebase, load
+from lakebase_testing.local import LONG_DETECTION, NAME, LocalLakebase, load
 from lakebase_testing.postgres import value
 from lakebase_testing.s3 import amazons_client, s3_url, stored_keys
 from lakebase_testing.waiting import wait_for
@@ -41,7 +41,7 @@ def bucket(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> I
 
 
 def scaled_down(url: str, **sections: object) -> LocalLakebase:
-    """Returns the example for a small machine, not yet started. Its sizes, name and bucket differ."""
+    """Returns the example for a small machine, not yet started. Its sizes, name, bucket and detection time differ."""
     manifest = cast("dict[str, Any]", example_manifest("production.yaml"))
     spec = manifest["spec"]
     spec["postgres"]["parameters"]["shared_buffers"] = "64MB"
@@ -50,6 +50,7 @@ def scaled_down(url: str, **sections: object) -> LocalLakebase:
     if not IS_SOAK:
         spec["compute"]["replicas"], spec["pageServers"]["shards"] = 1, 2
     spec["objectStorage"]["url"] = url
+    spec["failover"] = {"detection": LONG_DETECTION}
     lakebase = LocalLakebase(up=False, major=spec["postgres"]["majorVersion"])
     lakebase.manifest = {**manifest, "metadata": {"name": NAME}}
     lakebase.change(**sections)
