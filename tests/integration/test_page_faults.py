@@ -148,9 +148,12 @@ def test_a_damaged_object_fails_the_reads_that_need_it_and_no_others() -> None:
             table = table_of(connection, shard)
             connection.execute("create table sound (i int, note text)")
             fill(connection, "sound")
+            # A flush takes only the WAL that the shard has ingested, and the two tables must not share a layer.
+            cluster.wait_ingested(cluster.wait_caught_up())
             shard.flush_layers()
             before = layer_files(shard)
             fill(connection, table)
+            cluster.wait_ingested(cluster.wait_caught_up())
             shard.flush_layers()
             (victim,) = set(layer_files(shard)) - set(before)
         undamaged = victim.read_bytes()
@@ -244,6 +247,7 @@ def test_ingest_goes_on_without_object_storage(storage: ObjectStorage, outage: O
                         late += 20
                         hold(0.1)
             end = max(cluster.positions("commit_lsn"))
+            cluster.wait_ingested(end)
             for page_server in cluster.page_servers:
                 wait_for(
                     f"{page_server.name} to have brought all that waited to object storage",

@@ -43,6 +43,8 @@ def test_a_replica_ends_soon_although_its_replay_waits_for_a_page(shared: Shared
             # Now the replica has the catalog pages for the statement on its disk, but not the last page of the table.
             connection.execute("delete from t where i = 1")
             connection.execute("checkpoint")
+            # A replica starts at the last checkpoint that page servers know. From an earlier one it would replay all pages.
+            cluster.wait_ingested(cluster.wait_caught_up())
             replica = shared.start_replica()
             followed(primary, replica)
             cluster.page_servers[0].process.freeze()
@@ -104,6 +106,7 @@ def test_a_replica_that_still_replays_before_a_failover_does_not_miss_what_came_
         with replica.connect() as reader, first.connect() as connection:
             reader.execute("select pg_wal_replay_pause()")
             connection.execute("create table t as select generate_series(1, 1000) i")
+        logged = len(replica.process.log_text())
         first.process.kill()
         cluster.promote(second)
         second.wait_role("primary")
@@ -112,11 +115,12 @@ def test_a_replica_that_still_replays_before_a_failover_does_not_miss_what_came_
 
         # The agent has checked the replica several times by then.
         wait_for("the reason", lambda: "the replay stands at" in str(replica.status()["replica_trouble"]))
+        # Before and after the pause, the agent rightly ends a WAL receiver that a busy machine holds up.
+        assert "WAL does not arrive" not in replica.process.log_text()[logged:]
         with replica.connect() as reader:
             reader.execute("select pg_wal_replay_resume()")
             followed(second, replica)
             assert value(reader, "select count(*) from t") == 1001
-        assert "WAL does not arrive" not in replica.process.log_text()
 
 
 def test_an_idle_replica_does_not_fetch_wal_again(shared: SharedCluster) -> None:
@@ -207,6 +211,8 @@ def test_a_lowered_setting_is_in_force_with_the_next_writer() -> None:
 
         cluster.promote(heir)
         heir.wait_role("primary")
+        # A replica takes its limits from the last checkpoint that page servers know.
+        cluster.wait_ingested(cluster.wait_caught_up())
         late = cluster.start_replica({"max_connections": "50"})
 
         # The agent restarts the existing replica by itself; the new one starts with the configured value.

@@ -73,6 +73,8 @@ def test_page_servers_keep_what_a_replica_may_still_ask_for() -> None:
         with primary.connect() as connection:
             connection.execute(_TABLE.encode())
             connection.execute("checkpoint")
+            # A replica starts at the last checkpoint that page servers know. From an earlier one it would replay all pages.
+            cluster.wait_ingested(_position(connection))
             # After a pause longer than this setting's 30 s, the replay would cancel the very statement that resumes it.
             replica = cluster.start_replica({**_QUIET, "max_standby_streaming_delay": "-1"})
             begin = _position(connection)
