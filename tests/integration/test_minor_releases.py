@@ -14,7 +14,7 @@ import pytest
 
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_testing.environment import environment, is_root, postgres_owner, scratch
-from lakebase_testing.local import LocalLakebase
+from lakebase_testing.local import LocalLakebase, time_of_first_write
 from lakebase_testing.postgres import compile_extension, number, value
 from lakebase_testing.waiting import wait_for
 
@@ -135,10 +135,11 @@ def test_rollout_waits_for_a_release_that_passes(postgres: Installation) -> None
         assert lakebase.wait_failover(before.term).to.primary == replica
 
         def has_refused() -> bool:
-            return cause in str(lakebase.admin(before.primary).get("/v1/status")["start_error"])
+            # The agent opens its port some time after its process has started.
+            report = lakebase.admin(before.primary).try_get("/v1/status")
+            return report is not None and cause in str(report["start_error"])
 
-        lakebase.wait_status("the restarted compute", lambda _: lakebase.state(before.primary).is_live)
-        wait_for("its refusal", has_refused)
+        wait_for("the refusal of the restarted compute", has_refused)
         assert lakebase.postgres(before.primary) == []
         with lakebase.connect() as connection:
             connection.execute("insert into t values (3)")
@@ -172,7 +173,8 @@ def test_unchecked_release_gets_no_unknown_record_acknowledged(postgres: Install
     variables = {"LAKEBASE_TEST_PG": str(postgres.bin)}
     with LocalLakebase(shards=1, environment=variables, up=False) as lakebase:
         assert lakebase.up("--timeout", "1", check=False).returncode == 1
-        status = lakebase.wait_status("the first start to fail", lambda it: said(it, "PostgresCheckFailed"))
+        # This waits for a whole first start and a check, so it gets as much time as `up`.
+        status = lakebase.wait_status("the first start to fail", lambda it: said(it, "PostgresCheckFailed"), 240)
         assert "unknown flags 0x80" in said(status, "PostgresCheckFailed")
         assert not status.holds("Available")
 
@@ -183,6 +185,8 @@ def test_unchecked_release_gets_no_unknown_record_acknowledged(postgres: Install
             with pytest.raises(psycopg.OperationalError):
                 connection.execute("insert into t select generate_series(1, 100)")
 
+        # The status can show the refusal while it still counts the killed PostgreSQL as available.
+        time_of_first_write(lakebase.dsn(), "select 1")
         status = lakebase.wait_status("the refusal", lambda it: said(it, "UnsupportedRecord") and it.holds("Available"))
         assert "unknown flags 0x80" in said(status, "UnsupportedRecord")
         assert lakebase.condition("PostgresChecked") == "False/CheckSkipped"

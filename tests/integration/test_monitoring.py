@@ -16,7 +16,7 @@ from lakebase_operator.naming import page_server, safekeeper
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.local import NAME, LocalLakebase, load, superuser_dsn
 from lakebase_testing.monitoring import Expression, filled_in, of_alerts, of_dashboard, selectors
-from lakebase_testing.postgres import number
+from lakebase_testing.postgres import number, value
 from lakebase_testing.prometheus import NAMESPACE, Alert, Prometheus, watching
 from lakebase_testing.waiting import wait_for
 
@@ -49,8 +49,13 @@ def prometheus(lakebase: LocalLakebase, tmp_path_factory: pytest.TempPathFactory
             lakebase.command("kill", "primary")
             lakebase.wait_failover(before.term)
             lakebase.settled()
+        with lakebase.connect() as connection:
+            end = value(connection, "select pg_current_wal_flush_lsn()::text")
         # The replica has just started with an empty cache, so these reads go to page servers.
         with lakebase.connect(read_only=True) as connection:
+            # It serves from the last checkpoint on, which may be older than the table.
+            has_rows = f"select not pg_is_in_recovery() or pg_last_wal_replay_lsn() >= '{end}'"
+            wait_for("the replay of the rows", lambda: value(connection, has_rows))
             assert stored_ids(connection)
         # Only a slot has series for slots. A temporary one counts as active while its session lasts.
         with psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as reader:

@@ -15,7 +15,7 @@ from lakebase_operator.api.status import FailoverCause
 from lakebase_testing.clients import create_table, stored_ids
 from lakebase_testing.local import LocalBranch, LocalLakebase, load
 from lakebase_testing.postgres import value
-from lakebase_testing.waiting import hold
+from lakebase_testing.waiting import hold, wait_for
 
 
 @pytest.fixture(scope="module")
@@ -55,11 +55,10 @@ def test_a_fence_stops_commits_until_it_is_released(lakebase: LocalLakebase) -> 
         hold(2)
         acknowledged_behind_the_fence = clients.sent_after(fenced_at)
         with lakebase.connect(read_only=True) as reader:
-            readable = stored_ids(reader)
+            wait_for("rows on the replica", lambda: stored_ids(reader))
         lakebase.command("fence", "--release")
 
     assert acknowledged_behind_the_fence == []
-    assert readable
     assert lakebase.settled().failovers[0].cause is FailoverCause.FENCE_RELEASED
 
 

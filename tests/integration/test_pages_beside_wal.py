@@ -162,7 +162,8 @@ def test_a_setting_outlives_the_promotion_of_a_replica() -> None:
         cluster.promote(replica)
         replica.wait_role("primary")
         with replica.connect() as connection:
-            assert value(connection, "show work_mem") == "70MB"
+            # A promotion waits only 200 ms for the last primary's files, and follows them later if they take longer.
+            wait_for("the last primary's setting", lambda: value(connection, "show work_mem") == "70MB")
             connection.execute("alter system set maintenance_work_mem = '80MB'")
         wait_for("the change to be kept", lambda: replica.figure("configuration_files_kept_total") >= 1)
         replica.process.kill()

@@ -176,7 +176,12 @@ def test_top_statements_have_no_password(lakebase: LocalLakebase) -> None:
 
     assert {"do …", "alter role boss password …"} <= {statement["text"] for statement in found}
     assert not any("pg_namespace" in str(statement["text"]) for statement in found), "the operator's own are listed"
-    assert found[0] | {"total_ms": 0} == {
+    # On a busy machine, another statement may take longer than the sleep.
+    times = [float(str(statement["total_ms"])) for statement in found]
+    assert times == sorted(times, reverse=True)
+    (slept,) = (statement for statement in found if statement["text"] == "do …")
+    assert float(str(slept["total_ms"])) >= 500
+    assert slept | {"total_ms": 0} == {
         "database": "app", "role": "postgres", "calls": 1, "total_ms": 0, "rows": 0, "text": "do …"
     }  # fmt: skip
 
@@ -215,7 +220,9 @@ def test_the_log_is_copied_as_json_and_stays_in_its_file(lakebase: LocalLakebase
         "pid": pid, "error_severity": "ERROR", "message": "division by zero", "statement": statement, "logger": "postgres"
     }  # fmt: skip
     assert without_postgres_log(line) == ""
-    assert "ERROR:  division by zero" in (lakebase.directory.volume(primary) / "data" / "postgres.log").read_text()
+    # The agent writes the file after it has handed the copy to another thread.
+    file = lakebase.directory.volume(primary) / "data" / "postgres.log"
+    wait_for("the line in the file", lambda: "ERROR:  division by zero" in file.read_text())
 
 
 @pytest.mark.promise("No switchover, failover or stop waits for a query for metrics")
@@ -241,8 +248,10 @@ def test_nothing_waits_for_an_endless_query(lakebase: LocalLakebase) -> None:
 
         # The new primary's query outlives the switchover, and the old one's ends with it.
         replica, before = wait_well(lakebase), lakebase.status()
-        of_old, of_new = begin(before.primary), begin(replica)
+        of_new = begin(replica)
         assert get(lakebase.metrics_port(replica), "/healthz") == "ok\n"
+        # This query begins last, so that the switchover has all of its 8 s.
+        of_old = begin(before.primary)
         lakebase.command("switchover")
         assert lakebase.status().primary == replica
         assert of_old.result() < 8 <= of_new.result()
