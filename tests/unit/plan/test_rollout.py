@@ -10,6 +10,7 @@ from control_plane.scenes import (
     ended,
     look,
     ready,
+    silent,
     status_of,
     with_commit,
     with_compute,
@@ -250,6 +251,21 @@ def test_an_ended_primary_is_not_started_before_a_replica_has_its_term() -> None
     assert "demo-0" not in seen
     world.settle()
     assert world.agents["demo-0"].role.value == "replica"
+
+
+@pytest.mark.parametrize(
+    ("ended_ms", "silent_ms", "silent_safekeepers", "expected"),
+    [(500, 500, 0, []), (500, 500, 2, []), (1600, 500, 0, ["demo-0"]), (500, 1600, 0, ["demo-0"])],
+)
+def test_an_ended_primary_waits_for_late_answers_during_the_detection_time(
+    ended_ms: int, silent_ms: int, silent_safekeepers: int, expected: list[str]
+) -> None:
+    """Regression: if the replicas missed a single observation, the primary was started cold instead of being replaced."""
+    observed = without_safekeepers(ended(look(ready()), "demo-0", ended_ms), silent_safekeepers)
+    for name in ("demo-0", "demo-1", "demo-2"):
+        observed = silent(observed, name, silent_ms)
+
+    assert started(plan(cluster(), observed)) == expected
 
 
 def scaled(world: World, replicas: int) -> World:

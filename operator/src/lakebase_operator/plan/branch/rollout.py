@@ -44,6 +44,7 @@ from lakebase_operator.plan.core.postgres_check import (
 )
 from lakebase_operator.plan.core.promotion_candidates import (
     candidates,
+    has_recent_candidate,
     page_server_lags,
     replicas,
     replicas_and_spares,
@@ -213,7 +214,13 @@ def _is_failover_better(draft: Draft, log: Log, name: str) -> bool:
     failover = draft.stored.failover
     if failover is not None:
         return failover.phase is FailoverPhase.FENCE and name in failover.predecessors and name != failover.target
-    return name == draft.stored.primary and log.majority_answers() and bool(candidates(draft, excluded={name}))
+    if name != draft.stored.primary:
+        return False
+    # On a busy machine the answers of a replica or of safekeepers miss an observation, and arrive for a later one.
+    has_just_ended = 0 < draft.observed.members[name].ended_ms < draft.spec.failover.detection
+    if has_just_ended and has_recent_candidate(draft, excluded={name}):
+        return True
+    return log.majority_answers() and bool(candidates(draft, excluded={name}))
 
 
 def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:

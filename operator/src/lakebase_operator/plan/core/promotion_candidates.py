@@ -34,6 +34,18 @@ def candidates(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGran
     return [grant for *_, grant in sorted(usable, key=lambda row: row[:3])]
 
 
+def has_recent_candidate(draft: Draft, excluded: Collection[str]) -> bool:
+    """Whether a running compute was a candidate by its last report, and has been silent for less than the detection time."""
+    for grant in draft.stored.computes:
+        member, last = draft.observed.members.get(grant.name), draft.observed.computes.get(grant.name)
+        if grant.name in excluded or member is None or not member.running or last is None or last.report is None:
+            continue
+        is_usable = last.report.writer == grant.writer and last.report.state not in _UNUSABLE
+        if is_usable and last.silent_ms < draft.spec.failover.detection:
+            return True
+    return False
+
+
 def replicas(draft: Draft, excluded: Collection[str] = ()) -> list[ComputeGrant]:
     """The candidates that already serve queries."""
     return [grant for grant in candidates(draft, excluded) if is_replica(draft.compute(grant.name))]
