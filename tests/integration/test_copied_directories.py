@@ -44,10 +44,11 @@ def down(lakebase: LocalLakebase) -> None:
 
 
 def copy(original: LocalLakebase, to: LocalLakebase) -> None:
-    """Copies the directory with `cp`, as a person does. While the original runs, it removes files that `cp` has just listed."""
+    """Copies the directory with `cp`, as a person does. A running original removes and replaces files that `cp` has listed."""
     line = ["cp", "-a", original.directory.root, to.directory.root]
     said = subprocess.run(line, env={**os.environ, "LC_ALL": "C"}, capture_output=True, text=True, check=False).stderr
-    assert all("No such file or directory" in text for text in said.splitlines()), said
+    harmless = ("No such file or directory", "as it was replaced while being copied")
+    assert all(text.endswith(harmless) for text in said.splitlines()), said
 
 
 def make_old(lakebase: LocalLakebase) -> None:

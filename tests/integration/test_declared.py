@@ -61,9 +61,11 @@ def test_a_server_that_does_not_start_says_why_and_the_manifest_has_the_last_wor
     before = lakebase.declare(postgres={"parameters": _LOW})
     first = before.primary
     statement = "alter system set shared_preload_libraries = 'no_such_library'"
+    # A clean stop, as in an earlier switchover, logs the same line for the statistics.
+    log, kept = lakebase.directory.log(first), "keeps a file that changed"
+    earlier = log.read_text().count(kept)
     lakebase.administer(first, "psql", "--no-psqlrc", f"--command={statement}", "postgres")
-    log = lakebase.directory.log(first)
-    wait_for("the page service to keep the setting", lambda: "keeps a file that changed" in log.read_text())
+    wait_for("the page service to keep the setting", lambda: log.read_text().count(kept) > earlier)
     lakebase.kill(first)
     lakebase.kill(lakebase.wait_failover(before.term).to.primary)
 

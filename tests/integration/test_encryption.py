@@ -9,6 +9,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
+from lakebase_operator.platform.local import procfs
 from lakebase_operator.resources.encryption import kms_variables
 from lakebase_testing.backups import run_engine
 from lakebase_testing.environment import IS_SOAK, scratch
@@ -71,9 +72,11 @@ def test_every_write_names_the_key_of_its_store(policy: KmsPolicy, rows: int) ->
         wait_for("a segment in the archive", lambda: "wal" in kinds(policy, own) or policy.refused)
 
         policy.keys[own].add(NEXT)
-        compute = first.process(first.status().primary)
+        compute, of_branch = first.process(first.status().primary), first.process("trial-ps-0")
         first.change(objectStorage={"url": f"{policy.url}/{own}", "kmsKey": NEXT})
         first.up()
+        # `up` does not wait for the restart of a branch's page server, which writes with the former key until it has ended.
+        wait_for("the restart of the branch's page server", lambda: not procfs.is_alive(of_branch))
         policy.keys[own].remove(OWN)
         assert first.process(first.status().primary) == compute
         first.administer(first.status().primary, "psql", "-Xc", "select pg_switch_wal()", "-c", "checkpoint")

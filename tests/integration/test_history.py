@@ -25,11 +25,13 @@ def connect(lakebase: LocalLakebase) -> psycopg.Connection:
 
 
 def run(lakebase: LocalLakebase, *transactions: LiteralString) -> str:
-    """Returns the position before the transactions."""
+    """Returns the position before the transactions, once the page servers have them: commands wait only 2 s for that."""
     with connect(lakebase) as connection:
         position = str(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
         for statements in transactions:
             connection.execute(statements)
+    for grant in lakebase.status().serving_shards:
+        lakebase.wait_page_server(grant.shard, after_generation=0)
     return position
 
 

@@ -232,9 +232,9 @@ def test_prepared_transactions_and_commit_timestamps_survive_an_export(shared: S
             connection.execute("insert into t values (2)")
             connection.execute("prepare transaction 'p'")
             end = str(value(connection, "select pg_current_wal_insert_lsn()"))
-        cluster.export(directory / "exported", "--at", end)
-        with writer.connect() as connection:
+            # This also flushes the log beyond `end`, which may lie behind a record that no commit has flushed.
             connection.execute("rollback prepared 'p'")
+        cluster.export(directory / "exported", "--at", end)
     server = start_exported(directory / "stock", directory / "exported")
     try:
         with server.connect() as connection:
@@ -310,9 +310,11 @@ def test_object_storage_alone_has_the_database(directory: Path, storage: ObjectS
                 server.flush_layers()
             connection.execute("insert into t select generate_series(1001, 2000)")
             connection.execute("create table words as select i, md5(i::text) word from generate_series(1, 1000) i")
+            # A segment is archived when it is full. The test waits for the last one: the S3 server would finish an upload of the
+            # killed safekeeper, which would look like a write of the export.
+            write_segments(connection, 1)
             archived = number(connection, "select pg_current_wal_insert_lsn() - '0/0'")
-            # A segment is archived when it is full.
-            write_segments(connection, 2)
+            write_segments(connection, 1)
         wal = cluster.objects / "wal"
         wait_for("the archive", lambda: any(int(path.stem, 16) + (16 << 20) > archived for path in wal.glob("*.lz4")))
         for process in (writer.process, *cluster.page_servers, *cluster.safekeepers):
