@@ -36,6 +36,8 @@ _PARAMETERS = {
 }
 # Commits under load before and after each change of the primary.
 _COMMITS = 200 if IS_SOAK else 20
+# Files with lower numbers belong to catalogs (`FirstNormalObjectId`, transam.h).
+_FIRST_NORMAL_OID = 16384
 
 
 @pytest.fixture(scope="module")
@@ -355,9 +357,11 @@ def test_two_failovers_in_a_row_and_a_replica_from_before_the_switch(shared: Sha
                 commits(load, _COMMITS)
                 late.process.kill()
             load.end()
+        # The replica may have begun at a checkpoint from before the table.
+        followed(first, second)
         for server in (first, second):
             with server.connect() as connection:
-                wait_for("all ids", lambda connection=connection: load.ids() <= stored_ids(connection))
+                assert load.ids() <= stored_ids(connection)
         with first.connect() as connection:
             # New replicas start at the checkpoint that PostgreSQL makes after its promotion.
             of_control = "select timeline_id from pg_control_checkpoint()"
@@ -438,10 +442,12 @@ def test_a_target_that_dies_in_the_middle_of_its_promotion_starts_as_the_writer(
         with old.connect() as connection:
             connection.execute("insert into acknowledged values (1, 'before')")
         old.process.kill()
-        pids = replica.postgres_pids()
+        pids, postmaster = replica.postgres_pids(), replica.status()["postgres_pid"]
         cluster.promote(replica)
         for pid in pids:
             procfs.send_signal(pid, signal.SIGKILL)
+        # If the promotion was quicker than the kill, the status shows a running primary until the agent notices its end.
+        wait_for("another postmaster", lambda: replica.status()["postgres_pid"] not in (None, postmaster))
         replica.wait_role("primary")
         with replica.connect() as connection:
             assert stored_ids(connection) == {1}
@@ -632,7 +638,7 @@ def test_a_promoted_replica_serves_its_first_session_although_all_page_servers_a
             connection.execute("checkpoint")
             connection.execute("insert into acknowledged values (-1, '')")
         followed(primary, replica)
-        wait_for("what sessions need", lambda: _stands_still(replica))
+        wait_for("what sessions need", lambda: _has_the_catalogs(replica))
         for page_server in cluster.page_servers:
             page_server.process.freeze()
         primary.process.kill()
@@ -645,8 +651,11 @@ def test_a_promoted_replica_serves_its_first_session_although_all_page_servers_a
             page_server.process.thaw()
 
 
-def _stands_still(replica: Writer) -> bool:
-    """Whether the replica fetches no more blocks."""
-    before = replica.figure("block_fills_total")
-    hold(0.5)
-    return before > 0 and replica.figure("block_fills_total") == before
+def _has_the_catalogs(replica: Writer) -> bool:
+    """Whether the shared catalogs and those of the database `postgres` are on the replica's disk. An absent block is a hole."""
+    for path in (*replica.pgdata.glob("global/*"), *replica.pgdata.glob("base/5/*")):
+        if path.name.isdecimal() and int(path.name) < _FIRST_NORMAL_OID and (size := path.stat().st_size):
+            with path.open("rb") as file:
+                if os.lseek(file.fileno(), 0, os.SEEK_HOLE) < size:
+                    return False
+    return True

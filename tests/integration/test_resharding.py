@@ -272,13 +272,16 @@ def test_a_change_that_is_taken_back_leaves_nothing_and_the_next_outlives_a_safe
     """
     with load(lakebase):
         with stuck_change(lakebase, 3) as command:
+            # The command polls the status, and must see this state before it is taken back.
+            progress = "page servers 1 -> 3: 2 of 3 new ones are ready; demo-ps-3 has not started"
+            assert command.stdout is not None
+            assert any(progress in line for line in command.stdout)
             lakebase.export(lakebase.root / "during")
             record = lakebase.reshard(1).last_resharding
-            said, errors = command.communicate(timeout=PATIENCE_SECONDS)
+            _, errors = command.communicate(timeout=PATIENCE_SECONDS)
 
         assert record is not None
         assert (record.is_done, wait_shards(lakebase, 1)) == (False, [0])
-        assert "page servers 1 -> 3: 2 of 3 new ones are ready; demo-ps-3 has not started" in said
         assert "1 page servers were declared meanwhile" in errors
 
         with stuck_change(lakebase, 2):

@@ -60,7 +60,12 @@ def test_settings_for_the_standbys_of_a_former_server_have_no_effect(
     with receiving(lakebase, "feed", tmp_path) as consumer:
         wait_for("the row at the consumer", lambda: consumer.ids() == {1})
 
-    lakebase.settled()
+    def is_read_from_a_replica() -> object:
+        with lakebase.connect(read_only=True) as connection:
+            return value(connection, "select pg_is_in_recovery()")
+
+    # The status counts the replica before the endpoint leads there.
+    wait_for("the read-only endpoint to lead to the replica", is_read_from_a_replica)
     with lakebase.connect(read_only=True) as replica:
         wait_for("the table on the replica", lambda: value(replica, "select to_regclass('acknowledged')"))
         assert value(replica, "select pg_is_in_recovery()") is True

@@ -253,6 +253,8 @@ def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> 
         assert value(connection, "show max_slot_wal_keep_size") != "-1"
         connection.execute("alter system set max_slot_wal_keep_size = '16MB'")
         connection.execute("select pg_reload_conf()")
+        # The postmaster begins a new session with the limit only after it has told the checkpointer.
+        wait_for("the limit", lambda: ask(lakebase, "show max_slot_wal_keep_size") == "16MB")
         for _ in range(3):
             connection.execute("select pg_current_xact_id(), pg_switch_wal()")
         connection.execute("checkpoint")
@@ -456,7 +458,9 @@ def test_a_stop_saves_the_slots_and_applies_their_limit(lakebase: LocalLakebase)
             connection.execute("select pg_current_xact_id(), pg_switch_wal()")
         create_slot(lakebase, "read")
         connection.execute("insert into acknowledged values (0, 'read')")
-        assert number(connection, "select count(*) from pg_logical_slot_get_changes('read', null, null)") == 3
+        # An ANALYZE of autovacuum would count as an empty transaction.
+        changes = "pg_logical_slot_get_changes('read', null, null, 'skip-empty-xacts', '1')"
+        assert number(connection, f"select count(*) from {changes}") == 3
     lakebase.change(postgres={"parameters": {**LOGICAL, "max_slot_wal_keep_size": "16MB"}})
     lakebase.up()
 
@@ -545,6 +549,10 @@ def test_a_new_or_reset_branch_has_no_slots(lakebase: LocalLakebase, tmp_path: P
         assert value(connection, SLOTS) == []
         connection.execute("select pg_create_logical_replication_slot('feed', 'test_decoding')")
     with receiving(branch, "feed", tmp_path) as consumer:
+        # pg_recvlogical ends if its first connection fails, and repeats only later ones.
+        with branch.connect() as connection:
+            is_read = "select active from pg_replication_slots where slot_name = 'feed'"
+            wait_for("the consumer", lambda: value(connection, is_read))
         lakebase.command("branch", "reset", "again")
         wait_refused(consumer.process.log, "feed")
     branch.delete()

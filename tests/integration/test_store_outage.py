@@ -50,8 +50,14 @@ def lakebase(store: Store) -> Iterator[LocalLakebase]:
 @pytest.mark.promise("A crash of PostgreSQL that ends all sessions shows in the status")
 def test_a_backend_that_is_killed_shows_in_the_status(lakebase: LocalLakebase) -> None:
     """It ends every session, as when the kernel lacks memory. Regression: only PostgreSQL's log told of it."""
+
+    def backends() -> list[procfs.Process]:
+        return [it for it in lakebase.postgres("demo-0") if " app app " in " ".join(procfs.command(it.pid))]
+
     with lakebase.connect():
-        (backend,) = (it for it in lakebase.postgres("demo-0") if " app app " in " ".join(procfs.command(it.pid)))
+        # `up` tries the password in a session of its own, whose backend may outlive the command.
+        wait_for("the end of other sessions", lambda: len(backends()) == 1)
+        (backend,) = backends()
         assert procfs.send(backend, signal.SIGKILL)
 
     lakebase.wait_status("the crash and the return", lambda it: it.crashes and it.phase == "Ready")

@@ -57,6 +57,9 @@ def evict(connection: Connection, table: str) -> None:
         " where relfilenode = pg_relation_filenode(%s::regclass) and relforknumber = 0",
         (table,),
     )
+    # A write evicts a block only if all WAL so far is committed, which the checkpoint's first record may not have been. This read
+    # evicts such a block, and bypasses shared buffers.
+    connection.execute("select pg_prewarm(%s::regclass, 'read')", (table,))
 
 
 def rows_found_by_index(connection: Connection) -> int:
@@ -91,7 +94,7 @@ def test_deleted_rows_stay_deleted_for_index_only_scans(remedy: bool) -> None:
     with proxied(PageServiceSettings(shards=1, evict="always"), change) as cluster:
         writer = cluster.start_writer(_QUIET)
         with writer.connect() as connection:
-            connection.execute("create extension pg_buffercache")
+            connection.execute("create extension pg_buffercache; create extension pg_prewarm")
             connection.execute("create table t (id int)")
             connection.execute("create index on t (id)")
             connection.execute("insert into t select generate_series(1, 100)")

@@ -131,6 +131,8 @@ def test_a_log_starts_in_a_segment_with_several_timelines(promotions: int) -> No
         with writer.connect() as connection:
             create_table(connection)
             connection.execute("insert into acknowledged select id, '' from generate_series(1, 1000) id")
+        # The commits needed only two of the safekeepers.
+        cluster.wait_caught_up()
         timelines = cast("list[Json]", cluster.safekeepers[0].log_status()["timelines"])
         assert [timeline["timeline"] for timeline in timelines] == [1, promotions + 1]
         assert start < lsn_of(timelines[1]["start_lsn"]) < start + cluster.segment_bytes
