@@ -195,7 +195,7 @@ def test_a_command_wakes_the_page_servers_alone() -> None:
     assert (world.status.last_request, world.agents) == (request.id, {})
 
 
-def test_page_servers_run_for_half_an_hour_each_week() -> None:
+def test_page_servers_run_long_enough_for_their_upkeep_each_week() -> None:
     """Short wakes do not count: a page server gives up history and removes garbage only ten minutes after its start."""
     world = stopped()
     world.now += UPKEEP_EVERY_MS - 60_000

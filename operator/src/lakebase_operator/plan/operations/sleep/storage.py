@@ -24,8 +24,9 @@ from lakebase_operator.plan.operations.sleep.safekeepers import keep_safekeepers
 from lakebase_operator.resources.site import Role
 
 UPKEEP_EVERY_MS = 7 * 86_400_000
-UPKEEP_MS = 1_800_000
-"""Page servers run this long at least once in that period. They give up history and remove garbage only after ten minutes."""
+UPKEEP_MS = 2_700_000
+"""Page servers run this long at least once in that period. They give up history and remove garbage only after ten minutes, and
+the scratch objects of a killed compute after forty."""
 
 
 def drive_storage(draft: Draft, log: Log) -> None:
