@@ -8,9 +8,11 @@ from pathlib import Path
 import pytest
 
 from lakebase_testing.cluster import LocalCluster, lsn_of
+from lakebase_testing.environment import environment
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import Connection, number, value
+from lakebase_testing.postgres import Connection, compile_extension, number, value
 from lakebase_testing.shared_cluster import SharedCluster
+from lakebase_testing.suites import run_suite
 from lakebase_testing.waiting import wait_for
 
 _QUIET = {"autovacuum": "off"}
@@ -63,6 +65,32 @@ def test_a_transaction_sees_what_its_commands_did_in_their_order(shared: SharedC
             assert seen == list(range(101))
             connection.execute("commit")
             assert number(other, "select count(*) from t") == 91
+
+
+def test_postgres_own_test_of_command_ids_passes_while_its_pages_leave_after_each_query(shared: SharedCluster) -> None:
+    """`combocid` shows the command id of each row. Its table is temporary, and so never evicted: here it is an ordinary one.
+
+    Only its first transaction runs. The others show the command ids of ended transactions, which an evicted page has as 0.
+    """
+    with shared.turn() as cluster:
+        writer, library = shared.primary(), cluster.directory / "forget_buffers.so"
+        compile_extension(Path(__file__).with_name("forget_buffers.c"), library)
+        library.chmod(0o755)
+        files = cluster.directory / "ordinary"
+        for name in ("sql/combocid.sql", "expected/combocid.out"):
+            (files / name).parent.mkdir(parents=True)
+            text = (environment().postgres_tests / "regress" / name).read_text()
+            (files / name).write_text(text.partition("COMMIT;")[0].replace("CREATE TEMP TABLE", "CREATE TABLE"))
+        with writer.connect() as connection:
+            connection.execute("create database commands")
+            connection.execute(f"alter database commands set session_preload_libraries = '{library}'".encode())
+            spills = writer.figure("block_spills_total")
+            server = ["--host=127.0.0.1", f"--port={writer.port}", "--use-existing", "--dbname=commands"]
+            server += [f"--inputdir={files}", f"--expecteddir={files}"]
+            run = run_suite("regress", cluster.directory / "combocid", server, only=["combocid"])
+            connection.execute("drop database commands with (force)")
+        assert run.passed == ["combocid"], run.shown
+        assert writer.figure("block_spills_total") > spills
 
 
 def test_an_open_transaction_holds_no_pages_that_others_have_committed(shared: SharedCluster) -> None:

@@ -8,7 +8,7 @@ differ, with the same output.
 import re
 import shutil
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -19,6 +19,7 @@ Suite = Literal["regress", "isolation"]
 
 # PostgreSQL 17.11 has 225 and 121 tests; a lower number means that the schedule was shortened.
 _TESTS_MIN = {"regress": 220, "isolation": 115}
+_SCHEDULES = {"regress": "parallel_schedule", "isolation": "isolation_schedule"}
 _TIMEOUT_SECONDS = 1400
 # The settings that both suites need.
 PARAMETERS = {"max_prepared_transactions": "2", "wal_level": "logical"}
@@ -36,30 +37,28 @@ class Run:
 
 def scheduled(suite: Suite) -> list[str]:
     """The tests in the suite's schedule, in order."""
-    name = "parallel_schedule" if suite == "regress" else "isolation_schedule"
-    text = (environment().postgres_tests / suite / name).read_text()
+    text = (environment().postgres_tests / suite / _SCHEDULES[suite]).read_text()
     return [
         name for line in text.splitlines() if line.startswith("test:") for name in line.removeprefix("test:").split()
     ]
 
 
-def run_suite(suite: Suite, out: Path, server: list[str]) -> Run:
-    """Runs the whole schedule. `server` has the arguments that name a server, or that let the driver start its own."""
+def run_suite(suite: Suite, out: Path, server: list[str], only: Sequence[str] = ()) -> Run:
+    """Runs the whole schedule, or `only` some tests. `server` has the arguments that name a server, or that let the driver start
+    its own. They come last, and so override the others.
+    """
     directory = environment().postgres_tests / suite
     out.mkdir()
     give_to_postgres(out)
     common = [
-        f"--bindir={environment().postgres_bin}", *server, "--user=postgres", f"--inputdir={directory}",
-        f"--expecteddir={directory}", f"--outputdir={out}",
+        f"--bindir={environment().postgres_bin}", "--user=postgres", f"--inputdir={directory}",
+        f"--expecteddir={directory}", f"--outputdir={out}", *server,
     ]  # fmt: skip
     if suite == "regress":
-        command = [
-            str(directory / "pg_regress"), *common, f"--dlpath={directory}", "--max-concurrent-tests=20",
-            f"--schedule={directory}/parallel_schedule",
-        ]  # fmt: skip
+        command = [str(directory / "pg_regress"), *common, f"--dlpath={directory}", "--max-concurrent-tests=20"]
     else:
-        command = [str(directory / "pg_isolation_regress"), *common, f"--schedule={directory}/isolation_schedule"]
-    return _run(command, out)
+        command = [str(directory / "pg_isolation_regress"), *common]
+    return _run([*command, *(only or [f"--schedule={directory / _SCHEDULES[suite]}"])], out)
 
 
 def contrib_modules() -> list[str]:

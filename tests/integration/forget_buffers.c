@@ -1,0 +1,32 @@
+/* Loaded into a test's sessions: after each query, the pages of tables and indexes leave shared buffers, except pinned ones and
+ * those of catalogs. Otherwise PostgreSQL does not read a small table from its file while a transaction changes it.
+ */
+#include "postgres.h"
+
+#include "access/transam.h"
+#include "executor/executor.h"
+#include "fmgr.h"
+#include "storage/buf_internals.h"
+#include "storage/bufmgr.h"
+
+PG_MODULE_MAGIC;
+
+static void end_query(QueryDesc *query)
+{
+    standard_ExecutorEnd(query);
+    for (int index = 0; index < NBuffers; index++) {
+        if (BufTagGetRelNumber(&GetBufferDescriptor(index)->tag) < FirstNormalObjectId)
+            continue;
+#if PG_VERSION_NUM >= 180000
+        bool is_written;
+        EvictUnpinnedBuffer(index + 1, &is_written);
+#else
+        EvictUnpinnedBuffer(index + 1);
+#endif
+    }
+}
+
+void _PG_init(void)
+{
+    ExecutorEnd_hook = end_query;
+}
