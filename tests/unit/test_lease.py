@@ -171,3 +171,26 @@ def test_a_lease_is_taken_early_only_when_two_signals_agree(
             await second.close()
 
     run_steadily(whole())
+
+
+def test_a_release_outlasts_a_late_renewal() -> None:
+    """Regression: a cancelled renewal arrived between the release's read and its write, and the operator ended with an error."""
+    store, late = ApiInMemory(), list[str]()
+
+    async def answer(request: web.BaseRequest) -> web.StreamResponse:
+        if request.method == "PUT" and late:
+            store.write(PATH, {"metadata": {}, "spec": {"holderIdentity": late.pop()}})
+        return await store.answer(request)
+
+    async def whole() -> None:
+        async with served(answer) as access:
+            api = Api(access)
+            leader = Lease(api, "system", "first")
+            await leader.acquire()
+            late.append("first")
+            await leader.release()
+            await api.close()
+
+    run_steadily(whole())
+
+    assert (late, store.objects[PATH]["spec"]["holderIdentity"]) == ([], "")

@@ -98,6 +98,15 @@ class Lease:
 
     async def release(self) -> None:
         """Lets a standby take over at once. Raises: ApiFailed."""
+        try:
+            await self._clear_holder()
+        except ApiFailed as error:
+            if not error.is_conflict:
+                raise
+            # The last renewal was cancelled here, but may still have reached the API server.
+            await self._clear_holder()
+
+    async def _clear_holder(self) -> None:
         found = await self._api.get("Lease", self._namespace, NAME)
         if found is not None and cast("Object", found["spec"]).get("holderIdentity") == self._identity:
             await self._api.replace({**found, "spec": {**cast("Object", found["spec"]), "holderIdentity": ""}})
