@@ -6,7 +6,9 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Sequence
+import tempfile
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -153,3 +155,17 @@ class FailingDisk:
     @staticmethod
     def _run(*command: str) -> str:
         return subprocess.run(command, check=True, capture_output=True, text=True).stdout
+
+
+@contextmanager
+def sized_volume(directory: Path, size_mib: int) -> Generator[None]:
+    """Puts a directory's files on an ext4 file system of this size, for all processes. Needs what `FailingDisk` needs."""
+    # The loop device keeps the deleted file, and ends with the mount.
+    with tempfile.NamedTemporaryFile(prefix="lakebase-volume-") as backing:
+        backing.truncate(size_mib << 20)
+        subprocess.run(["mkfs.ext4", "-q", "-m", "0", "-T", "default", "-d", directory, backing.name], check=True)
+        subprocess.run(["mount", "-o", "loop,noinit_itable", backing.name, directory], check=True)
+    try:
+        yield
+    finally:
+        subprocess.run(["umount", "--lazy", directory], check=True)
