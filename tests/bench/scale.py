@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import statistics
 import subprocess
 import tempfile
 import threading
@@ -32,29 +31,31 @@ SCALE_PER_GB = 64
 ROWS_PER_SCALE = 100_000
 # Caches in MiB for each GB. A compute's holds a tenth of the database, the page server's about a quarter of the layers.
 COMPUTE_CACHE_PER_GB, PAGE_SERVER_CACHE_PER_GB = 100, 50
+# The default of `compute.walSize`.
+WAL_BUDGET_MIB = 2048
 # Object storage with its history and its archive of WAL, the caches, and the sort of a key.
 ROOM_PER_GB = 2
 # WAL on three safekeepers, and layers on their way.
 ROOM_BESIDES_GB = 16
-KILLS = 3
+ROUNDS = 3
 LIMIT_SECONDS = 4 * 3600
 _WRITE = "update pgbench_branches set bbalance = bbalance where bid = 1"
 
 
 @dataclass(frozen=True)
 class Figures:
-    """The figures of one size. Times are in seconds, and memory is the peak in MiB."""
+    """The figures of one size. Times are in seconds, one for each round, and memory is the peak in MiB."""
 
     load_per_gb: float
-    keys_per_gb: float
-    transaction: float
-    failover: float
-    cold_start: float
-    scan_per_gb: float
+    keys_per_gb: list[float]
+    thousand_transactions: list[float]
+    failover: list[float]
+    cold_start: list[float]
+    scan_per_gb: list[float]
     page_server_memory: float
     safekeeper_memory: float
     disks: Counter[str]
-    """The peak in MiB of the fullest volume of each role; of computes, their relations only."""
+    """The peak in MiB of the fullest volume of each role; of computes, their relations and their WAL."""
     fetched_share: float
     """The bytes that the page server fetched from object storage ÷ those that it served, during TPC-B."""
     cached_share: float
@@ -66,24 +67,25 @@ def measure() -> list[Row]:
     gb = larger_size(os.environ.get("LAKEBASE_BENCH_GB", str(GB)), shutil.disk_usage(tempfile.gettempdir()).free)
     small, large = _figures(gb / TIMES), _figures(gb)
     rows = (
-        ("load", "load, for each GB", "s", large.load_per_gb, small.load_per_gb, 1.15),
+        ("load", "load, for each GB", "s", [large.load_per_gb], [small.load_per_gb], 1.15),
         ("keys", "primary keys, for each GB", "s", large.keys_per_gb, small.keys_per_gb, 1.15),
-        ("tpcb", "time for 1,000 transactions of TPC-B", "s", 1e3 * large.transaction, 1e3 * small.transaction, 1.15),
+        ("tpcb", "time for 1,000 transactions of TPC-B", "s", large.thousand_transactions, small.thousand_transactions, 1.15),
         ("failover", "kill of the primary until the next write", "s", large.failover, small.failover, 1.15),
         ("start", "a kill without a replica: a cold start", "s", large.cold_start, small.cold_start, 1.15),
         ("scan", "cold scan, for each GB", "s", large.scan_per_gb, small.scan_per_gb, 1.15),
-        ("page-server", "peak memory of the page server", "MiB", large.page_server_memory, small.page_server_memory, None),
-        ("safekeeper", "peak memory of a safekeeper", "MiB", large.safekeeper_memory, small.safekeeper_memory, None),
+        ("page-server", "peak memory of the page server", "MiB", [large.page_server_memory], [small.page_server_memory], None),
+        ("safekeeper", "peak memory of a safekeeper", "MiB", [large.safekeeper_memory], [small.safekeeper_memory], None),
     )  # fmt: skip
     caches = (
         ("compute", "a compute's relations", _cache_mib(gb, COMPUTE_CACHE_PER_GB)),
+        ("wal", "a compute's WAL", WAL_BUDGET_MIB),
         ("page-server", "the page server's volume", _cache_mib(gb, PAGE_SERVER_CACHE_PER_GB)),
     )
     fetched = f"bytes from object storage for each byte served, TPC-B, {large.cached_share:.0%} of the layers cached"
     return [
         *(
-            compare(f"scale-{name}", f"{what}, {gb} GB ÷ {gb / TIMES:g} GB", unit, [(ours, reference)], goal, "lower")
-            for name, what, unit, ours, reference, goal in rows
+            compare(f"scale-{name}", f"{what}, {gb} GB ÷ {gb / TIMES:g} GB", unit, list(zip(*rounds, strict=True)), goal, "lower")
+            for name, what, unit, *rounds, goal in rows
         ),
         *(
             compare(f"scale-disk-{role}", f"peak of {what}, {gb} GB ÷ its limit", "MiB", [(large.disks[role], limit)], 1, "lower")
@@ -132,20 +134,29 @@ def _figures(gb: float) -> Figures:
             with lakebase.connect() as connection:
                 assert number(connection, "select count(abalance) from pgbench_accounts") == scale * ROWS_PER_SCALE
 
-        load, keys = initialise("dtgv"), initialise("p")
+        def add_keys() -> float:
+            with lakebase.connect() as connection:
+                for table in ("pgbench_accounts", "pgbench_tellers", "pgbench_branches"):
+                    connection.execute(f"alter table {table} drop constraint if exists {table}_pkey".encode())
+            return initialise("p")
+
+        load, keys = initialise("dtgv"), [add_keys() / gb for _ in range(ROUNDS)]
         layers_mib = sum(_mib(path) for path in (lakebase.directory.root / "objects").glob("*/*/shards"))
         before = _fetched_and_served(lakebase)
-        rate = pgbench(dsn, "--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2", "--time=20").tps
+        tpcb = ("--no-vacuum", "--protocol=prepared", "--client=16", "--jobs=2", "--time=20")
+        transactions = [1000 / pgbench(dsn, *tpcb).tps for _ in range(ROUNDS)]
         fetched, served = (now - then for now, then in zip(_fetched_and_served(lakebase), before, strict=True))
-        failover = statistics.median(_kill(lakebase, replicas=1) for _ in range(KILLS))
+        failover = [_kill(lakebase, replicas=1) for _ in range(ROUNDS)]
         lakebase.change_compute(replicas=0)
         lakebase.up()
-        cold_start = statistics.median(_kill(lakebase, replicas=0) for _ in range(KILLS))
-        scanned = _seconds(scan)
+        cold_start, scans = list[float](), list[float]()
+        for _ in range(ROUNDS):
+            cold_start.append(_kill(lakebase, replicas=0))
+            scans.append(_seconds(scan) / gb)
         members = [page_server, *(grant.name for grant in lakebase.status().safekeepers)]
         peaks = [resident_kib(lakebase.process(name).pid, peak=True) / 1024 for name in members]
     figures = Figures(
-        load / gb, keys / gb, 1 / rate, failover, cold_start, scanned / gb, peaks[0], max(peaks[1:]),
+        load / gb, keys, transactions, failover, cold_start, scans, peaks[0], max(peaks[1:]),
         disks, fetched / served, cache_mib / layers_mib,
     )  # fmt: skip
     print(f"  {gb:g} GB: {figures}", flush=True)
@@ -170,6 +181,7 @@ def _peak_disks(lakebase: LocalLakebase) -> Generator[Counter[str]]:
         ("page-server", volume(naming.page_server(NAME, 0))),
         *(("safekeeper", volume(grant.name)) for grant in lakebase.status().safekeepers),
         *(("compute", volume(name) / "data" / "pgdata" / "base") for name in lakebase.computes()),
+        *(("wal", volume(name) / "data" / "pgdata" / "pg_wal") for name in lakebase.computes()),
     ]
     peaks, ended = Counter[str](), threading.Event()
 
