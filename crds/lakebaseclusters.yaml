@@ -603,7 +603,7 @@ spec:
                     x-kubernetes-validations:
                     - message: 'a number alone is bytes: write a unit, as in 20Gi'
                       rule: type(self) != int || self >= 1000000
-                    description: 'The most WAL on each compute''s disk; less than 128Mi counts as that. Beyond it, statements wait for
+                    description: 'The most WAL on each compute''s disk; less than 512Mi counts as that. Beyond it, statements wait for
                       a checkpoint. Unset: twice `max_wal_size` and what slots may keep, which is 2Gi, or 6Gi with `wal_level: logical`;
                       slots may also take spare room.'
                   temporarySize:
@@ -613,7 +613,8 @@ spec:
                     - message: 'a number alone is bytes: write a unit, as in 20Gi'
                       rule: type(self) != int || self >= 1000000
                     description: 'The most that the sorts and temporary tables of all sessions take on each compute''s disk. Beyond
-                      it, a statement fails. Unset: a quarter of the cache, at least 256Mi, and more while the disk has room to spare.'
+                      it, a statement fails. Less than 1Mi counts as that. Unset: a quarter of the cache, at least 256Mi, and more while
+                      the disk has room to spare.'
                   sleepAfter:
                     maxLength: 64
                     minLength: 1

@@ -46,6 +46,7 @@ def made(store: ApiInMemory, **spec: Any) -> tuple[Any, dict[str, object]]:  # P
         ({"compute": CACHE, "postgres": {"parameters": {"max_wal_size": "4GB"}}}, 8192, 256, "9984Mi"),
         ({"compute": CACHE, "postgres": {"parameters": {"max_slot_wal_keep_size": "100GB"}}}, 153600, 256, "9984Mi"),
         ({"compute": {**CACHE, "walSize": "512Mi", "temporarySize": "2Gi"}, "postgres": LOGICAL}, 512, 2048, "4Gi"),
+        ({"compute": {**CACHE, "walSize": "128Mi", "temporarySize": "2Gi"}}, 512, 2048, "4Gi"),
     ],
 )
 def test_pod_requests_the_sum_of_its_budgets(

@@ -17,6 +17,9 @@ const SHARE_VARIABLE: &str = "LAKEBASE_DISK_SHARE_BYTES";
 /// With less WAL than this, a load would do little but wait for checkpoints.
 const WAL_BYTES_MIN: u64 = 128 << 20;
 const WAL_SEGMENTS_MIN: u64 = 8;
+/// A small disk does not lower the budget below this, since WAL would take it all the same: new lakebases have segments of 64 MiB.
+/// The log's own size of segments is not known yet when the disk is divided.
+const WAL_BYTES_RESERVED: u64 = WAL_SEGMENTS_MIN * (64 << 20);
 const TEMPORARY_BYTES_MIN: u64 = 1 << 20;
 /// Nothing grows beyond its budget into the last sixth of a shared disk. By default a kubelet evicts pods below 15 %.
 const SHARED_FREE_DIVISOR: u64 = 6;
@@ -79,19 +82,21 @@ impl DiskBudgets {
         Ok(Some(Self::fitted(declared, cache_bytes, disk_bytes, share)))
     }
 
-    /// Where the disk is too small, the cache gives way down to half of it, and temporary files down to half of the rest.
-    /// A `share` of 0 is one whose size is unknown.
+    /// Where the disk is too small, WAL keeps its minimum. The cache gives way down to half of what is left, and temporary files
+    /// down to half of the rest. A `share` of 0 is one whose size is unknown.
     fn fitted(declared: Declared, cache_bytes: u64, disk_bytes: u64, share: Option<u64>) -> Self {
         let own_bytes = share.filter(|share| *share > 0).map_or(disk_bytes, |share| share.min(disk_bytes));
         let room_bytes = own_bytes - declared.other_bytes.min(own_bytes / 4);
         let part = |wanted: u64, others: u64, room: u64| wanted.min(room.saturating_sub(others).max(room / 2));
-        let others = declared.wal_bytes.saturating_add(declared.temporary_bytes);
-        let cache_bytes = part(cache_bytes, others, room_bytes).max(cache_bytes.min(CACHE_BYTES_MIN));
-        let rest = room_bytes.saturating_sub(cache_bytes);
-        let temporary_bytes = part(declared.temporary_bytes, declared.wal_bytes, rest)
-            .min(rest.saturating_sub(WAL_BYTES_MIN))
-            .max(TEMPORARY_BYTES_MIN);
-        let wal_bytes = declared.wal_bytes.min(rest.saturating_sub(temporary_bytes)).max(WAL_BYTES_MIN);
+        let reserved_wal = declared.wal_bytes.clamp(WAL_BYTES_MIN, WAL_BYTES_RESERVED);
+        let more_wal = declared.wal_bytes.saturating_sub(reserved_wal);
+        // A disk that is too small even for that WAL still serves a compute that writes little.
+        let left = room_bytes.saturating_sub(reserved_wal).max(room_bytes / 3);
+        let others = more_wal.saturating_add(declared.temporary_bytes);
+        let cache_bytes = part(cache_bytes, others, left).max(cache_bytes.min(CACHE_BYTES_MIN));
+        let rest = left.saturating_sub(cache_bytes);
+        let temporary_bytes = part(declared.temporary_bytes, more_wal, rest).max(TEMPORARY_BYTES_MIN);
+        let wal_bytes = reserved_wal + more_wal.min(rest.saturating_sub(temporary_bytes));
         let kept_free_bytes = share.map(|_| disk_bytes / SHARED_FREE_DIVISOR);
         Self { declared, cache_bytes, wal_bytes, temporary_bytes, room_bytes, kept_free_bytes }
     }
@@ -159,12 +164,25 @@ mod tests {
             (3840, None, [1024, 2048, 256]),
             (60_000, Some(0), [1024, 2048, 256]),
             (3700, None, [1024, 1908, 256]),
-            (60_000, Some(2048), [768, 512, 256]),
-            (60_000, Some(512), [192, 128, 64]),
+            (60_000, Some(2048), [512, 768, 256]),
+            (60_000, Some(1024), [128, 576, 64]),
+            (60_000, Some(512), [64, 544, 32]),
         ] {
             let fitted = DiskBudgets::fitted(FIXED, 1024 * MIB, disk * MIB, share.map(|mib| mib * MIB));
             let found = [fitted.cache_bytes, fitted.wal_bytes, fitted.temporary_bytes].map(|bytes| bytes / MIB);
             assert_eq!(expected, found, "{disk} {share:?}");
+        }
+    }
+
+    /// Regression: under a limit of 1 GiB, WAL got a budget of 256 MiB, and took eight segments of 64 MiB.
+    #[test]
+    fn lowered_budgets_fit_the_limit_with_large_segments() {
+        let usage = Usage { segment_bytes: 64 * MIB, oldest_lsn: 2560 * MIB, wal_bytes: 0, ..USAGE };
+        for limit_mib in (1024..4096).step_by(7) {
+            let budgets = DiskBudgets::fitted(FIXED, 256 * MIB, u64::MAX, Some(limit_mib * MIB));
+            let (wal, temporary) = budgets.limits(usage);
+            let wal_bytes = wal.full_lsn + usage.segment_bytes - usage.oldest_lsn;
+            assert!(budgets.cache_bytes + wal_bytes + temporary <= (limit_mib - 256) * MIB, "{limit_mib}");
         }
     }
 

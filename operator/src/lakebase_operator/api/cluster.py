@@ -381,12 +381,12 @@ class Compute(Model):
     for `walSize`, for `temporarySize`, and 512Mi for logs and small files.
     """
     wal_size: SizeBytes | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The most WAL on each compute's disk; less than 128Mi counts as that. Beyond it, statements wait for a checkpoint. Unset:
+    """The most WAL on each compute's disk; less than 512Mi counts as that. Beyond it, statements wait for a checkpoint. Unset:
     twice `max_wal_size` and what slots may keep, which is 2Gi, or 6Gi with `wal_level: logical`; slots may also take spare room.
     """
     temporary_size: SizeBytes | None = Field(default=None, exclude_if=lambda value: value is None)
     """The most that the sorts and temporary tables of all sessions take on each compute's disk. Beyond it, a statement fails.
-    Unset: a quarter of the cache, at least 256Mi, and more while the disk has room to spare.
+    Less than 1Mi counts as that. Unset: a quarter of the cache, at least 256Mi, and more while the disk has room to spare.
     """
     sleep_after: Annotated[DurationMs, within(_SLEEP_AFTER_ADVICE, SLEEP_AFTER_MS_MIN)] | None = Field(
         default=None, json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE))

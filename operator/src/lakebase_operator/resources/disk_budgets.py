@@ -20,7 +20,8 @@ _MIB = 1 << 20
 _OTHER_BYTES = 512 * _MIB
 """PostgreSQL's log takes up to 128 MiB, and the agent keeps 256 MiB of a volume free. The rest is for small files."""
 _MAX_WAL_SIZE_DEFAULT = 1024 * _MIB
-_WAL_BYTES_MIN = 128 * _MIB
+_WAL_BYTES_MIN = 512 * _MIB
+"""An agent allows at least eight segments, and those of a new lakebase have 64 MiB."""
 _TEMPORARY_BYTES_DEFAULT_MIN = 256 * _MIB
 _WAL_REQUEST_DEFAULT_MAX = 8192 * _MIB
 """A generous `max_slot_wal_keep_size` must not make a pod too large for every node."""
