@@ -19,8 +19,11 @@ pytestmark = pytest.mark.timeout(3600)
 @pytest.mark.promise("A page server that dies between any two steps loses nothing")
 @pytest.mark.promise("A read visits few layers, however long the history is")
 def test_rust(run: Commands) -> None:
-    """The tests of all crates. With LAKEBASE_LONG=1, as in `make test-all`, random walks are longer."""
-    run.cargo("cd engine; cargo test --locked --workspace --tests --no-fail-fast")
+    """The tests of all crates. With LAKEBASE_LONG=1, as in `make test-all`, random walks are longer.
+
+    Only `make soak` draws new cases of properties: a rare counterexample must not fail a change that has nothing to do with it.
+    """
+    run.cargo("cd engine; PROPTEST_RNG_SEED=1 cargo test --locked --workspace --tests --no-fail-fast")
 
 
 @pytest.mark.promise("No commit and no page is lost when disks, network, clocks and object storage fail together")
@@ -36,8 +39,8 @@ def test_interleavings(run: Commands) -> None:
 
 @pytest.mark.promise("Damaged messages and files are refused, and crash no decoder")
 def test_fuzz(run: Commands) -> None:
-    """A second for each decoder."""
-    run.program("nice make fuzz FUZZ_SECONDS=1")
+    """A second for each decoder, always with the same inputs. The nightly run draws new ones."""
+    run.program("nice make fuzz FUZZ_SECONDS=1 SEED=1")
 
 
 @pytest.mark.promise("Pages can be kept in S3 and in Azure's Blob Storage")

@@ -439,15 +439,15 @@ fn idle_feed_announces_new_terms() {
     let mut writer = Writer::elect(&cluster, 1);
     let end = commit_blocks(&cluster, &mut writer, 10, 100);
     let safekeeper = &cluster.safekeepers[0];
+    let begun = Instant::now();
     let mut subscriber = Subscriber::connect(safekeeper, 0, 1, beginning());
     subscriber.read_until(end);
-    let begun = Instant::now();
     for _ in 0..10 {
         let batch = subscriber.next().unwrap();
         assert_eq!((end, Term(1), 0), (batch.through, batch.term, batch.items.len()));
     }
-    // A batch arrives every 200 ms. On a busy machine the first ones may have arrived before the test reads them, and others may
-    // be late.
+    // A batch arrives every 200 ms. The time counts from before the feed began, since batches pile up while the test waits for
+    // a processor.
     assert!((Duration::from_millis(1300)..PATIENCE).contains(&begun.elapsed()), "{:?}", begun.elapsed());
 
     cluster.fence(2, WriterId([2; 16]));

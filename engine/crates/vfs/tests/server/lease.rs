@@ -34,8 +34,13 @@ fn result_waits_for_the_lease() {
 fn thawed_backend_does_not_answer() {
     let server = Cluster::new("thaw", ROLE_WRITER).start();
     let mut client = server.connect();
-    client.send("SELECT pg_sleep(0.2), 42");
+    // The lock keeps the query from ending before the backend is frozen.
+    let mut holder = server.connect();
+    holder.query("SELECT pg_advisory_lock(1)");
+    client.send("SELECT pg_advisory_lock(1), 42");
+    assert!(within(PATIENCE, || holder.value("SELECT count(*) FROM pg_locks WHERE NOT granted") == "1"));
     signal(client.pid, libc::SIGSTOP);
+    holder.query("SELECT pg_advisory_unlock(1)");
     server.agent().lose_lease();
 
     signal(client.pid, libc::SIGCONT);
@@ -158,12 +163,14 @@ fn encrypted_result_waits_for_the_lease() {
     cluster.write_file("server.crt", &certified.cert.pem());
     cluster.write_file("server.key", &certified.signing_key.serialize_pem());
     let server = cluster.start();
+    let mut holder = server.connect();
+    holder.query("SELECT pg_advisory_lock(1)");
     let port = server.port.to_string();
     let mut psql = crate::cluster::command(programs().join("psql"));
     psql.args(["-h", "127.0.0.1", "-p", &port, "-U", "postgres", "-d", "postgres", "-XAtq"]);
     psql.args(["-c", "SELECT ssl, 'connected' FROM pg_stat_ssl WHERE pid = pg_backend_pid()"]);
     // The client connects while the lease is valid; the second answer has to wait.
-    psql.args(["-c", "SELECT pg_sleep(3)", "-c", "SELECT 'answered'"]);
+    psql.args(["-c", "SELECT pg_advisory_lock(1)", "-c", "SELECT 'answered'"]);
     psql.env("PGSSLMODE", "require").stdout(Stdio::piped()).stderr(Stdio::inherit());
     let mut psql = psql.spawn().unwrap();
     let mut output = std::io::BufReader::new(psql.stdout.take().unwrap());
@@ -172,8 +179,12 @@ fn encrypted_result_waits_for_the_lease() {
     assert_eq!("t|connected\n", line);
 
     server.agent().lose_lease();
+    // Earlier answers may have waited, too, if the agent was late with a renewal.
+    let earlier = server.agent().area.lease_waits.load(SeqCst);
+    // The end of the session frees the lock, and needs no answer.
+    drop(holder);
 
-    let waits = within(PATIENCE, || server.agent().area.lease_waits.load(SeqCst) == 1);
+    let waits = within(PATIENCE, || server.agent().area.lease_waits.load(SeqCst) == earlier + 1);
     assert!(waits, "no send waited for the lease");
     std::thread::sleep(WATCH);
     assert!(psql.try_wait().unwrap().is_none());
