@@ -1,8 +1,11 @@
 """PostgreSQL's own test suites pass when every page may have to come from page servers.
 
-There are four shards and few shared buffers. One run has a small cache, so that blocks are evicted and fetched again. The other
-one keeps no block at all, held and unlogged ones included, and its page servers lag at random. Afterwards, a compute on an empty
-disk has the same contents, and page servers have the same blocks as a stock PostgreSQL that replays the same log.
+There are several shards and few shared buffers. Two runs have a small cache, so that blocks are evicted and fetched again.
+Another one keeps no block at all, held and unlogged ones included, beside faults. Afterwards, a compute on an empty disk has the
+same contents, and page servers have the same blocks as a stock PostgreSQL that replays the same log.
+
+These tests take a quarter of an hour, so they are part of `make soak`. Their short form is `test_regression_suite.py`, where all
+blocks stay in the cache.
 """
 
 import difflib
@@ -15,13 +18,15 @@ import pytest
 from lakebase_testing.block_comparison import assert_blocks_are_exported
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import environment
-from lakebase_testing.page_service import ObjectStorage, PageServiceSettings
+from lakebase_testing.page_server_faults import page_server_faults
+from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import amcheck
 from lakebase_testing.stock_recovery import StockRecovery
 from lakebase_testing.suites import PARAMETERS, Suite, assert_passes, contrib_modules, run_contrib, run_suite
 
-SMALL_CACHE = PageServiceSettings(shards=4, cache_bytes=64 << 20)
-NO_CACHE = PageServiceSettings(shards=4, evict="always", ingest_delay_ms=20)
+SMALL_CACHE = PageServiceSettings(shards=4, cache_bytes=64 << 20, object_storage="s3")
+NO_CACHE = PageServiceSettings(shards=4, evict="always")
+FEW_BUFFERS = {**PARAMETERS, "shared_buffers": "16MB"}
 
 
 # PostgreSQL logs up to 32 values of a sequence ahead: after a start on an empty disk, the sequence continues after them.
@@ -48,63 +53,86 @@ def dump(writer: Writer) -> list[str]:
 
 # The minimum of compared blocks: the regression suite leaves a thousand relations, the other one three nearly empty databases.
 _BLOCKS_MIN: dict[Suite, int] = {"regress": 5000, "isolation": 2000}
+# Two scratch objects. Fewer copies may all stay in the memory of the agent.
+_SPILLS_MIN = 128
 
-# These take a quarter of an hour, so they are part of `make soak`. Their short form is `test_regression_suite.py`, where all
-# blocks stay in the cache.
-WAYS = [
-    ("isolation", NO_CACHE, "file"),
-    ("isolation", SMALL_CACHE, "s3"),
-    ("regress", SMALL_CACHE, "s3"),
-    ("regress", NO_CACHE, "file"),
-]
+
+def assert_suite_passes(cluster: LocalCluster, writer: Writer, suite: Suite) -> None:
+    """Runs a suite; its results must equal those of a server with all pages on its disk."""
+    run = run_suite(suite, cluster.directory / suite, ["--host=127.0.0.1", f"--port={writer.port}"])
+    stock = cluster.directory / f"stock-{suite}"
+    assert_passes(suite, run, lambda: run_suite(suite, stock, [f"--temp-instance={stock}/server"]))
+
+
+def assert_same_dump(before: list[str], writer: Writer) -> None:
+    """Asserts that a compute has the contents that an earlier one had."""
+    after = dump(writer)
+    # difflib takes half a minute to compare equal dumps, so the test calls it only for different ones.
+    differences = list(difflib.unified_diff(before, after, lineterm="", n=1)) if after != before else []
+    assert differences == [], "\n".join(differences[:200])
+
+
+def assert_nothing_is_lost(cluster: LocalCluster, writer: Writer, recovery: StockRecovery, blocks_min: int) -> None:
+    """Kills the writer, and checks what the next one and the page servers have."""
+    before = dump(writer)
+    writer.process.kill()
+
+    successor = cluster.start_writer(FEW_BUFFERS)
+
+    assert_same_dump(before, successor)
+    with successor.connect() as connection:
+        databases = [str(row[0]) for row in connection.execute("select datname from pg_database where datallowconn")]
+    amcheck(successor.port, databases)
+    assert_blocks_are_exported(cluster, successor, recovery, blocks_min=blocks_min)
 
 
 @pytest.mark.promise("PostgreSQL's own test suites pass, and page servers have each block as PostgreSQL wrote it")
 @pytest.mark.soak
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize(
-    ("suite", "settings", "storage"),
-    WAYS,
-    ids=[f"{suite}, {'no block kept' if settings is NO_CACHE else 'small cache'}" for suite, settings, _ in WAYS],
-)
-def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: ObjectStorage) -> None:
-    """The results equal those of a server with all pages on its disk, and no data is lost."""
-    with LocalCluster(
-        segment_mib=64,
-        page_service=replace(settings, object_storage=storage),
-        in_place_tablespaces=suite == "regress",
-    ) as cluster:
-        if settings.ingest_delay_ms:
-            cluster.expect_log("WAL is delayed at random, for a test")
-        writer = cluster.start_writer({**PARAMETERS, "shared_buffers": "16MB"})
+@pytest.mark.parametrize("suite", ["isolation", "regress"])
+def test_the_suite_passes_with_a_small_cache(suite: Suite) -> None:
+    """The clock of eviction chooses the blocks, and layers are in S3."""
+    with LocalCluster(segment_mib=64, page_service=SMALL_CACHE, in_place_tablespaces=suite == "regress") as cluster:
+        writer = cluster.start_writer(FEW_BUFFERS)
         recovery = StockRecovery(cluster)
-        run = run_suite(suite, cluster.directory / suite, ["--host=127.0.0.1", f"--port={writer.port}"])
-        assert_passes(
-            suite,
-            run,
-            lambda: run_suite(
-                suite, cluster.directory / "stock", [f"--temp-instance={cluster.directory}/stock/server"]
-            ),
-        )
-        if settings is NO_CACHE:
-            print(f"{writer.figure('block_spills_total')} blocks were spilled")
-            assert writer.figure("block_spills_total") > 0
-        before = dump(writer)
-        writer.process.kill()
+        assert_suite_passes(cluster, writer, suite)
+        assert_nothing_is_lost(cluster, writer, recovery, _BLOCKS_MIN[suite])
 
-        successor = cluster.start_writer({**PARAMETERS, "shared_buffers": "16MB"})
 
-        after = dump(successor)
-        # difflib takes half a minute to compare equal dumps, so the test calls it only for different ones.
-        differences = list(difflib.unified_diff(before, after, lineterm="", n=1)) if after != before else []
-        assert differences == [], "\n".join(differences[:200])
-        with successor.connect() as connection:
-            databases = [
-                str(row[0])
-                for row in connection.execute("select datname from pg_database where datallowconn").fetchall()
-            ]
-        amcheck(successor.port, databases)
-        assert_blocks_are_exported(cluster, successor, recovery, blocks_min=_BLOCKS_MIN[suite])
+def assert_suite_passes_beside_faults(cluster: LocalCluster, writer: Writer, suite: Suite) -> None:
+    """Runs a suite while page servers are killed and a shard splits, and asserts that all of that has happened."""
+    spills_before = writer.figure("block_spills_total")
+    with page_server_faults(cluster) as faults:
+        assert_suite_passes(cluster, writer, suite)
+    spills = writer.figure("block_spills_total") - spills_before
+    print(f"{suite}: {spills} blocks were spilled, {faults.count('kill')} page servers were killed")
+    assert faults[:4] == ["kill", "split", "kill", "kill"]
+    assert spills > _SPILLS_MIN
+
+
+@pytest.mark.promise("PostgreSQL's own test suites pass, and page servers have each block as PostgreSQL wrote it")
+@pytest.mark.soak
+@pytest.mark.timeout(3600)
+def test_both_suites_pass_without_a_cache_beside_kills_splits_and_a_failover() -> None:
+    """No session survives a failover, so it lies between the suites. The replica keeps no block either, and page servers lag at
+    random.
+    """
+    settings = replace(NO_CACHE, shards=2, ingest_delay_ms=5)
+    with LocalCluster(members=1, segment_mib=64, page_service=settings, in_place_tablespaces=True) as cluster:
+        cluster.expect_log("WAL is delayed at random, for a test")
+        primary = cluster.start_writer(FEW_BUFFERS, standby=True)
+        recovery = StockRecovery(cluster)
+        replica = cluster.start_replica(FEW_BUFFERS)
+        assert_suite_passes_beside_faults(cluster, primary, "isolation")
+        before = dump(primary)
+
+        primary.process.kill()
+        cluster.promote(replica)
+        replica.wait_role("primary")
+
+        assert_same_dump(before, replica)
+        assert_suite_passes_beside_faults(cluster, replica, "regress")
+        assert_nothing_is_lost(cluster, replica, recovery, _BLOCKS_MIN["regress"])
 
 
 @pytest.mark.promise("Extensions of contrib work unmodified, although no block stays on the compute's disk")
@@ -112,10 +140,8 @@ def test_the_suite_passes(suite: Suite, settings: PageServiceSettings, storage: 
 @pytest.mark.timeout(1800)
 def test_the_suites_of_contrib_pass() -> None:
     """Every module that is installed, and that needs no settings of its own, while no block is kept."""
-    with LocalCluster(
-        segment_mib=64, page_service=replace(NO_CACHE, ingest_delay_ms=0), in_place_tablespaces=True
-    ) as cluster:
-        writer = cluster.start_writer({**PARAMETERS, "shared_buffers": "16MB"})
+    with LocalCluster(segment_mib=64, page_service=NO_CACHE, in_place_tablespaces=True) as cluster:
+        writer = cluster.start_writer(FEW_BUFFERS)
         runs = {module: run_contrib(module, cluster.directory / "contrib", writer.port) for module in contrib_modules()}
         print(f"contrib: {sum(len(run.passed) for run in runs.values())} tests of {len(runs)} modules have passed")
         assert {module: run.shown for module, run in runs.items() if run.failed or not run.passed} == {}
