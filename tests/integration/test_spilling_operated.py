@@ -56,6 +56,7 @@ def assert_migrated(lakebase: LocalLakebase) -> None:
         assert number(connection, "select sum(i)::bigint from moved") == (ROWS // 2) ** 2
 
 
+@pytest.mark.promise("A statement or transaction may write any amount, and the compute's cache keeps to its size")
 @pytest.mark.soak
 @pytest.mark.timeout(900)
 def test_scratch_objects_serve_their_compute_and_end_with_it(tmp_path: Path) -> None:
