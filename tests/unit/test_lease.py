@@ -3,6 +3,7 @@
 import asyncio
 import time
 from types import SimpleNamespace
+from typing import cast
 
 import pytest
 from aiohttp import web
@@ -11,6 +12,7 @@ from lakebase_operator.addresses import join_address
 from lakebase_operator.platform.kubernetes import lease
 from lakebase_operator.platform.kubernetes.api import Api
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
+from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_testing.api_in_memory import ApiInMemory, served
 from lakebase_testing.steady_loop import loop_time, run_steadily
 
@@ -193,4 +195,4 @@ def test_a_release_outlasts_a_late_renewal() -> None:
 
     run_steadily(whole())
 
-    assert (late, store.objects[PATH]["spec"]["holderIdentity"]) == ([], "")
+    assert (late, cast("Object", store.objects[PATH]["spec"])["holderIdentity"]) == ([], "")
