@@ -27,8 +27,10 @@ const UPLOAD_WAIT: Duration = Duration::from_secs(1);
 const FILL_WAIT: Duration = Duration::from_millis(100);
 /// Space that is kept free on the disk, for WAL, sorts and new relations.
 const HEADROOM_BYTES: u64 = 256 << 20;
-/// Blocks evicted at once: about a millisecond of hole punching.
+/// Most blocks evicted at once.
 const PORTION_BLOCKS: u64 = 512;
+/// A portion also ends after this time. Scattered blocks need a hole each, and 512 of them would hold up all fills for 200 ms.
+const PORTION_TIME: Duration = Duration::from_millis(1);
 /// Blocks evicted when a write finds the disk full.
 const ROOM_BLOCKS: u64 = 2048;
 
@@ -55,10 +57,15 @@ impl Watermarks {
 /// Wakes the eviction task ([`run`]) if the cache holds more blocks than its high watermark. Called after fills, and when
 /// PostgreSQL rings the doorbell.
 pub(super) fn wake_if_over_limit(cache: &Cache) {
-    let marks = Watermarks::of(cache.setup.limits.cache_bytes);
-    if marks.is_some_and(|marks| cache.setup.blocks.map().present_blocks() > marks.high) {
+    if is_over_limit(cache) {
         cache.over_limit.set();
     }
+}
+
+/// Whether the cache holds more blocks than its high watermark.
+pub(super) fn is_over_limit(cache: &Cache) -> bool {
+    let marks = Watermarks::of(cache.setup.limits.cache_bytes);
+    marks.is_some_and(|marks| cache.setup.blocks.map().present_blocks() > marks.high)
 }
 
 /// Waits until the cache has room for the blocks of a fill. Many fills may arrive at once, before the eviction task has its turn.
@@ -111,14 +118,16 @@ pub(super) async fn run(cache: Rc<Cache>) {
         };
         let mut wanted = over.max(short);
         let mut nothing_evicted = false;
+        let excess = || marks.map_or(0, |marks| (map.present_blocks() + 1).saturating_sub(marks.full));
+        let mut owed_to_writes = excess();
         while wanted > 0 && !cache.ended.get() {
             if has_room && !cache.scratch.has_room() {
                 wait_for_upload(&cache).await;
             }
             has_room = cache.scratch.has_room();
             let portion = wanted.min(PORTION_BLOCKS);
-            let result = evict(&cache, &mut hand, portion, false).and_then(|given| match given {
-                0 => evict(&cache, &mut hand, portion, true),
+            let result = evict(&cache, &mut hand, portion, PORTION_TIME, false).and_then(|given| match given {
+                0 => evict(&cache, &mut hand, portion, PORTION_TIME, true),
                 given => Ok(given),
             });
             // Writes must not wait for room that a file system without holes can never give.
@@ -131,9 +140,12 @@ pub(super) async fn run(cache: Rc<Cache>) {
             if nothing_evicted {
                 break;
             }
-            // Fills get no turn before writes have had room: they could use up each portion.
-            if !map.is_full() {
+            // Fills get no turn before writes have had room: they could use up each portion. Then they get one, also if the cache
+            // is full again, since a checkpoint takes all room at once for as long as it runs.
+            owed_to_writes = owed_to_writes.saturating_sub(given);
+            if owed_to_writes == 0 {
                 driver::yield_now().await;
+                owed_to_writes = excess();
             }
         }
         let interval = if nothing_evicted { INTERVAL_NOTHING_EVICTED } else { INTERVAL };
@@ -155,7 +167,7 @@ async fn wait_for_upload(cache: &Cache) {
 
 /// Evicts some blocks, recently read or not, because a write found the disk full.
 pub(super) fn make_room_at_once(cache: &Rc<Cache>) {
-    match evict(cache, &mut ClockHand::default(), ROOM_BLOCKS, true) {
+    match evict(cache, &mut ClockHand::default(), ROOM_BLOCKS, Duration::MAX, true) {
         Ok(blocks) => tracing::debug!(blocks, "the disk is full: blocks were given back"),
         Err(error) => ErrorLog::default().note(&error),
     }
@@ -170,8 +182,9 @@ pub(super) fn spill_at_once(cache: &Rc<Cache>, candidate: Candidate) {
     }
 }
 
-/// Evicts about `wanted` blocks; returns how many. `hurry`: also recently read ones, and those whose WAL is not committed yet.
-fn evict(cache: &Rc<Cache>, hand: &mut ClockHand, wanted: u64, hurry: bool) -> io::Result<u64> {
+/// Evicts about `wanted` blocks, or at least one within about `time`; returns how many. `hurry`: also recently read ones, and those
+/// whose WAL is not committed yet.
+fn evict(cache: &Rc<Cache>, hand: &mut ClockHand, wanted: u64, time: Duration, hurry: bool) -> io::Result<u64> {
     // A cache that has ended may be waiting in `run`, and its files may belong to the next one.
     if cache.ended.get() {
         return Ok(0);
@@ -182,10 +195,13 @@ fn evict(cache: &Rc<Cache>, hand: &mut ClockHand, wanted: u64, hurry: bool) -> i
         true if hurry => Reach::All,
         true => Reach::Lasting,
     };
-    let mut given = 0;
+    let (mut given, began) = (0, driver::now());
     while given < wanted && (reach == Reach::Served || cache.scratch.has_room()) {
         let Some(candidate) = cache.setup.blocks.map().next_candidate(hand, hurry, reach) else { break };
         given += evict_candidate(cache, candidate)?;
+        if given > 0 && driver::now().since(began) > time {
+            break;
+        }
     }
     Ok(given)
 }

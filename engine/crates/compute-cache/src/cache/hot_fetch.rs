@@ -23,6 +23,9 @@ const HOTTEST_PART: usize = 32;
 const GAP_BLOCKS_MAX: u32 = 8;
 /// How long the next piece waits for other fills to end. Without a limit, steady misses would keep the cache cold.
 const YIELD_LIMIT: Duration = Duration::from_millis(2);
+/// How long the next piece waits while eviction is behind, as in the checkpoint after a promotion. The reads of PostgreSQL would
+/// wait until there is room for the piece.
+const ROOM_LIMIT: Duration = Duration::from_secs(2);
 /// How often a piece is checked if no fill ends: a prefetch may be dropped.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -46,6 +49,8 @@ pub async fn fetch_hot_blocks(cache: Rc<Cache>, listed: Vec<BlockName>) {
         if absent.is_empty() {
             continue;
         }
+        let has_room = || (!eviction::is_over_limit(&cache) || cache.ended.get()).then_some(());
+        driver::timeout(ROOM_LIMIT, cache.evicted.until(has_room)).await;
         let is_quiet = || cache.queues.borrow().are_empty().then_some(());
         driver::timeout(YIELD_LIMIT, cache.filled.until(is_quiet)).await;
         if cache.ended.get() || map.counters().failures != failures {

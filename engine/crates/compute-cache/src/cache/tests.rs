@@ -567,6 +567,43 @@ fn writes_wait_and_reads_go_on_while_object_storage_is_away() {
     });
 }
 
+/// A checkpoint takes all room at once, for as long as it runs. Eviction must let fills in all the same.
+#[test]
+fn reads_go_on_while_a_checkpoint_keeps_the_cache_full() {
+    on_core(async {
+        const WRITES_MAX: usize = 100_000;
+        let (_server, address) = Server::start(|_| Say::Pages);
+        let fixture = Fixture::new(&address, 8192, 16 << 20, Duration::from_secs(60));
+        let (blocks, file_ref) = (fixture.cache.setup.blocks.clone(), fixture.file);
+        let file = File::options().write(true).open(&fixture.path).expect("opened");
+        let writes = Arc::new(AtomicUsize::new(0));
+        let counted = writes.clone();
+        let checkpoint = thread::spawn(move || {
+            let map = blocks.map();
+            for block in (0..8000).step_by(2).cycle() {
+                while map.lacks_room(file_ref, block, block + 1).is_some() && counted.load(SeqCst) < WRITES_MAX {
+                    thread::yield_now();
+                }
+                if counted.fetch_add(1, SeqCst) >= WRITES_MAX {
+                    return;
+                }
+                assert_eq!(Ok(WriteClaim::Claimed), map.claim_write(file_ref, block, block + 1, true, &Futex));
+                file.write_all_at(&[WRITTEN; 8192], u64::from(block) * 8192).expect("written");
+                map.finish_write(file_ref, block, WriteOutcome::Evictable { horizon: BASE }, &Futex);
+            }
+        });
+        let map = fixture.cache.setup.blocks.map();
+        wait_for("evictions", || map.counters().evictions > 0).await;
+
+        fixture.request(8100, 8101);
+        wait_for("the page", || map.counters().fills == 1).await;
+
+        let writes_before_the_page = writes.swap(WRITES_MAX, SeqCst);
+        checkpoint.join().expect("no panic");
+        assert!(writes_before_the_page < WRITES_MAX);
+    });
+}
+
 /// A transaction writes a block back and then reads its neighbour, which was evicted before. The neighbour's page must not wait
 /// for WAL that is flushed only when that transaction ends. PostgreSQL's regression suite hung for 10 s at a time because of it.
 #[test]
