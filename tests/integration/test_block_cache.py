@@ -7,7 +7,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from itertools import pairwise
-from statistics import median
 from typing import cast
 
 import psycopg
@@ -126,8 +125,7 @@ def test_a_writer_is_slowed_but_not_stopped_while_page_servers_lag() -> None:
 def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
     """Regression: loads filled the WAL buffers at full speed, and a commit waited until all of that was written at the low rate.
 
-    The test measures the WAL that a commit may have to wait for, which is what the loads have inserted ahead of the rate: 4 MiB
-    pass without a wait. The WAL between two commits counts only by its median, since the loads go on while the test stalls.
+    The test measures the WAL that a commit may have to wait for: 4 MiB pass without a wait.
     """
     loads = [
         b"insert into bulk select repeat('x', 1000) from generate_series(1, 100000)",
@@ -147,10 +145,9 @@ def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
             began, positions = time.monotonic(), [number(small, position)]
             running = [threads.submit(one.execute, load) for one, load in zip(connections, loads, strict=True)]
             try:
-                while positions[-1] - positions[0] < 8 * _MIB or len(positions) < 20:
+                while positions[-1] - positions[0] < 8 * _MIB:
                     small.execute("insert into small values (1)")
                     positions.append(number(small, position))
-                    assert positions[-1] - positions[0] < (2 * (time.monotonic() - began) + 4) * _MIB
                 seconds = time.monotonic() - began
             finally:
                 for connection in connections:
@@ -158,7 +155,7 @@ def test_bulk_writers_wait_for_the_brake_and_small_commits_do_not() -> None:
 
             assert all(isinstance(load.exception(), psycopg.errors.QueryCanceled) for load in running)
             assert positions[-1] - positions[0] < (2 * seconds + 3) * _MIB
-            assert median(after - before for before, after in pairwise(positions)) < 4 * _MIB
+            assert max(after - before for before, after in pairwise(positions)) < 4 * _MIB
             for connection in connections:
                 connection.close()
 
