@@ -1,4 +1,4 @@
-"""Faults that need more than a signal: forbidden io_uring, a full disk, a failing disk."""
+"""Faults that need more than a signal: forbidden io_uring, a small or full disk, a failing disk."""
 
 import errno
 import os
