@@ -1,6 +1,7 @@
 """The pods of the mirror and of its replica."""
 
 import json
+import re
 from pathlib import Path
 from typing import cast
 
@@ -38,3 +39,13 @@ def test_older_mirror_cannot_start_with_rules_for_columns() -> None:
         keys += [set(json.loads(it["lakehouse.json"])) for it in files if "lakehouse.json" in it]
 
     assert ["selection" in it for it in keys] == [True, False]
+
+
+def test_replica_keeps_a_quarter_of_the_wal_budget_that_counts() -> None:
+    """A `walSize` below 512Mi counts as that. A quarter of the declared size would be less than a segment."""
+    manifest = example_manifest("lakehouse.yaml")
+    cast("dict[str, Object]", manifest["spec"]).setdefault("compute", {})["walSize"] = "128Mi"
+
+    made = objects_of(parse_cluster(manifest), "shop", Defaults("engine"))
+
+    assert re.findall(r'wal_keep_size"? = "(\w+)"', str(made)) == ["128MB"]

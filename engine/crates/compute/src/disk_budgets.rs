@@ -88,7 +88,8 @@ impl DiskBudgets {
         let own_bytes = share.filter(|share| *share > 0).map_or(disk_bytes, |share| share.min(disk_bytes));
         let room_bytes = own_bytes - declared.other_bytes.min(own_bytes / 4);
         let part = |wanted: u64, others: u64, room: u64| wanted.min(room.saturating_sub(others).max(room / 2));
-        let reserved_wal = declared.wal_bytes.clamp(WAL_BYTES_MIN, WAL_BYTES_RESERVED);
+        // An imported lakebase usually has segments of 16 MiB, with which it fits on a disk that is too small for the reserve.
+        let reserved_wal = declared.wal_bytes.min(WAL_BYTES_RESERVED).min(room_bytes / 3 * 2).max(WAL_BYTES_MIN);
         let more_wal = declared.wal_bytes.saturating_sub(reserved_wal);
         // A disk that is too small even for that WAL still serves a compute that writes little.
         let left = room_bytes.saturating_sub(reserved_wal).max(room_bytes / 3);
@@ -166,7 +167,7 @@ mod tests {
             (3700, None, [1024, 1908, 256]),
             (60_000, Some(2048), [512, 768, 256]),
             (60_000, Some(1024), [128, 576, 64]),
-            (60_000, Some(512), [64, 544, 32]),
+            (60_000, Some(512), [64, 288, 32]),
         ] {
             let fitted = DiskBudgets::fitted(FIXED, 1024 * MIB, disk * MIB, share.map(|mib| mib * MIB));
             let found = [fitted.cache_bytes, fitted.wal_bytes, fitted.temporary_bytes].map(|bytes| bytes / MIB);

@@ -20,7 +20,7 @@ _MIB = 1 << 20
 _OTHER_BYTES = 512 * _MIB
 """PostgreSQL's log takes up to 128 MiB, and the agent keeps 256 MiB of a volume free. The rest is for small files."""
 _MAX_WAL_SIZE_DEFAULT = 1024 * _MIB
-_WAL_BYTES_MIN = 512 * _MIB
+WAL_BYTES_MIN = 512 * _MIB
 """An agent allows at least eight segments, and those of a new lakebase have 64 MiB."""
 _TEMPORARY_BYTES_DEFAULT_MIN = 256 * _MIB
 _WAL_REQUEST_DEFAULT_MAX = 8192 * _MIB
@@ -57,7 +57,7 @@ def disk_budgets(declared: Compute, parameters: Mapping[str, str], safekeeper_di
     wal, temporary = declared.wal_size, declared.temporary_size
     usual_temporary = max(_TEMPORARY_BYTES_DEFAULT_MIN, declared.cache.size // 4 // _MIB * _MIB)
     return DiskBudgets(
-        wal_bytes=max(_WAL_BYTES_MIN, _usual_wal_bytes(parameters, safekeeper_disk_size) if wal is None else wal),
+        wal_bytes=max(WAL_BYTES_MIN, _usual_wal_bytes(parameters, safekeeper_disk_size) if wal is None else wal),
         temporary_bytes=usual_temporary if temporary is None else temporary,
         other_bytes=_OTHER_BYTES,
         wal_may_grow=wal is None,

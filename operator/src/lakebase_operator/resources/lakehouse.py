@@ -9,7 +9,7 @@ from lakebase_operator.api.cluster import ClusterSpec, Declared, HostedBranch
 from lakebase_operator.api.lakehouse import INSPECTION_DATABASE, Lakehouse
 from lakebase_operator.api.status import ComputeGrant, Identity, SafekeeperGrant
 from lakebase_operator.resources.compute import compute
-from lakebase_operator.resources.disk_budgets import BUDGETS_FILE
+from lakebase_operator.resources.disk_budgets import BUDGETS_FILE, WAL_BYTES_MIN
 from lakebase_operator.resources.encryption import address_variables, kms_variables
 from lakebase_operator.resources.member_manifest import Manifest, digest
 from lakebase_operator.resources.pg_hba import lake_replica_access
@@ -55,7 +55,7 @@ def lake_replica(
     # After a restore the mirror may restart before the replica does, and must not take the old state for the new one.
     needed = _REPLICA_SETTINGS | {"cluster_name": identity.branch}
     if cluster.spec.compute.wal_size is not None:
-        needed["wal_keep_size"] = f"{min(1024, cluster.spec.compute.wal_size >> 22)}MB"
+        needed["wal_keep_size"] = f"{min(1024, max(WAL_BYTES_MIN, cluster.spec.compute.wal_size) >> 22)}MB"
     kept = {key: value for key, value in postgres.parameters.items() if key.lower() not in needed}
     own = postgres.model_copy(update={"parameters": kept | needed, "metrics": None})
     declared = HostedBranch(cluster.metadata, cluster.spec.model_copy(update={"postgres": own}))
