@@ -31,6 +31,8 @@ const HEADROOM_BYTES: u64 = 256 << 20;
 const PORTION_BLOCKS: u64 = 512;
 /// A portion also ends after this time. Scattered blocks need a hole each, and 512 of them would hold up all fills for 200 ms.
 const PORTION_TIME: Duration = Duration::from_millis(1);
+/// Pause between two portions. After a mere yield, the core would poll its sockets only once in four portions.
+const PORTION_PAUSE: Duration = Duration::from_micros(20);
 /// Blocks evicted when a write finds the disk full.
 const ROOM_BLOCKS: u64 = 2048;
 
@@ -52,6 +54,14 @@ impl Watermarks {
             low: blocks - blocks / 8,
         })
     }
+}
+
+/// Where eviction goes on.
+#[derive(Default)]
+pub(super) struct Position {
+    hand: ClockHand,
+    /// What the last portion has left of the clock's last choice, which may need a hundred holes.
+    rest: Option<Candidate>,
 }
 
 /// Wakes the eviction task ([`run`]) if the cache holds more blocks than its high watermark. Called after fills, and when
@@ -100,7 +110,7 @@ pub(super) async fn run(cache: Rc<Cache>) {
     let map = cache.setup.blocks.map();
     let write_limit = marks.map_or(0, |marks| u32::try_from(marks.full).unwrap_or(u32::MAX));
     map.set_write_limit(write_limit);
-    let mut hand = ClockHand::default();
+    let mut position = Position::default();
     let mut error_log = ErrorLog::default();
     let mut has_room = true;
     while !cache.ended.get() {
@@ -126,8 +136,8 @@ pub(super) async fn run(cache: Rc<Cache>) {
             }
             has_room = cache.scratch.has_room();
             let portion = wanted.min(PORTION_BLOCKS);
-            let result = evict(&cache, &mut hand, portion, PORTION_TIME, false).and_then(|given| match given {
-                0 => evict(&cache, &mut hand, portion, PORTION_TIME, true),
+            let result = evict(&cache, &mut position, portion, PORTION_TIME, false).and_then(|given| match given {
+                0 => evict(&cache, &mut position, portion, PORTION_TIME, true),
                 given => Ok(given),
             });
             // Writes must not wait for room that a file system without holes can never give.
@@ -144,10 +154,12 @@ pub(super) async fn run(cache: Rc<Cache>) {
             // is full again, since a checkpoint takes all room at once for as long as it runs.
             owed_to_writes = owed_to_writes.saturating_sub(given);
             if owed_to_writes == 0 {
-                driver::yield_now().await;
+                driver::sleep(PORTION_PAUSE).await;
                 owed_to_writes = excess();
             }
         }
+        // These blocks may be read again before the next eviction.
+        position.rest = None;
         let interval = if nothing_evicted { INTERVAL_NOTHING_EVICTED } else { INTERVAL };
         let high = marks.map_or(u64::MAX, |marks| marks.high);
         let over_limit = cache.over_limit.until(|| {
@@ -167,16 +179,17 @@ async fn wait_for_upload(cache: &Cache) {
 
 /// Evicts some blocks, recently read or not, because a write found the disk full.
 pub(super) fn make_room_at_once(cache: &Rc<Cache>) {
-    match evict(cache, &mut ClockHand::default(), ROOM_BLOCKS, Duration::MAX, true) {
+    match evict(cache, &mut Position::default(), ROOM_BLOCKS, Duration::MAX, true) {
         Ok(blocks) => tracing::debug!(blocks, "the disk is full: blocks were given back"),
         Err(error) => ErrorLog::default().note(&error),
     }
 }
 
 /// In the test mode [`Evict::Always`]: spills a block that the library has named.
-pub(super) fn spill_at_once(cache: &Rc<Cache>, candidate: Candidate) {
+pub(super) fn spill_at_once(cache: &Rc<Cache>, mut block: Candidate) {
     if cache.scratch.has_room()
-        && let Err(error) = evict_candidate(cache, candidate)
+        && let Some(run) = cache.setup.blocks.map().begin_evict(&mut block, &Futex)
+        && let Err(error) = evict_run(cache, &run)
     {
         ErrorLog::default().note(&error);
     }
@@ -184,7 +197,13 @@ pub(super) fn spill_at_once(cache: &Rc<Cache>, candidate: Candidate) {
 
 /// Evicts about `wanted` blocks, or at least one within about `time`; returns how many. `hurry`: also recently read ones, and those
 /// whose WAL is not committed yet.
-fn evict(cache: &Rc<Cache>, hand: &mut ClockHand, wanted: u64, time: Duration, hurry: bool) -> io::Result<u64> {
+pub(super) fn evict(
+    cache: &Rc<Cache>,
+    position: &mut Position,
+    wanted: u64,
+    time: Duration,
+    hurry: bool,
+) -> io::Result<u64> {
     // A cache that has ended may be waiting in `run`, and its files may belong to the next one.
     if cache.ended.get() {
         return Ok(0);
@@ -195,22 +214,19 @@ fn evict(cache: &Rc<Cache>, hand: &mut ClockHand, wanted: u64, time: Duration, h
         true if hurry => Reach::All,
         true => Reach::Lasting,
     };
-    let (mut given, began) = (0, driver::now());
+    // The rest may have been chosen while there was room for copies.
+    position.rest.take_if(|rest| reach == Reach::Served && rest.reach() != reach);
+    let (map, mut given, began) = (cache.setup.blocks.map(), 0, driver::now());
     while given < wanted && (reach == Reach::Served || cache.scratch.has_room()) {
-        let Some(candidate) = cache.setup.blocks.map().next_candidate(hand, hurry, reach) else { break };
-        given += evict_candidate(cache, candidate)?;
-        if given > 0 && driver::now().since(began) > time {
-            break;
-        }
-    }
-    Ok(given)
-}
-
-fn evict_candidate(cache: &Rc<Cache>, mut candidate: Candidate) -> io::Result<u64> {
-    let mut given = 0;
-    while let Some(run) = cache.setup.blocks.map().begin_evict(&mut candidate, &Futex) {
+        let next = position.rest.take().or_else(|| map.next_candidate(&mut position.hand, hurry, reach));
+        let Some(mut candidate) = next else { break };
+        let Some(run) = map.begin_evict(&mut candidate, &Futex) else { continue };
+        position.rest = Some(candidate);
         evict_run(cache, &run)?;
         given += u64::from(run.blocks);
+        if driver::now().since(began) > time {
+            break;
+        }
     }
     Ok(given)
 }

@@ -148,6 +148,7 @@ impl Cache {
         self.ending.set();
         self.filled.set();
         self.over_limit.set();
+        self.evicted.set();
         self.scratch.changed.set();
         self.lease_due.set();
     }

@@ -604,6 +604,24 @@ fn reads_go_on_while_a_checkpoint_keeps_the_cache_full() {
     });
 }
 
+/// Regression: a portion punched all holes of the clock's choice, and the first session after a failover waited for seconds.
+#[test]
+fn portion_of_scattered_blocks_ends_in_time_and_the_next_goes_on() {
+    on_core(async {
+        let (_server, address) = Server::start(|_| Say::Pages);
+        let fixture = Fixture::new(&address, 256, 0, Duration::from_secs(60));
+        for block in (0..256).step_by(2) {
+            fixture.write(block..block + 1, WriteOutcome::Evictable { horizon: BASE });
+        }
+        let mut position = eviction::Position::default();
+        for _ in 0..2 {
+            let evicted = eviction::evict(&fixture.cache, &mut position, 512, Duration::ZERO, true);
+            assert_eq!(1, evicted.expect("holes"));
+        }
+        assert_eq!(vec![Kind::Absent, Kind::Absent, Kind::Present], fixture.kinds([0, 2, 4]));
+    });
+}
+
 /// A transaction writes a block back and then reads its neighbour, which was evicted before. The neighbour's page must not wait
 /// for WAL that is flushed only when that transaction ends. PostgreSQL's regression suite hung for 10 s at a time because of it.
 #[test]

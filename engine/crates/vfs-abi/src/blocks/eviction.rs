@@ -73,6 +73,11 @@ pub struct Candidate {
 }
 
 impl Candidate {
+    /// Which of its blocks an eviction takes.
+    pub fn reach(&self) -> Reach {
+        self.reach
+    }
+
     pub(super) fn of_block(chunk: u32, index: u32) -> Candidate {
         Candidate { chunk, index, end: index + 1, reach: Reach::Lasting }
     }
