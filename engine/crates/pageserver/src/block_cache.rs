@@ -43,13 +43,22 @@ impl BlockCache {
 
     /// Adds a block, and removes others if there is no room.
     pub fn put(&self, layer: LayerId, number: u32, block: Rc<Vec<u8>>) {
+        self.insert(layer, number, block, false);
+    }
+
+    /// Adds a block that is about to be read. It counts as used: a scan has used all older blocks, so it would leave before them.
+    pub fn put_ahead(&self, layer: LayerId, number: u32, block: Rc<Vec<u8>>) {
+        self.insert(layer, number, block, true);
+    }
+
+    fn insert(&self, layer: LayerId, number: u32, block: Rc<Vec<u8>>, is_used: bool) {
         if block.len() > self.bytes_max / 8 {
             return;
         }
         let mut blocks = self.blocks.borrow_mut();
         let mut order = self.order.borrow_mut();
         let bytes = block.len();
-        if blocks.insert((layer, number), Cached { block, used: Cell::new(false) }).is_some() {
+        if blocks.insert((layer, number), Cached { block, used: Cell::new(is_used) }).is_some() {
             // Two reads fetched this block at the same time. Both have the same bytes.
             return;
         }
@@ -93,5 +102,18 @@ mod tests {
         assert!(cache.get(layer, 99).is_some() && cache.get(layer, 50).is_none());
         cache.put(layer, 200, Rc::new(vec![0; 500]));
         assert!(cache.get(layer, 200).is_none(), "half of the cache for one block");
+    }
+
+    /// Regression: once in each turn of the cache, a scan lost all blocks that were loaded ahead, and read them one by one.
+    #[test]
+    fn blocks_that_were_loaded_ahead_stay_until_a_scan_reads_them() {
+        const AHEAD: u32 = 25;
+        let (layer, cache) = (LayerId::default(), BlockCache::new(10_000));
+        for number in 0..1000 {
+            cache.put_ahead(layer, number, Rc::new(vec![0; 100]));
+            if let Some(read) = number.checked_sub(AHEAD) {
+                assert!(cache.get(layer, read).is_some(), "block {read}");
+            }
+        }
     }
 }

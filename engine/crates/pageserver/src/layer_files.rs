@@ -382,7 +382,7 @@ impl LayerFiles {
             let at = (place.offset - begin) as usize;
             let Some(block) = run.get(at..at + place.bytes as usize) else { return };
             if let Ok(block) = index.decode_block(number, block) {
-                self.keep(layer, number, block);
+                self.blocks.put_ahead(layer, number, Rc::new(block));
             }
         }
     }
