@@ -29,6 +29,9 @@ const ROOM_ATTEMPTS: u32 = 250;
 const ROOM_PAUSE_US: u32 = 20_000;
 /// How long a write waits for a full cache in which the agent makes no room at all.
 const FULL_CACHE_LIMIT: Duration = Duration::from_secs(30);
+/// How long a cancelled statement goes on waiting for a page or for room. Such a wait usually ends within milliseconds, and the
+/// statement then ends with PostgreSQL's own message and SQLSTATE, which drivers look for.
+const CANCEL_GRACE: Duration = Duration::from_secs(1);
 const FULL_CACHE: &[u8] =
     b"the cache (compute.cache.size) is full of pages that are in no WAL, and object storage does not take them";
 
@@ -156,6 +159,7 @@ impl Relations {
         self.publish_replayed();
         self.publish_ended();
         self.map.note_wait();
+        let mut cancelled_at = None;
         loop {
             if !self.map.is_current(file) {
                 return Ok(None);
@@ -172,7 +176,10 @@ impl Relations {
             }
             // The request to cancel stays set: if the caller catches this error, PostgreSQL cancels the statement at its next
             // check.
-            if self.backend.is_told_to_cancel(call) && self.backend.may_fail(call) {
+            if self.backend.is_told_to_cancel(call)
+                && self.backend.may_fail(call)
+                && cancelled_at.get_or_insert_with(Instant::now).elapsed() >= CANCEL_GRACE
+            {
                 return Err(libc::ECANCELED);
             }
             // A promotion waits for replay, which may wait for this query. The query in turn may wait for a page of a page server
@@ -273,8 +280,7 @@ impl Relations {
         while lacks_room().is_some_and(|(_, now)| now == seen) && !self.hurries(server) {
             let is_late = since.elapsed() >= FULL_CACHE_LIMIT;
             let is_ended = self.backend.is_told_to_die() || self.backend.is_cancel_pending();
-            // A cancel usually meets a wait of a millisecond, and is then to end with PostgreSQL's own message.
-            let is_stuck = is_ended && since.elapsed() >= Duration::from_secs(1);
+            let is_stuck = is_ended && since.elapsed() >= CANCEL_GRACE;
             if (is_late || is_stuck) && self.backend.may_fail(Call::RelationWrite) {
                 server.errors.explain(FULL_CACHE);
                 return Err(libc::ENOSPC);

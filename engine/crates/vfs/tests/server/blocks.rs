@@ -230,10 +230,15 @@ fn waiting_read_can_be_cancelled() {
     client.send("SELECT sum(id) FROM t");
     assert_eq!(None, client.bytes_within(WATCH));
 
+    let cancelled_at = std::time::Instant::now();
     signal(client.pid, libc::SIGINT);
 
     let error = client.answer().unwrap_err().to_string();
     assert!(error.contains("could not read block") && error.contains("Operation canceled"), "{error}");
+    assert!(
+        cancelled_at.elapsed().as_secs() >= 1,
+        "a page that comes in time lets PostgreSQL report the cancel itself"
+    );
     assert_eq!("1", client.value("SELECT 1"));
     client.query("SET statement_timeout = '2s'");
     let error = client.try_query("SELECT sum(id) FROM t").unwrap_err().to_string();
