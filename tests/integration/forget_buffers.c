@@ -1,9 +1,11 @@
-/* Loaded into a test's sessions: after each query, the pages of tables and indexes leave shared buffers, except pinned ones and
- * those of catalogs. Otherwise PostgreSQL does not read a small table from its file while a transaction changes it.
+/* Loaded into a test's sessions: after each query between BEGIN and COMMIT, the changed pages of tables and indexes leave shared
+ * buffers, except pinned ones and those of catalogs. Otherwise PostgreSQL does not read a small table from its file while a
+ * transaction changes it.
  */
 #include "postgres.h"
 
 #include "access/transam.h"
+#include "access/xact.h"
 #include "executor/executor.h"
 #include "fmgr.h"
 #include "storage/buf_internals.h"
@@ -14,8 +16,12 @@ PG_MODULE_MAGIC;
 static void end_query(QueryDesc *query)
 {
     standard_ExecutorEnd(query);
+    if (!IsTransactionBlock())
+        return;
     for (int index = 0; index < NBuffers; index++) {
-        if (BufTagGetRelNumber(&GetBufferDescriptor(index)->tag) < FirstNormalObjectId)
+        BufferDesc *buffer = GetBufferDescriptor(index);
+
+        if (BufTagGetRelNumber(&buffer->tag) < FirstNormalObjectId || !(pg_atomic_read_u32(&buffer->state) & BM_DIRTY))
             continue;
 #if PG_VERSION_NUM >= 180000
         bool is_written;

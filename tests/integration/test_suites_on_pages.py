@@ -12,6 +12,7 @@ import difflib
 import re
 import subprocess
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -20,7 +21,7 @@ from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import environment
 from lakebase_testing.page_server_faults import page_server_faults
 from lakebase_testing.page_service import PageServiceSettings
-from lakebase_testing.postgres import amcheck
+from lakebase_testing.postgres import amcheck, compile_extension
 from lakebase_testing.stock_recovery import StockRecovery
 from lakebase_testing.suites import PARAMETERS, Suite, assert_passes, contrib_modules, run_contrib, run_suite
 
@@ -115,14 +116,18 @@ def assert_suite_passes_beside_faults(cluster: LocalCluster, writer: Writer, sui
 @pytest.mark.timeout(3600)
 def test_both_suites_pass_without_a_cache_beside_kills_splits_and_a_failover() -> None:
     """No session survives a failover, so it lies between the suites. The replica keeps no block either, and page servers lag at
-    random.
+    random. Changed pages also leave shared buffers within transactions, so that `portals` shows a lost command id.
     """
     settings = replace(NO_CACHE, shards=2, ingest_delay_ms=5)
     with LocalCluster(members=1, segment_mib=64, page_service=settings, in_place_tablespaces=True) as cluster:
         cluster.expect_log("WAL is delayed at random, for a test")
-        primary = cluster.start_writer(FEW_BUFFERS, standby=True)
+        library = cluster.directory / "forget_buffers.so"
+        compile_extension(Path(__file__).with_name("forget_buffers.c"), library)
+        library.chmod(0o755)
+        parameters = {**FEW_BUFFERS, "session_preload_libraries": str(library)}
+        primary = cluster.start_writer(parameters, standby=True)
         recovery = StockRecovery(cluster)
-        replica = cluster.start_replica(FEW_BUFFERS)
+        replica = cluster.start_replica(parameters)
         assert_suite_passes_beside_faults(cluster, primary, "isolation")
         before = dump(primary)
 

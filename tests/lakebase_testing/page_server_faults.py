@@ -4,6 +4,7 @@ import threading
 from collections.abc import Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from typing import Literal, cast
 
 from lakebase_testing.admin import Json
@@ -86,10 +87,15 @@ def _map_version(status: Json) -> int:
 
 
 def _take_step(servers: Sequence[PageServer], step: Json) -> None:
-    """The first page server stores the step, and the others learn of it."""
-    for server in servers:
+    """The first page server stores the step, and the others learn of it. An heir may be ready before its first manifest is."""
+
+    def is_taken(server: PageServer) -> bool:
         reply = server.admin.call("POST", "/v1/shard-map", step)
-        assert reply.status == 200, f"{server.name}: {step}: {reply.status} {reply.text}"
+        assert reply.status == 200 or "not_ready" in reply.text, f"{server.name}: {step}: {reply.status} {reply.text}"
+        return reply.status == 200
+
+    for server in servers:
+        wait_for(f"{server.name} to take {step}", partial(is_taken, server))
 
 
 def _move(compute: Writer, servers: Sequence[PageServer], version: int) -> None:
