@@ -17,7 +17,7 @@ const SHARE_VARIABLE: &str = "LAKEBASE_DISK_SHARE_BYTES";
 /// With less WAL than this, a load would do little but wait for checkpoints.
 const WAL_BYTES_MIN: u64 = 128 << 20;
 const WAL_SEGMENTS_MIN: u64 = 8;
-/// A small disk does not lower the budget below this, since WAL would take it all the same: new lakebases have segments of 64 MiB.
+/// Only the smallest disks lower the budget below this, since WAL takes it all the same: new lakebases have segments of 64 MiB.
 /// The log's own size of segments is not known yet when the disk is divided.
 const WAL_BYTES_RESERVED: u64 = WAL_SEGMENTS_MIN * (64 << 20);
 const TEMPORARY_BYTES_MIN: u64 = 1 << 20;
