@@ -2247,7 +2247,7 @@ spec:
                 format: int64
               doorForBranches:
                 type: string
-                description: 'On Kubernetes: the lakebase''s door, if it holds the clients of its branches, too.'
+                description: 'On Kubernetes: the lakebase''s proxy, if it holds the clients of its branches, too.'
               pause:
                 description: The poolers hold new transactions, because the primary is about to change or restart.
                 properties:

@@ -1,8 +1,8 @@
 /*
- * Preloaded into the PgBouncer of a pod: lets the door replace PgBouncer's connection to the door by one to PostgreSQL.
+ * Preloaded into the PgBouncer of a pod: lets the proxy replace PgBouncer's connection to the proxy by one to PostgreSQL.
  *
  * Knows nothing about routes or about PostgreSQL's protocol, and never waits. If a step fails, the connection stays as it is, and
- * the door copies its bytes. The door's side is `door/pgbouncer_handover.py`; the messages are in docs/formats/handover.md.
+ * the proxy copies its bytes. The proxy's side is `proxy/pgbouncer_handover.py`; the messages are in docs/formats/handover.md.
  * PgBouncer has one thread that uses sockets.
  */
 #define _GNU_SOURCE
@@ -21,12 +21,12 @@
 #define DESCRIPTORS_MAX (1 << 20)
 
 /*
- * For each connection to the door, a second descriptor that is closed with it; 0 for none. Before the handover it is the mailbox.
- * Afterwards it is the connection to the door, whose end tells the door to close its own descriptor of the server's socket.
+ * For each connection to the proxy, a second descriptor that is closed with it; 0 for none. Before the handover it is the mailbox.
+ * Afterwards it is the connection to the proxy, whose end tells the proxy to close its own descriptor of the server's socket.
  */
 static int companions[DESCRIPTORS_MAX];
 
-static int open_mailbox(int descriptor, const struct sockaddr_in *door);
+static int open_mailbox(int descriptor, const struct sockaddr_in *proxy);
 static int receive_descriptor(int mailbox);
 
 static int companion_of(int descriptor)
@@ -34,7 +34,7 @@ static int companion_of(int descriptor)
     return descriptor >= 0 && descriptor < DESCRIPTORS_MAX ? companions[descriptor] : 0;
 }
 
-/* Connects, and opens a mailbox if the peer is the door. */
+/* Connects, and opens a mailbox if the peer is the proxy. */
 int connect(int descriptor, __CONST_SOCKADDR_ARG any, socklen_t length)
 {
     const struct sockaddr_in *peer = any.__sockaddr_in__;
@@ -48,7 +48,7 @@ int connect(int descriptor, __CONST_SOCKADDR_ARG any, socklen_t length)
 }
 
 /*
- * Puts the server's socket in the place of the connection to the door, if one is in the mailbox.
+ * Puts the server's socket in the place of the connection to the proxy, if one is in the mailbox.
  *
  * PgBouncer calls this function when the server has agreed to TLS (`sbuf_tls_connect`). It has just taken the descriptor out of
  * its epoll set, and nothing is buffered or on its way in either direction.
@@ -78,8 +78,8 @@ int close(int descriptor)
     return syscall(SYS_close, descriptor);
 }
 
-/* Returns a socket that only the door at this address can send to; 0 if there is no such door, or no free descriptor. */
-static int open_mailbox(int descriptor, const struct sockaddr_in *door)
+/* Returns a socket that only the proxy at this address can send to; 0 if there is no such proxy, or no free descriptor. */
+static int open_mailbox(int descriptor, const struct sockaddr_in *proxy)
 {
     struct sockaddr_in own;
     socklen_t own_bytes = sizeof own;
@@ -93,10 +93,10 @@ static int open_mailbox(int descriptor, const struct sockaddr_in *door)
     int mailbox = socket(AF_UNIX, SOCK_DGRAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (mailbox < 0)
         return 0;
-    int door_bytes = sprintf(text, "lakebase/door/%d", ntohs(door->sin_port));
-    int port_bytes = sprintf(text + door_bytes, "/%d", ntohs(own.sin_port));
-    if (mailbox > 0 && syscall(SYS_connect, mailbox, &name, before_text + door_bytes) == 0 &&
-        bind(mailbox, (struct sockaddr *)&name, before_text + door_bytes + port_bytes) == 0)
+    int proxy_bytes = sprintf(text, "lakebase/door/%d", ntohs(proxy->sin_port));
+    int port_bytes = sprintf(text + proxy_bytes, "/%d", ntohs(own.sin_port));
+    if (mailbox > 0 && syscall(SYS_connect, mailbox, &name, before_text + proxy_bytes) == 0 &&
+        bind(mailbox, (struct sockaddr *)&name, before_text + proxy_bytes + port_bytes) == 0)
         return mailbox;
     close(mailbox);
     return 0;

@@ -2,7 +2,7 @@
 replicas: 2
 
 images:
-  # Image of the operator, and of the poolers and doors that it starts.
+  # Image of the operator, and of the poolers and proxies that it starts.
   operator: lakebase/operator:dev
   # Image of the members of every lakebase, unless its manifest names another image.
   engine: lakebase/engine:dev

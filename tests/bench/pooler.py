@@ -9,7 +9,7 @@ from bench.servers import pgbench
 from lakebase_operator.resources.site import Role
 from lakebase_testing.local import SHORT_DETECTION, LocalLakebase
 from lakebase_testing.pgbouncer import PgBouncer
-from lakebase_testing.pod_doors import Member, Scene
+from lakebase_testing.pod_proxies import Member, Scene
 from lakebase_testing.pooled import kill_primary, pooled_lakebase, switch_over, wait_replica
 from lakebase_testing.postgres import run_as_postgres
 from lakebase_testing.tellers import Tellers

@@ -288,7 +288,7 @@ def _leave(world: World, first: int, second: int) -> None:
 
 def _lose_machine(world: World, first: int, second: int) -> None:
     """Loses a safekeeper's machine or brings it back unchanged; or loses a compute's machine for good."""
-    if world.site.forwarder:
+    if world.site.local_proxy:
         return  # One machine cannot lose sight of a process.
     safekeeper, agent = _pick(list(world.safekeepers.values()), first), _agent(world, first)
     if second % 2 and safekeeper is not None:
@@ -351,17 +351,17 @@ def _store_outage(world: World, first: int, _: int) -> None:
     world.storage.is_away = first % 3 > 0
 
 
-def _door_fault(world: World, first: int, second: int) -> None:
-    """A door or a pooler is deleted, is cut off from an operator, or begins or ends a long transaction."""
-    if not world.doors:
+def _proxy_fault(world: World, first: int, second: int) -> None:
+    """A proxy or a pooler is deleted, is cut off from an operator, or begins or ends a long transaction."""
+    if not world.proxies:
         return
-    name = sorted(world.doors)[first % len(world.doors)]
+    name = sorted(world.proxies)[first % len(world.proxies)]
     if second % 3 == 0:
-        del world.doors[name]
+        del world.proxies[name]
     elif second % 3 == 1:
         _operator(world, second // 3).cut_off.add(name)
     else:
-        world.doors[name].has_transaction ^= True
+        world.proxies[name].has_transaction ^= True
 
 
 def _job_fault(world: World, first: int, second: int) -> None:
@@ -456,7 +456,7 @@ ACTS: Mapping[str, Callable[[World, int, int], None]] = {
     "lose page servers": _lose_page_servers,
     "page server fault": _page_server_fault,
     "store outage": _store_outage,
-    "door fault": _door_fault,
+    "proxy fault": _proxy_fault,
     "job fault": _job_fault,
     "safekeeper fault": _safekeeper_fault,
     "disk fails": _disk_fails,

@@ -72,9 +72,9 @@ class Convergence:
             yield f"{agent.name} does not write in term {status.term}"
         if now < agent.acknowledge_from_ms or loop.endpoints.read_write != agent.name or members.is_sealed(agent.name):
             yield f"{agent.name} does not acknowledge commits to clients"
-        for name, door in members.doors.items():
-            is_routed = self.site.forwarder or (door.route or Route()).read_write == agent.name
-            if members.owners[name] == loop.name and (door.pause or not is_routed):
+        for name, proxy in members.proxies.items():
+            is_routed = self.site.local_proxy or (proxy.route or Route()).read_write == agent.name
+            if members.owners[name] == loop.name and (proxy.pause or not is_routed):
                 yield f"{name} holds its clients"
         granted = {grant.name for grant in status.safekeepers}
         for acceptor in members.acceptors(agent.branch):

@@ -5,9 +5,9 @@ from collections.abc import Callable, Iterator
 
 from control_plane.acceptor import Acceptor
 from control_plane.agent import Agent
-from control_plane.door import Door
 from control_plane.nodes import Nodes
 from control_plane.page_service import PageServer
+from control_plane.proxy import Proxy
 from control_plane.safekeeper import Safekeeper
 from control_plane.site import SimulatedSite
 from control_plane.storage import Storage
@@ -33,7 +33,7 @@ class Members:
         self.safekeepers: dict[str, Safekeeper] = {}
         self.page_servers: dict[str, PageServer] = {}
         self.agents: dict[str, Agent] = {}
-        self.doors: dict[str, Door] = {}
+        self.proxies: dict[str, Proxy] = {}
         self.ghosts: list[Agent] = []
         self.forgotten: list[Safekeeper] = []
         """These two: members on lost machines that the platform was told to forget. They still run."""
@@ -52,9 +52,9 @@ class Members:
         self._new_id = new_id
 
     @property
-    def by_name(self) -> dict[str, Safekeeper | Agent | PageServer | Door]:
+    def by_name(self) -> dict[str, Safekeeper | Agent | PageServer | Proxy]:
         """All members that the platform knows."""
-        return {**self.safekeepers, **self.agents, **self.page_servers, **self.doors}
+        return {**self.safekeepers, **self.agents, **self.page_servers, **self.proxies}
 
     @property
     def computes(self) -> list[Agent]:
@@ -115,7 +115,7 @@ class Members:
         if self.owners.setdefault(name, loop) != loop:
             raise Violation(f"{loop} starts {name}, which is a member of {self.owners[name]}")
         present = self.by_name.get(name)
-        runs = present is not None and (isinstance(present, Door) or present.running)
+        runs = present is not None and (isinstance(present, Proxy) or present.running)
         is_outdated = self.revisions.get(name, manifest.revision) != manifest.revision
         if runs and is_outdated and not step.restarts:
             return
@@ -133,9 +133,9 @@ class Members:
                 self._ensure_page_server(step, now, starts=starts)
             case Role.COMPUTE:
                 self._ensure_compute(manifest, now, is_outdated=is_outdated)
-            case Role.POOLER | Role.DOOR:
+            case Role.POOLER | Role.PROXY:
                 if starts:
-                    self.doors[name] = Door(manifest.role, now)
+                    self.proxies[name] = Proxy(manifest.role, now)
             case Role.LAKEHOUSE | Role.LAKE_REPLICA:
                 raise NotImplementedError("no manifest of this world has a lakehouse")
 
@@ -155,7 +155,7 @@ class Members:
         if safekeeper is not None and safekeeper.lost:
             self.forgotten.append(safekeeper)
         self.nodes.remove(name)
-        for known in (self.page_servers, self.doors, self.manifests, self.owners):
+        for known in (self.page_servers, self.proxies, self.manifests, self.owners):
             known.pop(name, None)
 
     def give_map(self, agent: Agent, version: int, shards: tuple[int, ...]) -> None:
@@ -245,7 +245,7 @@ class Members:
             main_branch=server.main if server.list_version else "",
         )
 
-    def _seen(self, name: str, process: Safekeeper | Agent | PageServer | Door, now: int) -> ObservedMember:
+    def _seen(self, name: str, process: Safekeeper | Agent | PageServer | Proxy, now: int) -> ObservedMember:
         match process:
             case Safekeeper():
                 role, running, instance = (
@@ -257,7 +257,7 @@ class Members:
                 role, running, instance = Role.COMPUTE, process.running or process.lost, process.instance
             case PageServer():
                 role, running, instance = Role.PAGE_SERVER, process.running, process.instance
-            case Door():
+            case Proxy():
                 role, running, instance = process.role, True, process.since_ms
         manifest, agent = self.manifests.get(name), self.agents.get(name)
         return ObservedMember(
@@ -279,7 +279,7 @@ class Members:
             revision=self.revisions.get(name, ""),
             digest=manifest.digest if manifest else "",
             labels=manifest.labels if manifest else {},
-            disk="" if isinstance(process, Door) else process.disk,
+            disk="" if isinstance(process, Proxy) else process.disk,
         )
 
 

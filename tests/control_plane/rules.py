@@ -120,7 +120,7 @@ class Rules:
             self._prepared.add(agent.branch)
 
     def judge_route(self, loop: Loop, route: Endpoints | Route) -> None:
-        """Checks where endpoints, doors and poolers lead, and records which state clients have left."""
+        """Checks where endpoints, proxies and poolers lead, and records which state clients have left."""
         agents, main = self.members.agents, self.storage.list.main
         for agent in (agents[name] for name in (route.read_write, *route.read_only) if name in agents):
             if loop is not self.host and agent.branch not in self._prepared:

@@ -48,13 +48,13 @@ def bring_up(**spec: object) -> World:
 ready = made_once(bring_up)
 
 
-def serving(planner: Planner = plan, *, has_forwarder: bool = False, **spec: object) -> World:
+def serving(planner: Planner = plan, *, has_local_proxy: bool = False, **spec: object) -> World:
     """A lakebase that has just begun to serve, by default with one replica. With the real planner, it is `made_once`."""
-    return (_copy_of_serving if planner is plan else _begin_to_serve)(planner, has_forwarder, spec)
+    return (_copy_of_serving if planner is plan else _begin_to_serve)(planner, has_local_proxy, spec)
 
 
-def _begin_to_serve(planner: Planner, has_forwarder: bool, spec: Mapping[str, object]) -> World:
-    world = World(demo(**{"compute": {"replicas": 1}, **spec}), planner, has_forwarder=has_forwarder)
+def _begin_to_serve(planner: Planner, has_local_proxy: bool, spec: Mapping[str, object]) -> World:
+    world = World(demo(**{"compute": {"replicas": 1}, **spec}), planner, has_local_proxy=has_local_proxy)
     world.converge()
     return world
 

@@ -18,7 +18,7 @@ class SimulatedSite:
     postgres_parameters: Mapping[str, str] = MappingProxyType({})
     superusers = ("postgres",)
     operator_role = ""
-    forwarder = ""
+    local_proxy = ""
     has_volumes = True
     has_resources = True
     ends_with_term = False

@@ -20,7 +20,7 @@ from lakebase_operator.plan.branch_model import (
     ShareLayers,
     UpgradeJob,
 )
-from lakebase_operator.plan.client_model import CloseBranchPorts, DoorStep, PausePooler, ResumePooler, SetRoute
+from lakebase_operator.plan.client_model import CloseBranchPorts, PausePooler, ProxyStep, ResumePooler, SetRoute
 from lakebase_operator.plan.model import (
     CreateLog,
     DeclareDatabase,
@@ -75,7 +75,7 @@ class Steps:
             case ImportJob() | BackupJob() | LookupJob() | ProofJob() | UpgradeJob() | RemoveJob():
                 self.jobs.carry_out(step, now)
             case SetRoute() | CloseBranchPorts() | PausePooler() | ResumePooler():
-                self._call_door(loop, step, now)
+                self._call_proxy(loop, step, now)
             case CreateLog() | Fence() | SetMembership() | ForgetShard() | DeleteLog() | SetDefaultLog():
                 return self._call_safekeeper(step)
             case Grant() | Demote() | PushShardMap():
@@ -99,23 +99,23 @@ class Steps:
                 raise Violation(f"the world has no model of {step}")
         return None
 
-    def _call_door(self, loop: Loop, step: DoorStep, now: int) -> None:
-        door = self.members.doors.get(step.member)
-        if door is None:
+    def _call_proxy(self, loop: Loop, step: ProxyStep, now: int) -> None:
+        proxy = self.members.proxies.get(step.member)
+        if proxy is None:
             raise Refused("unavailable")
         match step:
             case SetRoute(_, route, branch) if branch:
-                door.route_branch(branch, route)
+                proxy.route_branch(branch, route)
                 self.rules.judge_route(loop, route)
             case CloseBranchPorts(_, branch):
-                (door.branches or {}).pop(branch, None)
+                (proxy.branches or {}).pop(branch, None)
             case SetRoute(_, route):
-                door.route = route
+                proxy.route = route
                 self.rules.judge_route(loop, route)
             case PausePooler(_, key):
-                door.pause, door.paused_ms = key, now
+                proxy.pause, proxy.paused_ms = key, now
             case ResumePooler():
-                door.pause = ""
+                proxy.pause = ""
 
     def _call_safekeeper(
         self, step: CreateLog | Fence | SetMembership | ForgetShard | DeleteLog | SetDefaultLog

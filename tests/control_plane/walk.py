@@ -68,7 +68,7 @@ _BRANCHING = {
     "break successor": 2,
     "safekeeper fault": 5,
 }
-_CLIENTS = {"quiet": 30, "client": 6, "door fault": 4, "declare features": 3}
+_CLIENTS = {"quiet": 30, "client": 6, "proxy fault": 4, "declare features": 3}
 
 FAILOVERS = Mix({}, {**_ROUNDS, **_FAULTS, "time": 20, "part of a round": 24, "deliver": 24})
 _BUSY = {**FAILOVERS.always, "rounds": 40, "rough rounds": 30, "reset status": 4}
@@ -118,7 +118,7 @@ MIXES = {
 
 def walk(mix: Mix, seed: int, planner: Planner = plan, heal: Callable[[World], None] = World.heal) -> World:
     """Runs the walk of a seed; every third is on one machine. Raises: Violation."""
-    world = World(demo(**mix.spec), planner, has_forwarder=seed % 3 == 2)
+    world = World(demo(**mix.spec), planner, has_local_proxy=seed % 3 == 2)
     try:
         run(world, draw(mix, seed), heal)
     except Violation as violation:

@@ -29,9 +29,9 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared, LakebaseCluster
 from lakebase_operator.api.manifest import parse_branch
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.branch.endpoints import shared_door
+from lakebase_operator.plan.branch.endpoints import shared_proxy
 from lakebase_operator.plan.branch_model import Host
-from lakebase_operator.plan.client_model import ActivityReport, DoorReport, RecentUse
+from lakebase_operator.plan.client_model import ActivityReport, ProxyReport, RecentUse
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.core.quorum import is_majority
 from lakebase_operator.plan.model import (
@@ -69,8 +69,8 @@ Planner = Callable[[Declared, Observed], Plan]
 class World:
     """The state of the simulation, and all that may happen in it."""
 
-    def __init__(self, cluster: LakebaseCluster, planner: Planner = plan, *, has_forwarder: bool = False) -> None:
-        """Starts with two operators and nothing else: on one machine with a forwarder, or else with pods."""
+    def __init__(self, cluster: LakebaseCluster, planner: Planner = plan, *, has_local_proxy: bool = False) -> None:
+        """Starts with two operators and nothing else: on one machine with a local proxy, or else with pods."""
         self.cluster = cluster
         self.has_spares = cluster.spec.compute.spares > 0
         """Whether acts declare spares, too: only in a world that began with some."""
@@ -80,7 +80,7 @@ class World:
         self.generation = 1
         """Of the lakebase's spec; only tests raise it."""
         self.site = SimulatedSite()
-        self.site.forwarder = "127.0.0.1:5432" if has_forwarder else ""
+        self.site.local_proxy = "127.0.0.1:5432" if has_local_proxy else ""
         self.storage = Storage()
         self.members = members = Members(self.storage, self.id)
         self.jobs = Jobs(self.storage)
@@ -96,7 +96,7 @@ class World:
         self.overlaps: set[frozenset[str]] = set()
         """The sets of things that were under way at the same time."""
         # Short names for what tests change most.
-        self.operators, self.agents, self.doors = self.host.operators, members.agents, members.doors
+        self.operators, self.agents, self.proxies = self.host.operators, members.agents, members.proxies
         self.safekeepers, self.page_servers = members.safekeepers, members.page_servers
 
     @property
@@ -249,8 +249,8 @@ class World:
             safekeepers=self._ask_safekeepers(operator, status),
             page_servers=servers,
             computes=computes,
-            doors=self._ask_doors(operator, seen),
-            waiting_clients=loop.waiting if self.site.forwarder else 0,
+            proxies=self._ask_proxies(operator, seen),
+            waiting_clients=loop.waiting if self.site.local_proxy else 0,
             activities=self._activities(loop, status, computes),
             jobs=dict(self.jobs.by_name) if host is None else {},
             identity_hint=self.storage.cluster,
@@ -353,16 +353,16 @@ class World:
             return {}
         return {name: operator.hear(name, said.get(name), self.now) for name in names}
 
-    def _ask_doors(self, operator: Operator, seen: Container[str]) -> dict[str, LastReport[DoorReport]]:
+    def _ask_proxies(self, operator: Operator, seen: Container[str]) -> dict[str, LastReport[ProxyReport]]:
         loop, led = operator.loop, operator.loop.endpoints
-        said: dict[str, DoorReport | None] = {
-            name: it.report(self.now, loop.waiting if led.door == name else 0)
-            for name, it in self.doors.items()
+        said: dict[str, ProxyReport | None] = {
+            name: it.report(self.now, loop.waiting if led.proxy == name else 0)
+            for name, it in self.proxies.items()
             if name in seen
         }
-        if shared := shared_door(self.cluster.spec, operator.host):
-            door, port = self.doors.get(shared), led.door_port if led.door == shared else 0
-            said[shared] = door and door.report_branch(loop.declared.branch, port, loop.waiting)
+        if shared := shared_proxy(self.cluster.spec, operator.host):
+            proxy, port = self.proxies.get(shared), led.proxy_port if led.proxy == shared else 0
+            said[shared] = proxy and proxy.report_branch(loop.declared.branch, port, loop.waiting)
         return {name: operator.hear(name, it, self.now) for name, it in said.items()}
 
     def _migrations(

@@ -142,7 +142,7 @@ def test_pooler_admits_clients_as_soon_as_it_says_so(lakebase: Lakebase, client:
 @pytest.mark.promise("On Kubernetes, clients wake a sleeping lakebase, and scaling does not")
 @pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_client_wakes_a_lakebase_that_was_told_to_sleep(lakebase: Lakebase, client: Client) -> None:
-    """Without the field, the door goes and the replicas return."""
+    """Without the field, the proxy goes and the replicas return."""
     with declared(lakebase, "compute.sleepAfter", "5s"):
         wait_true(lakebase, "Asleep")
         assert client(_WORK) == _ROWS
@@ -150,4 +150,4 @@ def test_client_wakes_a_lakebase_that_was_told_to_sleep(lakebase: Lakebase, clie
 
     lakebase.wait_ready()
     assert client(f"{_WORK} && {_READ}").split() == [_ROWS, _ROWS]
-    wait_for("the door is gone", lambda: not lakebase.pods("door"), 120)
+    wait_for("the proxy is gone", lambda: not lakebase.pods("door"), 120)

@@ -18,7 +18,7 @@ Client = Callable[[str], str]
 
 CLIENTS = 100
 SENTENCE_SECONDS_MAX = 45
-"""The door holds a client for 30 s."""
+"""The proxy holds a client for 30 s."""
 _READ = "psql -AtXc 'SELECT id FROM kept'"
 
 
@@ -126,7 +126,7 @@ def test_client_is_told_why_no_compute_starts(
 
 
 @pytest.mark.promise("On Kubernetes, sleeping storage leaves one pod, and every row comes back")
-def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Client) -> None:
+def test_sleeping_storage_leaves_only_one_proxy(lakebase: Lakebase, client: Client) -> None:
     """A branch from Python sleeps in the same way, and its connection string outlives a reset."""
     kubectl = lakebase.namespace.kubectl
     lakebase.change(compute={"storageSleepAfter": "5s"})
@@ -138,7 +138,7 @@ def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Clien
 
         wait_for("page servers and safekeepers are gone", lambda: not left(), 180, lambda: str(left()))
 
-    def is_led_to_door(service: str) -> bool:
+    def is_led_to_proxy(service: str) -> bool:
         uid = kubectl("get", "pod", "demo-door-0", "--ignore-not-found", "-o", "jsonpath={.metadata.uid}")
         return uid != "" and uid in kubectl("get", "endpointslice", service, "-o", "json")
 
@@ -151,7 +151,7 @@ def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Clien
         claims = kubectl("get", "pvc", "-o", "jsonpath={.items[*].metadata.name}").split()
         assert claims == ["demo-sk-0", "demo-sk-1", "demo-sk-2", "objectstore"]
         kubectl("delete", "pod", "demo-door-0")
-        wait_for("the branch follows the new door", lambda: is_led_to_door("deep-rw"), 120)
+        wait_for("the branch follows the new proxy", lambda: is_led_to_proxy("deep-rw"), 120)
         row, seconds = client(f"TIMEFORMAT=%R; {{ time {in_branch} 'TABLE own'; }} 2>&1").split()
         print(f"first row after {seconds} s")
         assert (row, lakebase.pods("compute")) == ("8", {})
@@ -169,7 +169,7 @@ def test_sleeping_storage_leaves_only_one_door(lakebase: Lakebase, client: Clien
 def test_a_cordon_starts_sleeping_safekeepers(lakebase: Lakebase) -> None:
     """Their volumes are local here. Only with pods does the disruption budget hold up the drain of a second node."""
     lakebase.change(compute={"storageSleepAfter": "5s"})
-    wait_for("only the door is left", lambda: list(lakebase.pods()) == ["demo-door-0"], 180)
+    wait_for("only the proxy is left", lambda: list(lakebase.pods()) == ["demo-door-0"], 180)
     node = str(cast("list[Document]", lakebase.status()["safekeepers"])[0]["sleptOn"])
 
     lakebase.namespace.kubectl("cordon", node)

@@ -69,7 +69,7 @@ class SigningInserters(Inserters):
 
 
 class DirectSession:
-    """A session with a server's own port, which repeats a statement until it gets an error. The forwarder would reset the
+    """A session with a server's own port, which repeats a statement until it gets an error. The local proxy would reset the
     session.
 
     When its server is frozen during a statement, it has one to answer after the thaw. `thinking_seconds` is the pause between two

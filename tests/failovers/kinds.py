@@ -39,7 +39,7 @@ class Scene:
     source: random.Random
     # The status before the writer is lost.
     status: ClusterStatus
-    # The primary's own port, not that of the forwarder.
+    # The primary's own port, not that of the local proxy.
     primary_dsn: str
     # Returns an unused id.
     fresh_id: Callable[[], int]

@@ -23,7 +23,14 @@ from psycopg.conninfo import make_conninfo
 
 from lakebase import Error, local
 from lakebase_operator.platform.local.confinement import shortcomings
-from lakebase_operator.platform.local.directory import FORWARDER, OPERATOR, READ_WRITE, is_free, owner_of, owner_of_port
+from lakebase_operator.platform.local.directory import (
+    LOCAL_PROXY,
+    OPERATOR,
+    READ_WRITE,
+    is_free,
+    owner_of,
+    owner_of_port,
+)
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port
 from lakebase_testing.local import NAME, LocalBranch, LocalLakebase, superuser_dsn, time_of_first_write
@@ -290,7 +297,7 @@ def test_a_restore_asks_first_and_can_be_undone(lakebase: LocalLakebase) -> None
     assert "Lost: " in declined.stdout
     with (
         lakebase.connect() as old,
-        # The forwarder ends its clients' connections. Only the fence stops a client on the primary's own socket in time.
+        # The local proxy ends its clients' connections. Only the fence stops a client on the primary's own socket in time.
         psycopg.connect(superuser_dsn(lakebase.directory, lakebase.status().primary), autocommit=True) as direct,
         ThreadPoolExecutor() as pool,
     ):
@@ -328,7 +335,7 @@ def test_a_manifest_declares_a_branch_that_survives_restarts_until_it_expires(
 
     lakebase.kill_supervisor()
     wait_for("another supervisor", lambda: running_supervisor(lakebase.directory.supervisor))
-    for name in (OPERATOR, FORWARDER, branch.status().primary):
+    for name in (OPERATOR, LOCAL_PROXY, branch.status().primary):
         lakebase.kill(name)
     time_of_first_write(branch.dsn(), "insert into t select 3 where not exists (select from t where id = 3)")
     lakebase.command("down")

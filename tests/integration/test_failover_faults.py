@@ -228,7 +228,7 @@ def test_a_frozen_primary_is_replaced_and_never_answers_again(impatient: LocalLa
     with (
         ThreadPoolExecutor(WAITING_CLIENTS + 1) as clients,
         impatient.connect() as session,
-        # This client uses the primary's own port, so no forwarder ends its session.
+        # This client uses the primary's own port, so no local proxy ends its session.
         psycopg.connect(impatient.direct(before.primary), autocommit=True) as direct,
         load(impatient),
     ):

@@ -22,7 +22,7 @@ from lakebase_testing.clients import create_table
 from lakebase_testing.documents import commands
 from lakebase_testing.environment import environment
 from lakebase_testing.local import LocalLakebase, load
-from lakebase_testing.pod_doors import IDENTITY, Member, Scene, succeeds
+from lakebase_testing.pod_proxies import IDENTITY, Member, Scene, succeeds
 from lakebase_testing.postgres import value
 from lakebase_testing.process import Process
 from lakebase_testing.waiting import wait_for
@@ -110,8 +110,8 @@ def cluster() -> Iterator[Scene]:
 
 
 @pytest.mark.promise("Members of an IPv6 cluster accept both address families")
-@pytest.mark.parametrize("role", [Role.POOLER, Role.DOOR])
-def test_pooler_and_door_of_an_ipv6_cluster_take_both_families(cluster: Scene, role: Role) -> None:
+@pytest.mark.parametrize("role", [Role.POOLER, Role.PROXY])
+def test_pooler_and_proxy_of_an_ipv6_cluster_take_both_families(cluster: Scene, role: Role) -> None:
     """The kubelet, the operator and clients may each come by another family."""
     with Member(cluster, f"demo-{role}-0", role).running() as member:
         member.route(cluster.route)
@@ -122,7 +122,7 @@ def test_pooler_and_door_of_an_ipv6_cluster_take_both_families(cluster: Scene, r
             for port in member.ports.values():
                 socket.create_connection((host, port)).close()
         if role is Role.POOLER:
-            # The door has handed its IPv6 socket over to PgBouncer, which believes that it has one of IPv4.
+            # The proxy has handed its IPv6 socket over to PgBouncer, which believes that it has one of IPv4.
             copied = member.metric("lakebase_door_copied_bytes_total")
             assert len(str(member.ask("select repeat('x', 1000000)"))) == 1_000_000
             assert member.metric("lakebase_door_copied_bytes_total") - copied < 100_000
@@ -158,7 +158,7 @@ def test_dual_stack_members_serve_on_a_kernel_without_ipv6() -> None:
     both = {"ipFamilyPolicy": "PreferDualStack"}
     scene = Scene(services=Services.model_validate({"rw": both, "pooler": both}), family=IpFamily.IPV4)
     with scene.running():
-        for role in (Role.POOLER, Role.DOOR):
+        for role in (Role.POOLER, Role.PROXY):
             member = Member(scene, f"demo-{role}-0", role)
             member.process.wrapper = WITHOUT_IPV6
             with member.running():

@@ -39,7 +39,7 @@ class Here:
 
     postgres_parameters: Mapping[str, str] = MappingProxyType({})
     operator_role = ""
-    forwarder = ""
+    local_proxy = ""
     has_volumes = True
     has_resources = True
     ends_with_term = False

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from lakebase_operator.door.session_settings import SETTINGS, TYPE_PARTS
+from lakebase_operator.proxy.session_settings import SETTINGS, TYPE_PARTS
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import Connection, value
 from lakebase_testing.waiting import wait_for

@@ -162,7 +162,7 @@ def test_a_query_has_its_roles_rights_and_fails_alone(lakebase: LocalLakebase) -
     assert by_label(of_replica, "recovery_active") == {"": 1}
     assert by_label(of_replica, "pg_exporter_last_scrape_error") == {"": 0}
     assert lakebase.postmaster(primary).pid == before
-    # The rule that admits the agent is not for clients, whose connections the forwarder hands over on a Unix socket.
+    # The rule that admits the agent is not for clients, whose connections the local proxy hands over on a Unix socket.
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(lakebase.dsn(), user="reporter", password="wrong")
 

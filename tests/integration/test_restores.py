@@ -80,7 +80,7 @@ class Journey:
         self.is_open = True
         """Whether clients may connect. Those that are connected go on until a restore resets their connections."""
         self._primary_dsn = superuser_dsn(lakebase.directory, lakebase.status().primary)
-        # The inserters use the primary's own socket: the forwarder would cut them off even if the old log were not fenced.
+        # The inserters use the primary's own socket: the local proxy would cut them off even if the old log were not fenced.
         self.inserters = Inserters(lambda: self._primary_dsn if self.is_open else None, threads=2)
         self.state = State()
         self.kept: dict[str, State] = {}
@@ -89,7 +89,7 @@ class Journey:
         self._counted = 0
 
     def target(self) -> str | None:
-        """Where the clients that use the forwarder connect to."""
+        """Where the clients that use the local proxy connect to."""
         return self.lakebase.dsn() if self.is_open else None
 
     def work(self) -> None:

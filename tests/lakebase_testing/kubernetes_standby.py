@@ -24,7 +24,7 @@ from lakebase_testing.ports import free_port
 from lakebase_testing.postgres import StockServer, format_lsn, parse_lsn
 
 _COPY_SECONDS = 300
-# Longer than any test; ends the restarts of a forwarder whose test was killed.
+# Longer than any test; ends the restarts of a port forward whose test was killed.
 _FORWARD_SECONDS_MAX = 3600
 _SETTINGS = {
     # A standby needs at least as many as its primary, which has those of examples/cluster.yaml.
@@ -86,11 +86,11 @@ def _forwarded(namespace: Namespace, pod: str, port: int) -> Generator[int]:
     command = ["kubectl", "--namespace", namespace.name, "port-forward", f"pod/{pod}", f"{local}:{port}"]
     loop = f'while [ $SECONDS -lt {_FORWARD_SECONDS_MAX} ]; do timeout --foreground 30 "$@"; sleep 2; done'
     again = ["bash", "-c", loop, "forward", *command]
-    with subprocess.Popen(again, stdout=subprocess.DEVNULL, start_new_session=True) as forwarder:
+    with subprocess.Popen(again, stdout=subprocess.DEVNULL, start_new_session=True) as forwarding:
         try:
             yield local
         finally:
-            os.killpg(forwarder.pid, signal.SIGKILL)
+            os.killpg(forwarding.pid, signal.SIGKILL)
 
 
 def _credentials(namespace: Namespace, member: str, directory: Path) -> Credentials:

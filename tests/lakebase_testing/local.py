@@ -66,7 +66,7 @@ _LOG_LINES = 40
 _DOWN_SECONDS = 200
 # Some commands wait for up to a minute, and then name the reason themselves.
 _COMMAND_SECONDS = 120
-# The forwarder holds a client for 30 s while the lakebase wakes, and then names the reason itself.
+# The local proxy holds a client for 30 s while the lakebase wakes, and then names the reason itself.
 _WAKE_SECONDS = 60
 
 
@@ -341,7 +341,7 @@ class LocalLakebase:
         return bool(spec.get("compute", {}).get("sleepAfter"))
 
     def direct(self, compute: str) -> str:
-        """The connection string of one compute's own port, without the forwarder, which resets connections when the primary
+        """The connection string of one compute's own port, without the local proxy, which resets connections when the primary
         changes.
         """
         ports = self.directory.ports.all()
@@ -351,7 +351,7 @@ class LocalLakebase:
     def out_of_reach(self, compute: str) -> Generator[None]:
         """Makes a compute unreachable through the endpoints, and ends its client sessions.
 
-        The forwarder and PostgreSQL run on the same machine, so a network cut cannot separate them.
+        The local proxy and PostgreSQL run on the same machine, so a network cut cannot separate them.
         """
         place = self.directory.volume(compute) / "data" / "in"
         away = place.with_name("away")

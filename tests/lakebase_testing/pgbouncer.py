@@ -7,7 +7,7 @@ from typing import Self
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from lakebase_operator.door.find_pgbouncer import find_pgbouncer
+from lakebase_operator.proxy.find_pgbouncer import find_pgbouncer
 from lakebase_testing.environment import give_to_postgres, postgres_owner, scratch
 from lakebase_testing.ports import free_port
 from lakebase_testing.process import Process

@@ -84,7 +84,7 @@ def test_second_family_restarts_only_the_pods_behind_its_service(services: Objec
 
 
 def test_sleep_is_refused_with_a_rule_about_one_of_two_families() -> None:
-    """Through the door of an IPv4 cluster, a client of IPv6 would pass for one of IPv4."""
+    """Through the proxy of an IPv4 cluster, a client of IPv6 would pass for one of IPv4."""
     spec = {"compute": {"sleepAfter": "10m"}, "postgres": {"hba": ["host all staff ::/0 reject"]}}
 
     read_manifest(demo(**spec))
@@ -93,7 +93,7 @@ def test_sleep_is_refused_with_a_rule_about_one_of_two_families() -> None:
 
 
 def test_sleeping_branch_is_refused_with_its_lakebases_rule_about_one_of_two_families(store: ApiInMemory) -> None:
-    """A branch has its own Services and its own door."""
+    """A branch has its own Services and its own proxy."""
     host = read_manifest(demo(compute={"sleepAfter": "10m"}, postgres={"hba": ["host all staff ::/0 reject"]}))
     branch = write_branch(store, "pr-1", services={"rw": BOTH})
 

@@ -9,8 +9,8 @@ from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.pgbouncer_hba import check_behind_pooler, pooler_line
 from lakebase_operator.api.pooler import PARAMETERS, Pooler
 from lakebase_operator.api.status import Identity
-from lakebase_operator.door.find_pgbouncer import VARIABLE, PgBouncerMissing, find_pgbouncer
-from lakebase_operator.door.session_settings import with_sessions
+from lakebase_operator.proxy.find_pgbouncer import VARIABLE, PgBouncerMissing, find_pgbouncer
+from lakebase_operator.proxy.session_settings import with_sessions
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.member_manifest import Manifest
 from lakebase_operator.resources.pooler_config import pooler

@@ -28,7 +28,7 @@ from lakebase_lakehouse.mirrored_table import Lake
 from lakebase_lakehouse.row_index import IndexFile
 from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport, TableReport, TableState, Verdict
-from lakebase_operator.door.member_ports import follow_certificates, is_from, refusal, serve_pages, serving_tls
+from lakebase_operator.proxy.member_ports import follow_certificates, is_from, refusal, serve_pages, serving_tls
 
 _log = logging.getLogger("lakebase.lakehouse")
 

@@ -11,7 +11,7 @@ from typing import Annotated
 from pydantic import AliasChoices, Field, TypeAdapter
 
 from lakebase_operator.api.lakehouse import CATALOG_PREFIX, KEYS_PREFIX, Selection
-from lakebase_operator.door.config import Listen, Tls
+from lakebase_operator.proxy.config import Listen, Tls
 
 _STORAGE_VARIABLES = ("AWS_", "AZURE_", "GOOGLE_")
 

@@ -19,7 +19,7 @@ def _run(words: list[str]) -> int | None:
         case ["local", "supervise" | "operate" | "forward" as verb, "--dir", root, *ui] if ui in ([], ["--ui"]):
             return load("processes:run_background")(verb, Path(root), ui=bool(ui))
         case ["door", "--config", config]:
-            return load("processes:run_door")(Path(config))
+            return load("processes:run_proxy")(Path(config))
         case ["local", *rest] if invocation.is_short():
             return load("commands_and_options:lakebase")().run("lakebase", rest)
         case _:

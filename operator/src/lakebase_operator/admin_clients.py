@@ -1,4 +1,4 @@
-"""Clients of the members' admin ports: safekeepers, page servers, compute agents, doors, poolers and the mirror.
+"""Clients of the members' admin ports: safekeepers, page servers, compute agents, proxies, poolers and the mirror.
 
 HTTP with mutual TLS. Answers are parsed into typed reports here. Each call has one overall timeout. Retrying is left to the
 caller, except that a GET or PUT is resent once if its pooled connection was closed. Knows nothing about where members run. The
@@ -17,7 +17,7 @@ import aiohttp
 from pydantic import BaseModel, Field, RootModel, ValidationError
 from pydantic_core import from_json
 
-from lakebase_operator.api import door as wire
+from lakebase_operator.api import proxy as wire
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.point_in_time import Moment, Time
@@ -328,23 +328,23 @@ class Mirror(AdminClient):
         return (await self._call("GET", "/v1/status", RootModel[MirrorReport])).root
 
 
-class Door(AdminClient):
-    """The admin port of a door or a pooler."""
+class Proxy(AdminClient):
+    """The admin port of a proxy or a pooler."""
 
     role = "client"
 
-    async def status(self, wait_ms: int = 0) -> wire.DoorReport:
-        """`GET /v1/status`. wait_ms: how long the door holds back the answer while no client waits. Raises: CallFailed."""
+    async def status(self, wait_ms: int = 0) -> wire.ProxyReport:
+        """`GET /v1/status`. wait_ms: how long the proxy holds back the answer while no client waits. Raises: CallFailed."""
         path = f"/v1/status?wait_ms={wait_ms}" if wait_ms else "/v1/status"
-        return (await self._call("GET", path, _DoorStatus, seconds=CALL_SECONDS + wait_ms / 1000)).parsed()
+        return (await self._call("GET", path, _ProxyStatus, seconds=CALL_SECONDS + wait_ms / 1000)).parsed()
 
     async def set_route(self, route: wire.Route) -> None:
         """`PUT /v1/route`. Raises: CallFailed."""
         await self._call("PUT", "/v1/route", Reply, asdict(route))
 
-    async def branch_status(self, branch: str) -> wire.DoorReport:
+    async def branch_status(self, branch: str) -> wire.ProxyReport:
         """`GET /v1/branches/{uuid}`. Raises: CallFailed."""
-        return (await self._call("GET", f"/v1/branches/{branch}", _DoorStatus)).parsed()
+        return (await self._call("GET", f"/v1/branches/{branch}", _ProxyStatus)).parsed()
 
     async def set_branch_route(self, branch: str, route: wire.BranchRoute) -> None:
         """`PUT /v1/branches/{uuid}`. Raises: CallFailed."""
@@ -547,7 +547,7 @@ def _compute_report(reply: replies.ComputeStatus) -> ComputeReport:
     )
 
 
-# --- A door's reply, which has no Rust struct ---
+# --- A proxy's reply, which has no Rust struct ---
 
 
 class _Route(Reply):
@@ -561,7 +561,7 @@ class _Route(Reply):
         return wire.Route(self.read_write, self.read_only, self.is_fenced, self.is_asleep, self.why)
 
 
-class _DoorStatus(Reply):
+class _ProxyStatus(Reply):
     route: _Route | None
     waiting: int
     connections: int
@@ -570,9 +570,9 @@ class _DoorStatus(Reply):
     branches: list[str] | None = None
     is_used_by_branches: bool = False
 
-    def parsed(self) -> wire.DoorReport:
+    def parsed(self) -> wire.ProxyReport:
         route, branches = self.route and self.route.parsed(), None if self.branches is None else tuple(self.branches)
-        return wire.DoorReport(
+        return wire.ProxyReport(
             route, self.waiting, self.connections, self.pooler, self.port, branches, self.is_used_by_branches
         )
 

@@ -1,4 +1,4 @@
-"""Opens the listening TCP sockets of the operator and of doors, for either family of addresses."""
+"""Opens the listening TCP sockets of the operator and of proxies, for either family of addresses."""
 
 import socket
 

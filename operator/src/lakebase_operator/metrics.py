@@ -139,7 +139,7 @@ class Metrics:
         self._failover.set(status.failover is not None)
         self._waiting.set(len(plan.waiting))
         self._running.show({name: member.running for name, member in observed.members.items()})
-        answers = {**observed.safekeepers, **observed.page_servers, **observed.computes, **observed.doors}.items()
+        answers = {**observed.safekeepers, **observed.page_servers, **observed.computes, **observed.proxies}.items()
         self._silent.show({name: last.silent_ms / 1000 for name, last in answers})
         # Around a restore there are computes of another state, whose positions are those of another log.
         own = {grant.name for grant in status.computes}

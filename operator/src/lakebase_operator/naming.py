@@ -36,7 +36,7 @@ ANNOTATION_TEMPLATE = f"{API_GROUP}/template"
 ANNOTATION_RESIZE = f"{API_GROUP}/resize"
 """On a compute's pod: the resources that it was created with, and those that were asked for last, as JSON."""
 ANNOTATION_IMAGE = f"{API_GROUP}/image"
-"""On the pod of a pooler or a door: the operator's image when the pod was created."""
+"""On the pod of a pooler or a proxy: the operator's image when the pod was created."""
 ANNOTATION_QUICK_ENDS = f"{API_GROUP}/quick-ends"
 """On a pod: how many preceding instances of the member exited right after starting."""
 ANNOTATION_LAKEBASE = f"{API_GROUP}/lakebase"
@@ -114,8 +114,8 @@ def pooler(cluster: str, ordinal: int) -> str:
     return _member(cluster, "pooler-", ordinal)
 
 
-def door(cluster: str, ordinal: int = 0) -> str:
-    """Returns a door's name, `demo-door-0`, used for its certificate and pod."""
+def proxy(cluster: str, ordinal: int = 0) -> str:
+    """Returns a proxy's name, `demo-door-0`, used for its certificate and pod."""
     return _member(cluster, "door-", ordinal)
 
 

@@ -22,7 +22,7 @@ from lakebase_operator.api.status import (
     RestoreState,
 )
 from lakebase_operator.api.status import Condition as StoredCondition
-from lakebase_operator.plan.client_model import DoorReport
+from lakebase_operator.plan.client_model import ProxyReport
 from lakebase_operator.plan.core.computes import cannot_start
 from lakebase_operator.plan.core.quorum import are_safekeepers_on_demand
 from lakebase_operator.plan.model import Observed, ObservedMember
@@ -36,7 +36,7 @@ from lakebase_operator.plan.reports import (
     Standing,
 )
 from lakebase_operator.resources.compute import SPARE
-from lakebase_operator.resources.site import DOOR_ROLES, LAKE_ROLES, Role
+from lakebase_operator.resources.site import LAKE_ROLES, PROXY_ROLES, Role
 
 Report = TypeVar("Report")
 
@@ -62,7 +62,7 @@ _STEPS = ("detect", *(phase.value for phase in FailoverPhase))
 _STANDINGS: Mapping[Standing | None, str] = {Standing.JOINING: "joins", Standing.LEAVING: "leaves"}
 ASLEEP = "asleep"
 """The state of a safekeeper that was stopped because no branch is awake."""
-_ORDER = (Role.COMPUTE, Role.SAFEKEEPER, Role.PAGE_SERVER, *DOOR_ROLES, *LAKE_ROLES)
+_ORDER = (Role.COMPUTE, Role.SAFEKEEPER, Role.PAGE_SERVER, *PROXY_ROLES, *LAKE_ROLES)
 
 
 @dataclass(frozen=True)
@@ -483,7 +483,7 @@ def _own_log(status: ClusterStatus, report: SafekeeperReport | None) -> LogRepor
 
 def _other_state(status: ClusterStatus, member: ObservedMember | None) -> str:
     """Returns `Member.of_state`."""
-    if member is None or member.role in (Role.SAFEKEEPER, *DOOR_ROLES) or status.identity is None:
+    if member is None or member.role in (Role.SAFEKEEPER, *PROXY_ROLES) or status.identity is None:
         return ""
     branch = member.labels.get("branch", status.identity.branch)
     if branch == status.identity.branch:
@@ -527,8 +527,8 @@ def _member(observed: Observed, status: ClusterStatus, name: str, member: Observ
             return _safekeeper(replace(row, role="safekeeper"), last, _own_log(status, last.report), commit)
         case Role.PAGE_SERVER:
             return _page_server(replace(row, role="page server"), observed.page_servers.get(name, LastReport()), commit)
-        case Role.POOLER | Role.DOOR:
-            return _door(replace(row, role=member.role.value), observed.doors.get(name, LastReport()))
+        case Role.POOLER | Role.PROXY:
+            return _proxy(replace(row, role=member.role.value), observed.proxies.get(name, LastReport()))
         case Role.LAKEHOUSE:
             report = observed.lakehouse.report or MirrorReport(problem=STARTING)
             if report.problem:
@@ -595,7 +595,7 @@ def _page_server(row: Member, last: LastReport[PageServerReport], commit: int) -
     )
 
 
-def _door(row: Member, last: LastReport[DoorReport]) -> Member:
+def _proxy(row: Member, last: LastReport[ProxyReport]) -> Member:
     report, row = last.report, replace(row, silence=_silence(last))
     if report is None:
         return row

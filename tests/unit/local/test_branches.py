@@ -294,7 +294,7 @@ def test_inherited_layers_do_not_hide_that_a_copy_is_outdated(host: Directory, m
 
 
 def test_a_taken_port_of_one_branch_leaves_the_others_alone(host: Directory) -> None:
-    """The forwarder serves all branches. It takes the port when that is free, and gives it back after the deletion."""
+    """The local proxy serves all branches. It takes the port when that is free, and gives it back after the deletion."""
     for name in ("a", "b"):
         create_branch(host, manifest(name))
     a, b = host.of_branch("a"), host.of_branch("b")

@@ -4,7 +4,7 @@ import struct
 
 import pytest
 
-from lakebase_operator.door.refuse_client import begins_login, cancel_request, unanswered
+from lakebase_operator.proxy.refuse_client import begins_login, cancel_request, unanswered
 
 SSL = struct.pack("!II", 8, 80877103)
 GSS = struct.pack("!II", 8, 80877104)
@@ -52,5 +52,5 @@ def test_a_request_to_cancel_is_known_behind_a_refusal_of_encryption(cancel: byt
 
 @pytest.mark.parametrize("cancel", CANCELS, ids=len)
 def test_a_request_to_cancel_is_no_login(cancel: bytes) -> None:
-    """Regression: one of protocol 3.2 woke a sleeping lakebase. The door looks only at a waiting client's first bytes."""
+    """Regression: one of protocol 3.2 woke a sleeping lakebase. The proxy looks only at a waiting client's first bytes."""
     assert [begins_login(first) for first in (cancel, cancel[:64], START)] == [False, False, True]

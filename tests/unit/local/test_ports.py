@@ -39,7 +39,7 @@ def few(monkeypatch: pytest.MonkeyPatch) -> range:
 
 @pytest.mark.promise("Two lakebases that begin at the same moment get different ports")
 def test_two_lakebases_that_begin_at_once_have_different_ports(few: range, tmp_path: Path) -> None:
-    """Before this, the second lakebase chose ports on which the first one did not listen yet: its forwarder ended again and
+    """Before this, the second lakebase chose ports on which the first one did not listen yet: its local proxy ended again and
     again.
     """
     first, second, third = (Ports(tmp_path / name) for name in "abc")

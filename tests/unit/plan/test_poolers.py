@@ -29,18 +29,20 @@ CHANGES: dict[str, Callable[[World], None]] = {
 
 def is_paused(world: World) -> bool:
     """Whether every pooler holds new transactions."""
-    return bool(world.doors) and all(door.pause for door in world.doors.values())
+    return bool(world.proxies) and all(proxy.pause for proxy in world.proxies.values())
 
 
-@pytest.mark.parametrize("has_forwarder", [True, False])
+@pytest.mark.parametrize("has_local_proxy", [True, False])
 @pytest.mark.parametrize(
     ("change", "replicas", "spares"),
     [*((name, 1, 0) for name in CHANGES), *((name, 0, 1) for name in CHANGES), ("setting", 0, 0), ("eviction", 0, 0)],
 )
-def test_a_planned_change_happens_within_a_pause(change: str, replicas: int, spares: int, has_forwarder: bool) -> None:
+def test_a_planned_change_happens_within_a_pause(
+    change: str, replicas: int, spares: int, has_local_proxy: bool
+) -> None:
     """The primary serves until the last transaction has ended, and the poolers resume only when the next one serves."""
-    world = serving(has_forwarder=has_forwarder, pooler={}, compute={"replicas": replicas, "spares": spares})
-    primary, busy = world.agents["demo-0"], world.doors["demo-pooler-0"]
+    world = serving(has_local_proxy=has_local_proxy, pooler={}, compute={"replicas": replicas, "spares": spares})
+    primary, busy = world.agents["demo-0"], world.proxies["demo-pooler-0"]
     before, busy.has_transaction = (world.status.term, primary.instance), True
     CHANGES[change](world)
     world.until("pausing for a while", lambda: is_paused(world) and world.now > busy.paused_ms + 500)
@@ -88,7 +90,7 @@ def test_clients_are_not_resumed_onto_a_primary_that_stops() -> None:
 def test_the_switch_of_a_restore_waits_for_the_pause() -> None:
     """Clients go on with the old state until then, so it is a planned change."""
     world = serving(pooler={})
-    busy, before = world.doors["demo-pooler-0"], world.storage.list.main
+    busy, before = world.proxies["demo-pooler-0"], world.storage.list.main
     busy.has_transaction = True
     world.ask(RequestKind.RESTORE, format_lsn(Lsn(world.storage.data[before].end - 1)))
     world.until("pausing for a while", lambda: is_paused(world) and world.now > busy.paused_ms + 500)
@@ -107,7 +109,7 @@ def test_an_operator_that_was_away_pauses_again_before_it_switches() -> None:
     world.until("paused", lambda: is_paused(world))
     operator.crash()
     world.tick(220)
-    operator.cut_off |= set(world.doors)
+    operator.cut_off |= set(world.proxies)
     world.round(operator)
     assert not is_paused(world)
     operator.cut_off.clear()
@@ -118,14 +120,14 @@ def test_an_operator_that_was_away_pauses_again_before_it_switches() -> None:
 def test_a_long_transaction_delays_a_change_for_a_bounded_time() -> None:
     """All other clients wait meanwhile."""
     world = serving(pooler={})
-    world.doors["demo-pooler-1"].has_transaction, began_ms = True, world.now
+    world.proxies["demo-pooler-1"].has_transaction, began_ms = True, world.now
     CHANGES["switchover"](world)
     world.until("begun", lambda: world.status.failover, ticks=5)
     assert WAIT_MS_MAX <= world.now - began_ms <= WAIT_MS_MAX + 500
 
 
 def test_the_pause_of_a_stuck_change_is_renewed_and_then_ends() -> None:
-    """Clients then get the door's reason instead of waiting for ever."""
+    """Clients then get the proxy's reason instead of waiting for ever."""
     world = serving(pooler={})
     began_ms = world.now
     CHANGES["switchover"](world)
@@ -154,12 +156,12 @@ def test_poolers_follow_the_spec_and_restart_one_at_a_time() -> None:
     started_ms = world.now
     world.declare(pooler={"instances": 2, "parameters": {"default_pool_size": "5"}})
     world.settle()
-    assert [door.since_ms < started_ms for door in world.doors.values()] == [True, True]
-    world.members.revisions |= dict.fromkeys(world.doors, "other pod")
+    assert [proxy.since_ms < started_ms for proxy in world.proxies.values()] == [True, True]
+    world.members.revisions |= dict.fromkeys(world.proxies, "other pod")
     world.settle()
-    first, second = (door.since_ms for door in world.doors.values())
+    first, second = (proxy.since_ms for proxy in world.proxies.values())
     assert started_ms < first < second
     assert (world.status.members.poolers, world.status.not_in_force) == ("2/2", ())
     world.declare(pooler=None)
     world.settle()
-    assert (world.doors, world.status.members.poolers) == ({}, None)
+    assert (world.proxies, world.status.members.poolers) == ({}, None)

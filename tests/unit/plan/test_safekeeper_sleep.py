@@ -19,7 +19,7 @@ from lakebase_operator.plan.reports import LastReport
 
 @made_once
 def dormant(backup: object = None, **spec_of_branch: object) -> tuple[World, Loop]:
-    """A lakebase and its branch, with no process but the door."""
+    """A lakebase and its branch, with no process but the proxy."""
     world = serving(compute=DEEPLY_SLEEPY, backup=backup)
     branch = world.declare_branch("preview", **spec_of_branch)
     world.until("ready", lambda: branch.status.phase == "Ready")
@@ -31,10 +31,15 @@ def dormant(backup: object = None, **spec_of_branch: object) -> tuple[World, Loo
 
 def running(world: World) -> set[str]:
     """The members that have a process."""
-    return {*world.agents, *world.page_servers, *world.doors, *(n for n, it in world.safekeepers.items() if it.running)}
+    return {
+        *world.agents,
+        *world.page_servers,
+        *world.proxies,
+        *(n for n, it in world.safekeepers.items() if it.running),
+    }
 
 
-def test_only_the_door_runs_and_no_condition_reports_a_fault() -> None:
+def test_only_the_proxy_runs_and_no_condition_reports_a_fault() -> None:
     """Not even after `safekeepers.replaceAfter`."""
     world, branch = dormant()
     before = [loop.stored for loop in world.loops]
@@ -156,7 +161,7 @@ def test_a_branch_expires_in_sleep() -> None:
     world.until("removed", lambda: all(len(it.logs) == 1 for it in world.safekeepers.values()))
     world.stop_safekeepers()
 
-    assert (branch.status.phase, world.doors["demo-door-0"].branches) == ("Expired", {})
+    assert (branch.status.phase, world.proxies["demo-door-0"].branches) == ("Expired", {})
 
 
 @made_once
@@ -197,7 +202,7 @@ def test_safekeepers_do_not_stop_while_the_operator_cannot_see_a_drain() -> None
     assert running(world) == {"demo-door-0", *world.safekeepers}
 
 
-def test_a_silent_door_is_reported_by_the_branches_and_wakes_none_of_them() -> None:
+def test_a_silent_proxy_is_reported_by_the_branches_and_wakes_none_of_them() -> None:
     """The lakebase itself wakes."""
     world, branch = dormant()
 

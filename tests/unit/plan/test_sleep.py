@@ -18,13 +18,13 @@ from lakebase_operator.plan.model import EnsureMember, Fence, RemoveMember, Requ
 from lakebase_operator.plan.operations.sleep.activity import activity_age_ms_max, uses
 from lakebase_operator.plan.planner import plan
 
-BOTH_PLATFORMS = pytest.mark.parametrize("has_forwarder", [True, False])
+BOTH_PLATFORMS = pytest.mark.parametrize("has_local_proxy", [True, False])
 
 
 @made_once
-def asleep(*, has_forwarder: bool = False) -> World:
+def asleep(*, has_local_proxy: bool = False) -> World:
     """A sleeping lakebase that declares one replica."""
-    world = serving(has_forwarder=has_forwarder, compute=SLEEPY)
+    world = serving(has_local_proxy=has_local_proxy, compute=SLEEPY)
     world.events.clear()
     world.fall_asleep()
     return world
@@ -32,7 +32,7 @@ def asleep(*, has_forwarder: bool = False) -> World:
 
 @made_once
 def closed() -> World:
-    """An idle lakebase whose endpoints have just been pointed at the door."""
+    """An idle lakebase whose endpoints have just been pointed at the proxy."""
     world = serving(compute=SLEEPY)
     world.tick(100)
     world.until("closed", lambda: world.status.sleep and world.status.sleep.phase is SleepPhase.CLOSED)
@@ -61,18 +61,18 @@ def test_any_compute_in_use_is_a_reason_to_stay_awake(report: ActivityReport, re
     assert [use.reason for use in uses([ActivityReport(9000), report], 5000, ["monitor"])] == reasons
 
 
-def test_a_lakebase_without_sleep_after_gets_no_door_and_no_polls() -> None:
+def test_a_lakebase_without_sleep_after_gets_no_proxy_and_no_polls() -> None:
     """An upgrade of the operator must not change it."""
     world = serving()
-    assert not world.doors
+    assert not world.proxies
     assert activity_age_ms_max(world.cluster.spec, world.status) is None
     assert not {"Asleep", "Pooler"} & {condition.type for condition in world.status.conditions}
 
 
 @BOTH_PLATFORMS
-def test_sleep_and_wake_are_healthy_and_quiet(has_forwarder: bool) -> None:
+def test_sleep_and_wake_are_healthy_and_quiet(has_local_proxy: bool) -> None:
     """A preview database does this dozens of times a day, and must neither raise alerts nor displace records of failures."""
-    world = asleep(has_forwarder=has_forwarder)
+    world = asleep(has_local_proxy=has_local_proxy)
     for _ in range(2):
         assert (world.status.phase, world.status.not_in_force, world.status.waiting) == ("Asleep", (), ())
         assert not plan(world.cluster, look(world)).steps
@@ -86,11 +86,11 @@ def test_sleep_and_wake_are_healthy_and_quiet(has_forwarder: bool) -> None:
 
 
 @BOTH_PLATFORMS
-def test_only_one_machine_takes_a_removed_primary_as_ended(has_forwarder: bool) -> None:
+def test_only_one_machine_takes_a_removed_primary_as_ended(has_local_proxy: bool) -> None:
     """A pod that was deleted by force may still answer reads, so its lease has to run out."""
-    world = asleep(has_forwarder=has_forwarder)
+    world = asleep(has_local_proxy=has_local_proxy)
     world.connect()
-    assert world.agents["demo-0"].predecessor_ended == has_forwarder
+    assert world.agents["demo-0"].predecessor_ended == has_local_proxy
 
 
 def test_the_primary_stops_before_it_is_fenced() -> None:
@@ -124,14 +124,14 @@ def test_only_fresh_reports_of_all_computes_let_it_fall_asleep() -> None:
     assert not plan(world.cluster, replace(observed, activities=stale)).status.is_asleep
 
 
-def test_it_stays_awake_with_an_older_engine_or_without_a_door() -> None:
+def test_it_stays_awake_with_an_older_engine_or_without_a_proxy() -> None:
     """The first cannot say that it is idle, and the second could not be woken."""
     world = serving(compute=SLEEPY)
     world.tick(100)
     observed = look(world)
     for lacking, reason in (
         (replace(observed, activities={}), "ActivityUnknown"),
-        (replace(observed, doors={}), "NoDoor"),
+        (replace(observed, proxies={}), "NoDoor"),
     ):
         decided = plan(world.cluster, lacking)
         assert (decided.status.sleep, conditions(decided)["Asleep"].reason) == (None, reason)
@@ -181,7 +181,7 @@ def test_a_branch_needs_no_wake_unless_the_safekeepers_forgot_the_last_commit() 
 
 def test_a_branch_of_a_sleeping_lakebase_starts_and_then_sleeps_too() -> None:
     """Regression: the inherited `sleepAfter` was parsed a second time, and no such branch started."""
-    world = asleep(has_forwarder=True)
+    world = asleep(has_local_proxy=True)
     branch = world.declare_branch("preview")
     until(world, lambda: branch.status.holds("Asleep"))
     assert "Waking" not in [event.reason for event in world.events]
@@ -208,8 +208,8 @@ def test_an_earlier_compute_under_the_name_of_the_woken_one_is_replaced() -> Non
     world.until("served", lambda: not world.host.waiting)
 
 
-def test_an_outdated_door_gets_its_certificate_during_a_sleep() -> None:
-    """It must not restart, since only the door can take the client that wakes the lakebase."""
+def test_an_outdated_proxy_gets_its_certificate_during_a_sleep() -> None:
+    """It must not restart, since only the proxy can take the client that wakes the lakebase."""
     world = asleep()
     observed = look(world)
     due = replace(observed.members["demo-door-0"], revision="earlier", digest="")
@@ -217,19 +217,19 @@ def test_an_outdated_door_gets_its_certificate_during_a_sleep() -> None:
     assert [(it.manifest.name, it.restarts) for it in steps if isinstance(it, EnsureMember)] == [(due.name, False)]
 
 
-def test_the_door_stays_while_it_relays_connections() -> None:
-    """The clients that woke the lakebase are connected through the door."""
+def test_the_proxy_stays_while_it_relays_connections() -> None:
+    """The clients that woke the lakebase are connected through the proxy."""
     world = asleep()
-    world.doors["demo-door-0"].connections = 1
+    world.proxies["demo-door-0"].connections = 1
     world.declare(compute={})
     world.settle()
-    world.doors["demo-door-0"].connections = 0
+    world.proxies["demo-door-0"].connections = 0
     world.settle()
-    assert not world.doors
+    assert not world.proxies
 
 
 def test_a_silent_pooler_keeps_the_endpoints_open() -> None:
-    """Regression: it never confirmed its route, so direct clients were sent to the door again and again."""
+    """Regression: it never confirmed its route, so direct clients were sent to the proxy again and again."""
     world = serving(compute=SLEEPY, pooler={"instances": 2})
     world.operators[0].cut_off.add("demo-pooler-1")
     for _ in range(20):

@@ -309,7 +309,7 @@ def test_nodes_without_a_zone_label_are_named() -> None:
 @pytest.mark.parametrize(("spec", "status"), [({}, "True"), ({"mustSurvive": "Zone"}, "False")])
 def test_one_machine_survives_nothing_and_warns_only_on_demand(spec: dict[str, object], status: str) -> None:
     """A manifest for production still runs there."""
-    world = World(demo(**spec), has_forwarder=True)
+    world = World(demo(**spec), has_local_proxy=True)
     world.converge()
 
     assert (world.status.survives, tolerance(world).status, tolerance(world).reason) == (

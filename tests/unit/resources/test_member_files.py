@@ -45,7 +45,7 @@ class SiteWithAllOptions(SimulatedSite):
     ends_with_term = True
 
     def place(self, name: str, role: Role) -> Place:
-        """The simulated place, with a socket for a forwarder."""
+        """The simulated place, with a socket for a local proxy."""
         return replace(super().place(name, role), handover_dir="/handover")
 
 

@@ -11,9 +11,9 @@ class SleepPhase(StrEnum):
     """How far a lakebase is on its way into sleep, or out of it."""
 
     CLOSING = "closing"
-    """The computes run, and the endpoints are being pointed at the door."""
+    """The computes run, and the endpoints are being pointed at the proxy."""
     CLOSED = "closed"
-    """New clients arrive at the door. The computes are asked once more whether they are idle."""
+    """New clients arrive at the proxy. The computes are asked once more whether they are idle."""
     ASLEEP = "asleep"
     """The term belongs to no writer, and the computes are removed."""
     WAKING = "waking"

@@ -598,7 +598,7 @@ class Services(Model):
 
     @property
     def is_dual_stack(self) -> bool:
-        """Whether a Service that leads to computes, or to their door, asks for both families."""
+        """Whether a Service that leads to computes, or to their proxy, asks for both families."""
         return self.rw.is_dual_stack or self.ro.is_dual_stack
 
 

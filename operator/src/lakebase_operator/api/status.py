@@ -611,7 +611,7 @@ class ClusterStatus(Grants):
     upkeep_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
     """With `compute.storageSleepAfter`: when the page servers last ran long enough to remove old history and garbage."""
     door_for_branches: str | None = None
-    """On Kubernetes: the lakebase's door, if it holds the clients of its branches, too."""
+    """On Kubernetes: the lakebase's proxy, if it holds the clients of its branches, too."""
     pause: PauseState | None = None
     restarted_term: int = 0
     """The term whose primary the operator is restarting in place; otherwise 0."""

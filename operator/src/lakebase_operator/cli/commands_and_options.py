@@ -87,7 +87,10 @@ def operator() -> Program:
             ),
             Verb("run", "Run the operator, as a pod or with a kubeconfig file", ["processes:operate"], []),
             Verb(
-                "door", "Run a pooler or a door; the operator starts this", ["processes:run_door"], [config, reconnect]
+                "door",
+                "Run a pooler or a proxy; the operator starts this",
+                ["processes:run_proxy"],
+                [config, reconnect],
             ),
             Verb("crds", "Write the CustomResourceDefinitions", ["processes:write_crds"], [directory]),
             _COMPLETION,
@@ -119,7 +122,7 @@ def plugin() -> Program:
             option("-f --file", "FILE", "manifest: a LakebaseCluster", type=_FILE, required=True),
             option("--engine-image", "IMAGE", "the operator's engine image (default: the chart's)"),
             option(
-                "--operator-image", "IMAGE", "the operator's own image, for poolers and doors (default: the chart's)"
+                "--operator-image", "IMAGE", "the operator's own image, for poolers and proxies (default: the chart's)"
             ),
             _NAMESPACE,
         ],

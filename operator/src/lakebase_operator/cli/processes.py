@@ -50,14 +50,14 @@ def operate() -> int:
         raise NotReady(str(error)) from error
 
 
-def run_door(config: Path, *, reconnects: bool = False) -> None:
-    """Runs a pooler or a door, or has the running pooler renew its connections."""
+def run_proxy(config: Path, *, reconnects: bool = False) -> None:
+    """Runs a pooler or a proxy, or has the running pooler renew its connections."""
     import_aiohttp_for_members()
-    from lakebase_operator.door import agent
-    from lakebase_operator.door.config import ConfigInvalid, read_config
-    from lakebase_operator.door.console import ConsoleError, reconnect
-    from lakebase_operator.door.find_pgbouncer import PgBouncerMissing
     from lakebase_operator.open_files import raise_open_files_limit
+    from lakebase_operator.proxy import agent
+    from lakebase_operator.proxy.config import ConfigInvalid, read_config
+    from lakebase_operator.proxy.console import ConsoleError, reconnect
+    from lakebase_operator.proxy.find_pgbouncer import PgBouncerMissing
 
     raise_open_files_limit()
     try:

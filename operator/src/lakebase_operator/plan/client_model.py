@@ -1,13 +1,13 @@
-"""The planner's types for what stands between clients and computes: poolers, doors, and the activity that prevents sleep."""
+"""The planner's types for what stands between clients and computes: poolers, proxies, and the activity that prevents sleep."""
 
 from dataclasses import dataclass
 
-from lakebase_operator.api.door import PoolerReport
+from lakebase_operator.api.proxy import PoolerReport
 
 
 @dataclass(frozen=True)
 class Route:
-    """The computes that a door leads to, by name. Without a compute, the door holds its clients."""
+    """The computes that a proxy leads to, by name. Without a compute, the proxy holds its clients."""
 
     read_write: str = ""
     read_only: tuple[str, ...] = ()
@@ -19,8 +19,8 @@ class Route:
 
 
 @dataclass(frozen=True)
-class DoorReport:
-    """`GET /v1/status` of a door or a pooler."""
+class ProxyReport:
+    """`GET /v1/status` of a proxy or a pooler."""
 
     route: Route | None = None
     """None if no route was set, or if one of its computes has another address by now."""
@@ -32,7 +32,7 @@ class DoorReport:
     port: int = 0
     branches: tuple[str, ...] | None = None
     is_used_by_branches: bool = False
-    """These three are as in `api/door.py`."""
+    """These three are as in `api/proxy.py`."""
 
 
 @dataclass(frozen=True)
@@ -74,18 +74,18 @@ class ActivityReport:
 
 @dataclass(frozen=True)
 class SetRoute:
-    """`PUT /v1/route` on one door or pooler, with the computes' present addresses. Not planned where there is a forwarder."""
+    """`PUT /v1/route` on one proxy or pooler, with the computes' present addresses. Not planned where there is a local proxy."""
 
     member: str
     route: Route
     branch: str = ""
     name: str = ""
-    """These two: UUID and name of a branch that uses the door of its lakebase."""
+    """These two: UUID and name of a branch that uses the proxy of its lakebase."""
 
 
 @dataclass(frozen=True)
 class CloseBranchPorts:
-    """`DELETE /v1/branches/{uuid}` on the lakebase's door."""
+    """`DELETE /v1/branches/{uuid}` on the lakebase's proxy."""
 
     member: str
     branch: str
@@ -106,4 +106,4 @@ class ResumePooler:
     member: str
 
 
-DoorStep = SetRoute | CloseBranchPorts | PausePooler | ResumePooler
+ProxyStep = SetRoute | CloseBranchPorts | PausePooler | ResumePooler

@@ -13,8 +13,8 @@ from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase
 from lakebase_operator.naming import page_server
 from lakebase_operator.plan.branch.bootstrap import IMPORT_JOB, STATEMENT_FAILED, declarations, denied_import, given_up
 from lakebase_operator.plan.branch.differences import not_in_force, volumes
-from lakebase_operator.plan.branch.doors import pooler_count
 from lakebase_operator.plan.branch.endpoints import serves_reads
+from lakebase_operator.plan.branch.proxies import pooler_count
 from lakebase_operator.plan.cluster.authority_rotation import is_ending, late
 from lakebase_operator.plan.cluster.failing_safekeeper_disks import has_failed
 from lakebase_operator.plan.cluster.spreading import moving

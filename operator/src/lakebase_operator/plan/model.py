@@ -34,7 +34,7 @@ from lakebase_operator.plan.branch_model import (
     Host,
     UpgradeJob,
 )
-from lakebase_operator.plan.client_model import ActivityReport, DoorReport, DoorStep
+from lakebase_operator.plan.client_model import ActivityReport, ProxyReport, ProxyStep
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
@@ -252,13 +252,13 @@ class Endpoints:
     """Only in observations: an endpoint is incomplete, differs from its declaration, or leads to the address of a compute that is
     gone, which another pod may get.
     """
-    door: str = ""
-    """The door that all endpoints without a compute lead to. Set only while `read_write` is empty, and never with a forwarder."""
-    door_port: int = 0
-    """In a branch whose `door` is the lakebase's: the port for its writers. That for its readers is the next one."""
+    proxy: str = ""
+    """The proxy that all endpoints without a compute lead to. Set only on Kubernetes, while `read_write` is empty."""
+    proxy_port: int = 0
+    """In a branch whose `proxy` is the lakebase's: the port for its writers. That for its readers is the next one."""
     is_asleep: bool = False
     why: str = ""
-    """Both only with a forwarder, and as in a `Route`."""
+    """Both only with a local proxy, and as in a `Route`."""
 
 
 @dataclass(frozen=True)
@@ -350,11 +350,11 @@ class Observed:
     safekeepers: Mapping[str, LastReport[SafekeeperReport]] = field(default_factory=lambda: MappingProxyType({}))
     page_servers: Mapping[str, LastReport[PageServerReport]] = field(default_factory=lambda: MappingProxyType({}))
     computes: Mapping[str, LastReport[ComputeReport]] = field(default_factory=lambda: MappingProxyType({}))
-    doors: Mapping[str, LastReport[DoorReport]] = field(default_factory=lambda: MappingProxyType({}))
-    """The reports of doors and poolers."""
+    proxies: Mapping[str, LastReport[ProxyReport]] = field(default_factory=lambda: MappingProxyType({}))
+    """The reports of proxies and poolers."""
     lakehouse: LastReport[MirrorReport] = field(default_factory=LastReport[MirrorReport])
     waiting_clients: int = 0
-    """The clients that wait at the forwarder, counted as in a `DoorReport`."""
+    """The clients that wait at the local proxy, counted as in a `ProxyReport`."""
     activities: Mapping[str, LastReport[ActivityReport]] = field(default_factory=lambda: MappingProxyType({}))
     """By compute, as often as `activity.py` asks for them."""
     loads: Mapping[str, ShardLoad] = field(default_factory=lambda: MappingProxyType({}))
@@ -616,7 +616,7 @@ Step = (
     | PointEndpoints
     | RenewAuthority
     | BranchStep
-    | DoorStep
+    | ProxyStep
 )
 
 

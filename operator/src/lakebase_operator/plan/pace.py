@@ -116,7 +116,7 @@ def awaits_first_answers(observed: Observed, plan: Plan, detection_ms: int) -> b
     if before.phase != "Ready" or not is_same_writer or not all(isinstance(it, WriteStatus) for it in plan.steps):
         return False
     patience_ms = min(detection_ms, FIRST_ANSWER_MS_MAX)
-    members = (observed.safekeepers, observed.page_servers, observed.computes, observed.doors)
+    members = (observed.safekeepers, observed.page_servers, observed.computes, observed.proxies)
     return any(
         last.report is None and last.problem is CallProblem.TIMEOUT and last.silent_ms < patience_ms
         for reports in members
@@ -161,7 +161,7 @@ def _silences(observed: Observed) -> list[float]:
         *observed.safekeepers.values(),
         *observed.page_servers.values(),
         *observed.computes.values(),
-        *observed.doors.values(),
+        *observed.proxies.values(),
         # During sleep the endpoint leads to no PostgreSQL.
         *(() if observed.status.is_asleep else (observed.read_write_probe,)),
     ]

@@ -11,7 +11,6 @@ from lakebase_operator.api.cluster import Declared, HostedBranch
 from lakebase_operator.api.status import RestorePhase, Topic
 from lakebase_operator.plan.branch.bootstrap import BOOTSTRAP, bootstrap
 from lakebase_operator.plan.branch.crashes import note_crashes
-from lakebase_operator.plan.branch.doors import POOLERS, keep_doors
 from lakebase_operator.plan.branch.endpoints import keep_endpoints
 from lakebase_operator.plan.branch.fence import keep_fenced
 from lakebase_operator.plan.branch.from_backup import note_borrowing
@@ -19,6 +18,7 @@ from lakebase_operator.plan.branch.lakehouse import LAKEHOUSE, keep_lakehouse
 from lakebase_operator.plan.branch.lost_page_servers import push_shard_map, reconcile_shards
 from lakebase_operator.plan.branch.migrations import MIGRATIONS, note_migrations
 from lakebase_operator.plan.branch.preparation import note_prepared
+from lakebase_operator.plan.branch.proxies import POOLERS, keep_proxies
 from lakebase_operator.plan.branch.rebuild_status import adopt, adopt_main, find_identity
 from lakebase_operator.plan.branch.roles import ROLES, keep_roles
 from lakebase_operator.plan.branch.rollout import roll_out, scale_computes
@@ -140,7 +140,7 @@ def _recipes() -> Iterator[tuple[Callable[[Draft, Log], None], Kind, Work | None
     yield push_shard_map, Kind.ANY, None
     yield keep_endpoints, Kind.WITH_STATUS, Work.USE_PRIMARY
     yield renew_authority, Kind.WITH_STATUS, Work.RESTART_MEMBER
-    yield keep_doors, Kind.WITH_STATUS, None
+    yield keep_proxies, Kind.WITH_STATUS, None
     yield keep_lakehouse, Kind.MAIN, Work.RESTART_MEMBER
     yield keep_branches, Kind.WITH_STATUS, None
     yield remove_unwanted_job, Kind.MAIN, None

@@ -16,7 +16,7 @@ from lakebase_operator.plan.branch_model import (
     SetDefaultLog,
     ShareLayers,
 )
-from lakebase_operator.plan.client_model import CloseBranchPorts, DoorStep, PausePooler, ResumePooler, SetRoute
+from lakebase_operator.plan.client_model import CloseBranchPorts, PausePooler, ProxyStep, ResumePooler, SetRoute
 from lakebase_operator.plan.model import Answer, CreateLog, Fence, Outcome, PushShardMap, Result, SetMembership
 from lakebase_operator.plan.operations.failover.step_types import Demote, Grant
 from lakebase_operator.plan.operations.reshard.step_types import ChangeShardMap, ForgetShard
@@ -25,9 +25,9 @@ from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed, CallRefused, VersionConflict
 from lakebase_operator.platform.bootstrap_database import DeclarationFailed
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.doors import set_route
 from lakebase_operator.platform.init_sql import StatementFailed
 from lakebase_operator.platform.programs import ProgramFailed
+from lakebase_operator.platform.proxies import set_route
 from lakebase_operator.platform.saved_restores import keep_restores
 
 Call = (
@@ -41,7 +41,7 @@ Call = (
     | ForgetShard
     | FlushLayers
     | BranchStep
-    | DoorStep
+    | ProxyStep
     | SaveRestores
     | ReadRestores
 )
@@ -89,11 +89,11 @@ async def call(clients: Clients, step: Call) -> Answer:
         case SetRoute():
             await set_route(clients, step)
         case CloseBranchPorts(member, branch):
-            await clients.door(member).close_branch(branch)
+            await clients.proxy(member).close_branch(branch)
         case PausePooler(member, key):
-            await clients.door(member).pause(key)
+            await clients.proxy(member).pause(key)
         case ResumePooler(member):
-            await clients.door(member).resume()
+            await clients.proxy(member).resume()
         case SaveRestores(member) | ReadRestores(member):
             return await keep_restores(clients.address_book.superuser_at(member), step)
         case _:

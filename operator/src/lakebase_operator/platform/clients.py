@@ -6,7 +6,15 @@ from collections.abc import Container
 from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
-from lakebase_operator.admin_clients import AdminClient, ComputeAgent, Credentials, Door, Mirror, PageServer, Safekeeper
+from lakebase_operator.admin_clients import (
+    AdminClient,
+    ComputeAgent,
+    Credentials,
+    Mirror,
+    PageServer,
+    Proxy,
+    Safekeeper,
+)
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
 from lakebase_operator.resources.site import Role
@@ -39,7 +47,7 @@ class AddressBook(Protocol):
         ...
 
     def postgres(self, compute: str) -> tuple[str, int]:
-        """Returns the host and port at which a door reaches a compute's PostgreSQL. Raises: CallFailed if it has none."""
+        """Returns the host and port at which a proxy reaches a compute's PostgreSQL. Raises: CallFailed if it has none."""
         ...
 
     def superuser_at(self, compute: str) -> str:
@@ -55,7 +63,7 @@ class Clients:
     """The admin clients of one lakebase."""
 
     def __init__(self, address_book: AddressBook, shared: "Clients | None" = None) -> None:
-        """shared: has the clients of the safekeepers and the door, if those are another owner's."""
+        """shared: has the clients of the safekeepers and the proxy, if those are another owner's."""
         self._shared = shared
         self.address_book = address_book
         self._certificate_mtime_ns: int | None = None
@@ -74,22 +82,22 @@ class Clients:
         """Returns the client of an agent. Raises: CallFailed while there is no certificate."""
         return self._client(name, Role.COMPUTE, ComputeAgent)
 
-    def door(self, name: str) -> Door:
-        """Returns the client of a door or a pooler. Raises: CallFailed while there is no certificate."""
+    def proxy(self, name: str) -> Proxy:
+        """Returns the client of a proxy or a pooler. Raises: CallFailed while there is no certificate."""
         # Both have the same admin port.
-        return self._client(name, Role.POOLER, Door)
+        return self._client(name, Role.POOLER, Proxy)
 
     def mirror(self, name: str) -> Mirror:
         """Returns the client of the mirror. Raises: CallFailed while there is no certificate."""
         return self._client(name, Role.LAKEHOUSE, Mirror)
 
-    def shared_door(self, name: str) -> Door:
-        """Returns the client of the lakebase's door, for a branch. Raises: CallFailed while there is no certificate."""
-        return (self._shared or self).door(name)
+    def shared_proxy(self, name: str) -> Proxy:
+        """Returns the client of the lakebase's proxy, for a branch. Raises: CallFailed while there is no certificate."""
+        return (self._shared or self).proxy(name)
 
-    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Door | Mirror:
+    def of(self, name: str, role: Role) -> Safekeeper | PageServer | ComputeAgent | Proxy | Mirror:
         """Returns the client of any member. Raises: CallFailed while there is no certificate."""
-        return self._client(name, role, _KINDS.get(role, Door))
+        return self._client(name, role, _KINDS.get(role, Proxy))
 
     async def ask_history(self, name: str, questions: list[dict[str, object]]) -> list[dict[str, object]]:
         """Asks a page server about the history. Raises: CallFailed."""

@@ -15,7 +15,7 @@ from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.cluster import Declared
 from lakebase_operator.api.lakehouse import MirrorReport
 from lakebase_operator.api.status import ClusterStatus
-from lakebase_operator.plan.branch.endpoints import shared_door
+from lakebase_operator.plan.branch.endpoints import shared_proxy
 from lakebase_operator.plan.branch_model import DeclaredBranch, Host
 from lakebase_operator.plan.cluster.branch_lifecycle import ENDED
 from lakebase_operator.plan.model import ClusterDescription, Observed, Request, ShardLoad, StoreAnswer, Stored
@@ -25,12 +25,12 @@ from lakebase_operator.plan.reports import ComputeReport, LastReport, StorageTro
 from lakebase_operator.platform.activity_poll import ActivityPoll
 from lakebase_operator.platform.branch_list_poll import BranchListPoll
 from lakebase_operator.platform.clients import Clients
-from lakebase_operator.platform.doors import KNOCK_WAIT_MS, BranchKnocks, Knocks, door_report
 from lakebase_operator.platform.migration_poll import MigrationPoll
 from lakebase_operator.platform.poll import Poll
+from lakebase_operator.platform.proxies import KNOCK_WAIT_MS, BranchKnocks, Knocks, proxy_report
 from lakebase_operator.platform.sort_order import SortOrder
 from lakebase_operator.platform.store_check import StoreCheck
-from lakebase_operator.resources.site import DOOR_ROLES, Role, Site
+from lakebase_operator.resources.site import PROXY_ROLES, Role, Site
 from lakebase_operator.tasks import Background
 
 Report = TypeVar("Report")
@@ -160,17 +160,17 @@ class MemberPoller:
         self._safekeepers = _RolePolls(lambda name: clients.safekeeper(name).status(self._only_log))
         self._page_servers = _RolePolls(lambda name: clients.page_server(name).status())
         self._computes = _RolePolls(lambda name: clients.compute(name).status())
-        self._doors = _RolePolls(
-            lambda name: door_report(clients, name, branch=self._only_log if name == self._shared_door else "")
+        self._proxies = _RolePolls(
+            lambda name: proxy_report(clients, name, branch=self._only_log if name == self._shared_proxy else "")
         )
         self._mirrors = _RolePolls(lambda name: clients.mirror(name).status())
-        # In a branch, the name of the lakebase's door if that holds its clients.
-        self._shared_door = ""
-        self.branch_knocks = BranchKnocks(lambda name: clients.door(name).waiting_branches(KNOCK_WAIT_MS))
+        # In a branch, the name of the lakebase's proxy if that holds its clients.
+        self._shared_proxy = ""
+        self.branch_knocks = BranchKnocks(lambda name: clients.proxy(name).waiting_branches(KNOCK_WAIT_MS))
         self._activities = ActivityPoll(lambda name: clients.compute(name).activity())
         self.on_knock: Callable[[], None] = lambda: None
-        """Called when a client begins to wait at a door or a pooler of a sleeping lakebase, or object storage is back."""
-        self._knocks = Knocks(lambda name: door_report(clients, name, KNOCK_WAIT_MS), lambda: self.on_knock())
+        """Called when a client begins to wait at a proxy or a pooler of a sleeping lakebase, or object storage is back."""
+        self._knocks = Knocks(lambda name: proxy_report(clients, name, KNOCK_WAIT_MS), lambda: self.on_knock())
         self._endpoint = Poll(probe)
         self._probed_at = 0.0
         # The stored status at the last probe.
@@ -220,9 +220,9 @@ class MemberPoller:
         if status.is_without_safekeepers:
             # A stopped safekeeper that was polled would count as silent, and be replaced after `safekeepers.replaceAfter`.
             roles = {name: role for name, role in roles.items() if role is not Role.SAFEKEEPER}
-        self._shared_door = shared_door(cluster.spec, host)
-        if self._shared_door:
-            roles = {**roles, self._shared_door: Role.DOOR}
+        self._shared_proxy = shared_proxy(cluster.spec, host)
+        if self._shared_proxy:
+            roles = {**roles, self._shared_proxy: Role.PROXY}
         self._clients.keep_only(roles)
         if status.reopening is not None:
             self._probed_at = 0.0  # The last probe may have reached the primary of the state that was left.
@@ -252,10 +252,10 @@ class MemberPoller:
         self._loads = track(self._loads, page_servers, elapsed_ms) if cluster.spec.page_servers.autoscale else {}
         if host is None:
             self._branch_list.begin(cluster.metadata.name, status, page_servers, began_at)
-        doors = self._doors.last_report(began_at)
-        # A forwarder wakes the operator itself. A door where a client waits already would answer at once, round after round.
-        is_watched = status.sleep is not None and not status.is_waking and not site.forwarder
-        quiet = [name for name, last in doors.items() if name in own and not (last.now and last.now.waiting)]
+        proxies = self._proxies.last_report(began_at)
+        # The local proxy wakes the operator itself. A pod where a client waits already would answer at once, round after round.
+        is_watched = status.sleep is not None and not status.is_waking and not site.local_proxy
+        quiet = [name for name, last in proxies.items() if name in own and not (last.now and last.now.waiting)]
         self._knocks.watch(quiet if is_watched else ())
         self.branch_knocks.watch(status.door_for_branches)
         computes = self._computes.last_report(began_at)
@@ -265,7 +265,7 @@ class MemberPoller:
         return Observed(
             request=request,
             migrations=self._migrations.seen(),
-            doors=doors,
+            proxies=proxies,
             lakehouse=next(iter(self._mirrors.last_report(began_at).values()), LastReport[MirrorReport]()),
             activities=self._activities.last_report(began_at),
             host=host,
@@ -294,7 +294,7 @@ class MemberPoller:
         )
 
     def renew_knocks(self) -> None:
-        """Drops the open requests at doors, which the next observation sends again. One to a pod that is gone would hang."""
+        """Drops the open requests at proxies, which the next observation sends again. One to a pod that is gone would hang."""
         self._knocks.watch(())
         self.branch_knocks.watch(None)
 
@@ -313,7 +313,7 @@ class MemberPoller:
             self._safekeepers,
             self._page_servers,
             self._computes,
-            self._doors,
+            self._proxies,
             self._mirrors,
             self._endpoint,
             self._sort_order,
@@ -351,16 +351,16 @@ class MemberPoller:
             self._requests |= {self._endpoint.begin(): self._endpoint.is_silent}
 
     def _begin_for_clients(self, cluster: Declared, status: ClusterStatus, roles: Mapping[str, Role]) -> None:
-        """Polls doors, poolers, the mirror and the computes' activity."""
+        """Polls proxies, poolers, the mirror and the computes' activity."""
         # No observation waits for the mirror: a report from the round before is good enough.
         self._mirrors.begin(name for name, role in roles.items() if role is Role.LAKEHOUSE)
-        doors = self._doors.begin(name for name, role in roles.items() if role in DOOR_ROLES)
+        proxies = self._proxies.begin(name for name, role in roles.items() if role in PROXY_ROLES)
         if status.failover is not None:
-            # A change of the writer waits only briefly for a door, and not at all for a silent one.
-            doors = {request: True for request, is_silent in doors.items() if not is_silent}
+            # A change of the writer waits only briefly for a proxy, and not at all for a silent one.
+            proxies = {request: True for request, is_silent in proxies.items() if not is_silent}
         age_ms_max = activity_age_ms_max(cluster.spec, status)
         computes = [grant.name for grant in status.computes if grant.name in roles and grant.name not in status.spares]
-        self._requests |= doors | self._activities.begin(computes, age_ms_max, self._began_at)
+        self._requests |= proxies | self._activities.begin(computes, age_ms_max, self._began_at)
 
     async def _wait(self) -> None:
         """Waits until all requests are answered or have run out of time."""

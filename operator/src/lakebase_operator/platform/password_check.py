@@ -4,9 +4,9 @@ import os
 import socket
 import subprocess
 
-from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.naming import MANAGER
 from lakebase_operator.platform.login import Login
+from lakebase_operator.proxy.startup_packet import PROBE
 
 _CONNECT_SECONDS = 5
 _PROBE_SECONDS = 1.0

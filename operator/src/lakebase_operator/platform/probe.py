@@ -1,7 +1,7 @@
 """Checks that an endpoint reaches a running PostgreSQL: sends a startup packet, reads the first reply and disconnects.
 
 Needs no password and leaves no line in PostgreSQL's log, like psql when it disconnects to prompt for a password. Error 57P03,
-from the forwarder or from a PostgreSQL that is still starting, counts as a failure.
+from the local proxy or from a PostgreSQL that is still starting, counts as a failure.
 """
 
 import asyncio
@@ -9,8 +9,8 @@ import contextlib
 import struct
 
 from lakebase_operator.api.call_problem import CallProblem
-from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.platform import CallFailed
+from lakebase_operator.proxy.startup_packet import PROBE
 
 PROBE_SECONDS = 1.0
 _CANNOT_CONNECT_NOW = "57P03"

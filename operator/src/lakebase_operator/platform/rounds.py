@@ -16,7 +16,7 @@ from lakebase_operator.api.cluster import Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan import pace
 from lakebase_operator.plan.branch_model import BranchStep, FlushLayers, UpgradeJob
-from lakebase_operator.plan.client_model import DoorStep, SetRoute
+from lakebase_operator.plan.client_model import ProxyStep, SetRoute
 from lakebase_operator.plan.model import (
     Applied,
     DeclareDatabase,
@@ -46,7 +46,7 @@ Planner = Callable[[Declared, Observed], Plan]
 # Steps that wait for object storage, a few for each page server at most. They must neither delay nor crowd out a failover.
 _Slow = ChangeShardMap | BranchStep | FlushLayers
 # Steps that no round waits for. The successor of a demoted primary is elected while the old primary's processes exit.
-_Unawaited = _Slow | Demote | DeclareRoles | DoorStep | BackupJob | LookupJob | ProofJob | UpgradeJob | RemoveJob
+_Unawaited = _Slow | Demote | DeclareRoles | ProxyStep | BackupJob | LookupJob | ProofJob | UpgradeJob | RemoveJob
 
 # The pause between rounds or glances. A wake-up, such as a process exit or a request, cuts it short.
 ROUND_SECONDS = 0.15

@@ -24,12 +24,12 @@ STOP_SECONDS: Mapping[Role, int] = {
     Role.PAGE_SERVER: 20,
     Role.SAFEKEEPER: 20,
     Role.POOLER: 30,
-    Role.DOOR: 30,
+    Role.PROXY: 30,
     Role.LAKEHOUSE: 5,
     Role.LAKE_REPLICA: 20,
 }
 """Seconds from the request to stop until a member is killed. An agent gives PostgreSQL a minute for its shutdown checkpoint;
-safekeepers and page servers stop within moments. Poolers and doors wait for their clients.
+safekeepers and page servers stop within moments. Poolers and proxies wait for their clients.
 """
 
 RENDERED_MAX = 1024

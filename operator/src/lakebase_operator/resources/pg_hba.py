@@ -70,7 +70,7 @@ def ident(site: Site, cluster: Declared) -> str:
     lines += [f'{IDENT_MAP} {user} "{role}"\n' for user in site.superusers for role in roles]
     if site.operator_role:
         lines += [f"{IDENT_MAP} operator {site.operator_role}\n", f"{_FIRST_MAP} operator postgres\n"]
-    if cluster.spec.pooler and not site.forwarder:
+    if cluster.spec.pooler and not site.local_proxy:
         # The name alone would not do: the compute of a branch can be given any name.
         name = f"{pooler_service(cluster.metadata.name)}-[0-9]+"
         lines.append(f'{_POOLER_MAP} "/^(?=(.*,)?OU=client(,|$))(.*,)?CN={name}(,|$)" {POOLER_ROLE}\n')
@@ -104,7 +104,9 @@ def _replication(cluster: Declared) -> list[str]:
 
 def _pooler(site: Site) -> list[str]:
     """Returns the rules for the role that looks up passwords, which no declared line may lock out or open up."""
-    kind, method = ("host", "scram-sha-256") if site.forwarder else ("hostssl", f"cert clientname=DN map={_POOLER_MAP}")
+    kind, method = (
+        ("host", "scram-sha-256") if site.local_proxy else ("hostssl", f"cert clientname=DN map={_POOLER_MAP}")
+    )
     return [
         f"{kind} {LOOKUP_DATABASE} {POOLER_ROLE} all {method}",
         f"host all {POOLER_ROLE} all reject",

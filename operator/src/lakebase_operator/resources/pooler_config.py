@@ -1,11 +1,10 @@
-"""Renders the files of poolers and doors: door.toml (`door/config.py`), and PgBouncer's settings and access rules."""
+"""Renders the files of poolers and proxies: door.toml (`proxy/config.py`), and PgBouncer's settings and access rules."""
 
 from collections.abc import Mapping
 
 from lakebase_operator import naming
 from lakebase_operator.addresses import join_address, split_address
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.door import BRANCH_PORTS
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.pooler import (
     AT_START,
@@ -16,16 +15,17 @@ from lakebase_operator.api.pooler import (
     Pooler,
     PoolMode,
 )
+from lakebase_operator.api.proxy import BRANCH_PORTS
 from lakebase_operator.api.status import Identity
 from lakebase_operator.naming import POOLER_ROLE
 from lakebase_operator.resources.member_manifest import Manifest, digest, table, tls
 from lakebase_operator.resources.pg_hba import pooler_hba
 from lakebase_operator.resources.site import Place, Port, Role, Site
 
-INNER_DOOR = "127.0.0.1:6432"
-"""Where PgBouncer finds the door of its own pod. Pods of an IPv6 cluster have this address, too."""
+INNER_PROXY = "127.0.0.1:6432"
+"""Where PgBouncer finds the proxy of its own pod. Pods of an IPv6 cluster have this address, too."""
 _WAIT_SECONDS = 30
-"""How long a client waits at the door of a pod."""
+"""How long a client waits at the proxy of a pod."""
 _SERVER_IDLE_SECONDS_MAX = 30
 """With `sleepAfter`. To the compute, an unused connection of the pooler is a session like any other."""
 _LOOKUP_CONNECTIONS = 1
@@ -45,7 +45,7 @@ _DEFAULTS = {
 def pooler(cluster: Declared, identity: Identity, name: str, site: Site, major: int = POSTGRES_MAJOR) -> Manifest:
     """Returns the manifest of a pooler. PgBouncer reloads its settings and rules, so they are not part of the revision."""
     place = site.place(name, Role.POOLER)
-    listen = {} if site.forwarder else {"read_write": INNER_DOOR}
+    listen = {} if site.local_proxy else {"read_write": INNER_PROXY}
     own = table({"user": site.postgres_user, "password_file": place.password_file}, "[pooler]")
     files = {
         "door.toml": f"{_agent(f'lakebase {cluster.metadata.name}', identity, place, listen)}\n{own}",
@@ -56,14 +56,14 @@ def pooler(cluster: Declared, identity: Identity, name: str, site: Site, major: 
     return _manifest(name, Role.POOLER, identity, place, files)
 
 
-def door(cluster: Declared, identity: Identity, name: str, site: Site, kind: str = "lakebase") -> Manifest:
-    """Returns the manifest of a door. kind: what messages call the database."""
-    place = site.place(name, Role.DOOR)
+def proxy(cluster: Declared, identity: Identity, name: str, site: Site, kind: str = "lakebase") -> Manifest:
+    """Returns the manifest of a proxy. kind: what messages call the database."""
+    place = site.place(name, Role.PROXY)
     listen = {"read_write": place.listen(Port.POSTGRES), "read_only": place.listen(Port.READ_ONLY)}
     if kind == "lakebase":
         listen["branches"] = join_address(split_address(listen["read_write"])[0], BRANCH_PORTS[0])
     files = {"door.toml": _agent(f"{kind} {cluster.metadata.name}", identity, place, listen)}
-    return _manifest(name, Role.DOOR, identity, place, files)
+    return _manifest(name, Role.PROXY, identity, place, files)
 
 
 def _manifest(name: str, role: Role, identity: Identity, place: Place, files: Mapping[str, str]) -> Manifest:
@@ -102,7 +102,7 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
         "auth_user": POOLER_ROLE,
         "auth_dbname": LOOKUP_DATABASE,
         "auth_query": f"SELECT * FROM {LOOKUP_FUNCTION}($1)",
-        # The door gives up first, and says why.
+        # The proxy gives up first, and says why.
         "server_connect_timeout": _WAIT_SECONDS + 15,
         # PgBouncer fails its clients for this long after a failed login; by default for 15 s.
         "server_login_retry": 0.2,
@@ -113,12 +113,12 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
         idle_seconds = min(chosen, _SERVER_IDLE_SECONDS_MAX, sleep_after_ms / 2000)
         settings |= {"min_pool_size": 0, "server_idle_timeout": idle_seconds}
     peers, at_start = "", _sessions(declared)
-    if site.forwarder:
+    if site.local_proxy:
         # On one machine, as at PostgreSQL, clients come over loopback and without TLS.
         settings["client_tls_sslmode"] = "disable"
     else:
         settings.setdefault("client_tls_sslmode", "prefer")
-        # The server's name is not checked, because PgBouncer knows only the door's.
+        # The server's name is not checked, because PgBouncer knows only the proxy's.
         settings |= {"server_tls_sslmode": "verify-ca", "server_tls_ca_file": place.authority}
         for side in ("client", "server"):
             settings |= {f"{side}_tls_cert_file": place.certificate, f"{side}_tls_key_file": place.key}
@@ -127,7 +127,7 @@ def _settings(cluster: Declared, member: str, place: Place, site: Site) -> str:
         places = {number: site.place(name, Role.POOLER) for name, number in numbers.items()}
         lines = (f"{number} = host={peer.host} port={peer.ports[Port.POSTGRES]}\n" for number, peer in places.items())
         at_start["peer_id"], peers = str(numbers[member]), f"[peers]\n{''.join(lines)}\n"
-    host, port = split_address(site.forwarder or INNER_DOOR)
+    host, port = split_address(site.local_proxy or INNER_PROXY)
     return (
         f"[databases]\n* = host={host} port={port}\n\n"
         f"[users]\n{POOLER_ROLE} = pool_size={_LOOKUP_CONNECTIONS}\n\n{peers}"

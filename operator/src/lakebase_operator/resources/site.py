@@ -15,7 +15,8 @@ class Role(StrEnum):
     PAGE_SERVER = "pageserver"
     COMPUTE = "compute"
     POOLER = "pooler"
-    DOOR = "door"
+    PROXY = "door"
+    """Labels, names of pods and `--json` were released with this spelling."""
     LAKEHOUSE = "lakehouse"
     LAKE_REPLICA = "lake-replica"
 
@@ -29,7 +30,7 @@ class Role(StrEnum):
 
 ENGINE_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER, Role.COMPUTE)
 """The members that run `lakebase`, and that the status grants."""
-DOOR_ROLES = (Role.POOLER, Role.DOOR)
+PROXY_ROLES = (Role.POOLER, Role.PROXY)
 """The members that run `lakebase-operator door`. They have no state, no volume and no custom resource."""
 LAKE_ROLES = (Role.LAKEHOUSE, Role.LAKE_REPLICA)
 """The mirror and its replica. They have no state and no custom resource either."""
@@ -45,7 +46,7 @@ class Port(StrEnum):
     ADMIN = "admin"
     METRICS = "metrics"
     READ_ONLY = "read-only"
-    """A door's port for the clients of the read-only endpoints."""
+    """A proxy's port for the clients of the read-only endpoints."""
 
 
 PORTS_OF: Mapping[Role, tuple[Port, ...]] = {
@@ -53,7 +54,7 @@ PORTS_OF: Mapping[Role, tuple[Port, ...]] = {
     Role.PAGE_SERVER: (Port.PAGES, Port.ADMIN, Port.METRICS),
     Role.COMPUTE: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
     Role.POOLER: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
-    Role.DOOR: (Port.POSTGRES, Port.READ_ONLY, Port.ADMIN, Port.METRICS),
+    Role.PROXY: (Port.POSTGRES, Port.READ_ONLY, Port.ADMIN, Port.METRICS),
     Role.LAKEHOUSE: (Port.ADMIN, Port.METRICS),
     Role.LAKE_REPLICA: (Port.POSTGRES, Port.ADMIN, Port.METRICS),
 }
@@ -73,7 +74,7 @@ class Place:
     key: str
     authority: str
     handover_dir: str = ""
-    """Directory of the socket on which a compute receives connections from a forwarder; empty if there is no forwarder."""
+    """Directory of the socket on which a compute receives connections from a local proxy; empty if there is no local proxy."""
     password_file: str = ""
     """For a pooler: the file with the password of its role; empty if it logs in with its certificate."""
     is_dual_stack: bool = False
@@ -118,10 +119,10 @@ class Site(Protocol):
     """URL of the lakebase's object storage. A platform may replace the declared URL."""
 
     @property
-    def forwarder(self) -> str:
-        """`host:port` of the read-write endpoint, if the endpoints are themselves a door; else empty.
+    def local_proxy(self) -> str:
+        """`host:port` of the read-write endpoint, if the endpoints are themselves a proxy; else empty.
 
-        With a forwarder there is no member of the role `door`, and only one pooler, which connects through the forwarder.
+        With a local proxy there is no member of the role `PROXY`, and only one pooler, which connects through it.
         """
         ...
 

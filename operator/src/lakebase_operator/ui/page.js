@@ -338,7 +338,7 @@ function show(state) {
     [drawn, before, measured] = [state.shown, null, []];
     showMoments([], "");
     showStatements([], "");
-    for (const id of ["compute", "safekeeper", "pageserver", "doors", "changes", "commit"]) byId(id).replaceChildren();
+    for (const id of ["compute", "safekeeper", "pageserver", "proxies", "changes", "commit"]) byId(id).replaceChildren();
   }
   // Pin the choice, so that the page stays on this lakebase when other lakebases are created or deleted.
   chosen = state.shown;
@@ -360,9 +360,9 @@ function show(state) {
     const members = lakebase.members.filter((member) => member.kind === kind);
     keyed(byId(kind), members, (member) => member.name, makeMember, showMember);
   }
-  const doors = lakebase.members.filter((member) => ["pooler", "door"].includes(member.kind));
-  byId("doors-table").hidden = doors.length === 0;
-  keyed(byId("doors"), doors, (member) => member.name, makeMember, showMember);
+  const proxies = lakebase.members.filter((member) => ["pooler", "door"].includes(member.kind));
+  byId("proxies-table").hidden = proxies.length === 0;
+  keyed(byId("proxies"), proxies, (member) => member.name, makeMember, showMember);
   text(byId("poolers"), lakebase.poolers);
   text(byId("sleep-note"), lakebase.sleep_note);
   byId("sleep-note").hidden = !lakebase.sleep_note;

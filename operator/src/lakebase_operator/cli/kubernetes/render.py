@@ -13,7 +13,6 @@ from lakebase_operator.plan.operations.reshard.phases import even_ranges
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, proof_pod
-from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
 from lakebase_operator.resources.kubernetes.member import companions, safekeeper_budget
@@ -26,10 +25,11 @@ from lakebase_operator.resources.kubernetes.pod import (
     template,
     volume_claim,
 )
+from lakebase_operator.resources.kubernetes.proxies import shared_by
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.lakehouse import lake_replica, mirror
 from lakebase_operator.resources.member_manifest import Manifest
-from lakebase_operator.resources.pooler_config import door, pooler
+from lakebase_operator.resources.pooler_config import pooler, proxy
 from lakebase_operator.resources.preloads import preload_settings
 from lakebase_operator.resources.shard_map import shard_map
 from lakebase_operator.resources.site import Role
@@ -77,7 +77,7 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
     for step in _plan(cluster, Stored(status, "1")).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)
-    for manifest in (*_doors(cluster, status), *_lakehouse(cluster, status)):
+    for manifest in (*_proxies(cluster, status), *_lakehouse(cluster, status)):
         found += _member(cluster, owner, manifest, defaults)
     return [*found, *shared_by(Role.POOLER, owner, spec, has_network_policies=False)]
 
@@ -95,14 +95,14 @@ def _lakehouse(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest
     return [replica, mirror(cluster, spec.lakehouse, status.identity, site)]
 
 
-def _doors(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:
-    """Returns the poolers and the door, which the planner starts only once the database exists."""
+def _proxies(cluster: LakebaseCluster, status: ClusterStatus) -> list[Manifest]:
+    """Returns the poolers and the proxy, which the planner starts only once the database exists."""
     name, spec, identity = cluster.metadata.name, cluster.spec, status.identity
     if identity is None:
         return []
     site, count = PodSite(spec.object_storage.url, spec.services), spec.pooler.instances if spec.pooler else 0
     poolers = [pooler(cluster, identity, naming.pooler(name, ordinal), site) for ordinal in range(count)]
-    return [*poolers, door(cluster, identity, naming.door(name), site)] if spec.compute.sleep_after else poolers
+    return [*poolers, proxy(cluster, identity, naming.proxy(name), site)] if spec.compute.sleep_after else poolers
 
 
 def _granted(cluster: LakebaseCluster) -> ClusterStatus:

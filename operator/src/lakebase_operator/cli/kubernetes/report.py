@@ -161,7 +161,7 @@ def _kubectl_calls(pod: Object) -> dict[str, list[str]]:
         found[f"logs/{name}.before.log"] = [*log, "--previous"]
     role = labels(pod).get(naming.LABEL_ROLE, "")
     if role in set(Role):
-        # The admin port of a pooler or a door answers only the operator.
+        # The admin port of a pooler or a proxy answers only the operator.
         if role in ENGINE_ROLES:
             found[f"members/{name}.json"] = [
                 *inside(namespace, name, role),

@@ -50,7 +50,7 @@ from lakebase_operator.resources.site import Port, Role
 
 _METRICS_SECONDS = 15.0
 _WAKE_SECONDS = 40
-"""Longer than a door holds a client."""
+"""Longer than a proxy holds a client."""
 _SQL_SECONDS = 120.0
 """Timeout per psql call; longer than the SQL of `orphans` waits for running transactions."""
 
@@ -215,7 +215,7 @@ class KubernetesTarget(Target):
         return nullcontext(PrimaryShell(prefix, None, (), major, bin_dir, f"{DATA}/run", str(port), address))
 
     def wake(self) -> ClusterStatus:
-        """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its door from a page server's pod."""
+        """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its proxy from a page server's pod."""
         status = self.read_status()
         if not status.is_asleep and not status.is_waking:
             if not status.primary:

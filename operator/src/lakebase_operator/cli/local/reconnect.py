@@ -2,10 +2,10 @@
 
 from lakebase_operator import naming
 from lakebase_operator.api.pooler import RECONNECTED
-from lakebase_operator.door.console import ConsoleError, reconnect
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.proxy.console import ConsoleError, reconnect
 
 
 def reconnect_pooler(directory: Directory) -> None:

@@ -27,7 +27,6 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import wake_storage
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living
 from lakebase_operator.cli.views.backups import backups_json
-from lakebase_operator.door.sockets import pinned_directory
 from lakebase_operator.naming import lakehouse, page_server
 from lakebase_operator.plan.model import Request
 from lakebase_operator.platform.history.servers import Servers
@@ -43,13 +42,14 @@ from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.login import Login
 from lakebase_operator.platform.orphans import Ask
 from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.proxy.sockets import pinned_directory
 from lakebase_operator.resources.backup import list_arguments
 from lakebase_operator.resources.site import Port
 
 _POLL_SECONDS = 0.03
 _METRICS_SECONDS = 10
 _WAKE_SECONDS = 40
-"""Longer than a door holds a client."""
+"""Longer than a proxy holds a client."""
 _Manifest = TypeVar("_Manifest", LakebaseCluster, Branch)
 
 

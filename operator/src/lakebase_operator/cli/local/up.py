@@ -29,7 +29,7 @@ from lakebase_operator.platform.local.backup_store import check_copy, check_plac
 from lakebase_operator.platform.local.branches import allow_branches
 from lakebase_operator.platform.local.copied_directory import holder_of, recovery_advice, settle
 from lakebase_operator.platform.local.directory import (
-    FORWARDER,
+    LOCAL_PROXY,
     LOOPBACK,
     LOOPBACK_IPV6,
     METRICS,
@@ -70,7 +70,7 @@ _QUIET_POLLS = 8
 _START_SECONDS = 30.0
 # How long StartFails may last before `up` gives up. Bad settings stay bad, but a full disk or a busy machine may recover.
 _START_FAILS_SECONDS = 30.0
-# `up` gives up once the operator or the forwarder has exited after this many starts.
+# `up` gives up once the operator or the local proxy has exited after this many starts.
 _STARTS_MAX = 3
 
 
@@ -319,14 +319,14 @@ def _use_engine(directory: Directory, engine: Engine) -> None:
         note = MemberNote.read(directory.member(name))
         if note is not None and note.role in IN_PYTHON:
             files.want(IN_PYTHON[note.role](directory, member))
-        elif name not in (OPERATOR, FORWARDER):
+        elif name not in (OPERATOR, LOCAL_PROXY):
             # `Applier._ensure` puts the command together.
             *wrapper, _, role, option, file = member.command
             files.want(replace(member, command=[*wrapper, engine.lakebase, role, option, file]))
 
 
 def _start(directory: Directory, ui: bool | None) -> None:
-    """Starts the supervisor, the operator and the forwarder, unless they already run as wanted."""
+    """Starts the supervisor, the operator and the local proxy, unless they already run as wanted."""
     files = directory.supervisor
     # Defer Ctrl-C: the clean-up would miss a supervisor that has started but not yet registered.
     with held():
@@ -339,7 +339,7 @@ def _start(directory: Directory, ui: bool | None) -> None:
             time.sleep(_POLL_SECONDS)
     has_ui = bool(ui_address(directory)) if ui is None else ui
     operate = own_command(directory, "operate", *([_UI_OPTION] if has_ui else []))
-    for order, (name, command) in enumerate(((OPERATOR, operate), (FORWARDER, own_command(directory, "forward")))):
+    for order, (name, command) in enumerate(((OPERATOR, operate), (LOCAL_PROXY, own_command(directory, "forward")))):
         wanted = files.wanted_member(name)
         member = WantedMember(
             name=name,
@@ -454,9 +454,9 @@ def _is_listening(directory: Directory, port: int) -> bool:
 
 
 def _daemon_states(directory: Directory) -> dict[str, MemberState | None]:
-    """Returns the supervisor's state of the operator and the forwarder; None until the wanted incarnation has started."""
+    """Returns the supervisor's state of the operator and the local proxy; None until the wanted incarnation has started."""
     files = directory.supervisor
-    states = {name: (files.state(name), files.wanted_member(name)) for name in (OPERATOR, FORWARDER)}
+    states = {name: (files.state(name), files.wanted_member(name)) for name in (OPERATOR, LOCAL_PROXY)}
     return {
         name: None if state and wanted and state.incarnation != wanted.incarnation else state
         for name, (state, wanted) in states.items()
@@ -464,7 +464,7 @@ def _daemon_states(directory: Directory) -> dict[str, MemberState | None]:
 
 
 def daemons_run(directory: Directory) -> bool:
-    """Whether the operator and the forwarder both run. A lakebase serves without its operator, but does not heal.
+    """Whether the operator and the local proxy both run. A lakebase serves without its operator, but does not heal.
 
     Checks the processes too, because a killed supervisor's report stays until the next supervisor replaces it.
     """
@@ -479,19 +479,20 @@ def daemons_run(directory: Directory) -> bool:
 
 
 def daemon_starts(directory: Directory) -> dict[str, int]:
-    """Returns how often the supervisor has started the wanted incarnations of the operator and the forwarder."""
+    """Returns how often the supervisor has started the wanted incarnations of the operator and the local proxy."""
     return {name: 0 if state is None else state.starts for name, state in _daemon_states(directory).items()}
 
 
 def check_daemons(directory: Directory, before: dict[str, int]) -> None:
-    """Checks that neither the operator nor the forwarder is crash-looping. before: earlier counts from `daemon_starts`.
+    """Checks that neither the operator nor the local proxy is crash-looping. before: earlier counts from `daemon_starts`.
 
     Raises: NotReady.
     """
     for name, state in _daemon_states(directory).items():
         if state is not None and state.phase is Phase.ENDED and state.starts - before[name] >= _STARTS_MAX:
             log = directory.logs / f"{name}.log"
-            raise NotReady(f"the {name} keeps exiting: {state.error or last_line(log)} ({log})")
+            what = "proxy" if name == LOCAL_PROXY else name
+            raise NotReady(f"the {what} keeps exiting: {state.error or last_line(log)} ({log})")
 
 
 class _ImportFailed(NotReady):

@@ -20,6 +20,7 @@ from lakebase_operator.api.survival import FAULT_TOLERANT
 from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
 from lakebase_operator.platform.user_messages import size_text
+from lakebase_operator.resources.site import Role
 from lakebase_operator.view_model import ASLEEP, Change, Member, Moment
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
@@ -116,7 +117,9 @@ def _members(members: tuple[Member, ...], ports: Mapping[str, int]) -> Table:
             process = Text("stopped", style="dim")
         port = [str(ports.get(member.name, ""))] if ports else []
         lag = "" if member.lag_bytes is None else size_text(member.lag_bytes) if member.lag_bytes else "0"
-        role = Text(member.role, style="bold" if member.role == "primary" else "")
+        role = Text(
+            "proxy" if member.role == Role.PROXY else member.role, style="bold" if member.role == "primary" else ""
+        )
         table.add_row(member.name, role, process, _state(member), member.lsn, lag, *port)
     return table
 

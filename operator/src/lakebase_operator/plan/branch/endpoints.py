@@ -4,7 +4,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import parse_lsn
 from lakebase_operator.plan.branch_model import Host
-from lakebase_operator.plan.client_model import DoorReport
+from lakebase_operator.plan.client_model import ProxyReport
 from lakebase_operator.plan.core.computes import has_ended, is_near_the_end, is_replica
 from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft, Kind
 from lakebase_operator.plan.core.quorum import Log
@@ -33,55 +33,55 @@ def keep_endpoints(draft: Draft, _log: Log) -> None:
 
 
 def endpoints_for(draft: Draft, read_write: str = "", read_only: tuple[str, ...] = ()) -> Endpoints:
-    """The endpoints that lead to these computes. Without a primary they lead to the door, if there is one."""
+    """The endpoints that lead to these computes. Without a primary they lead to the proxy, if there is one."""
     if (
         read_write
         or draft.kind is Kind.SUCCESSOR
         or (draft.spec.compute.sleep_after is None and draft.stored.sleep is None)
     ):
         return Endpoints(read_write, read_only)
-    if draft.site.forwarder:
+    if draft.site.local_proxy:
         return Endpoints("", read_only, is_asleep=is_closed_for_sleep(draft), why=why_no_primary(draft))
-    present, name = draft.observed.endpoints, door_name(draft)
-    if (report := usable_door(draft)) is not None:
-        return Endpoints("", read_only, door=name, door_port=report.port)
-    # A door that does not answer the operator can still tell its clients so.
-    exists = present.door in (*draft.observed.members, shared_door(draft.spec, draft.observed.host))
+    present, name = draft.observed.endpoints, proxy_name(draft)
+    if (report := usable_proxy(draft)) is not None:
+        return Endpoints("", read_only, proxy=name, proxy_port=report.port)
+    # A proxy that does not answer the operator can still tell its clients so.
+    exists = present.proxy in (*draft.observed.members, shared_proxy(draft.spec, draft.observed.host))
     if exists and not present.is_stale:
-        return Endpoints("", read_only, door=present.door, door_port=present.door_port)
+        return Endpoints("", read_only, proxy=present.proxy, proxy_port=present.proxy_port)
     return Endpoints("", read_only)
 
 
 def is_closed_for_sleep(draft: Draft) -> bool:
-    """Whether new clients are to wait at the door, with no compute on its way."""
+    """Whether new clients are to wait at the proxy, with no compute on its way."""
     return draft.stored.sleep is not None and not draft.stored.is_waking
 
 
-def shared_door(spec: ClusterSpec, host: Host | None) -> str:
-    """The name of the lakebase's door, if this is a branch that uses it; otherwise empty.
+def shared_proxy(spec: ClusterSpec, host: Host | None) -> str:
+    """The name of the lakebase's proxy, if this is a branch that uses it; otherwise empty.
 
-    A branch has a door of its own while that of the lakebase is of an earlier release. So does one with dual-stack Services: the
-    lakebase's door may listen on one family only.
+    A branch has a proxy of its own while that of the lakebase is of an earlier release. So does one with dual-stack Services: the
+    lakebase's proxy may listen on one family only.
     """
     return "" if host is None or spec.services.is_dual_stack else host.status.door_for_branches or ""
 
 
-def door_name(draft: Draft) -> str:
-    """The door at which clients wait while there is no primary."""
-    return shared_door(draft.spec, draft.observed.host) or naming.door(draft.name)
+def proxy_name(draft: Draft) -> str:
+    """The proxy at which clients wait while there is no primary."""
+    return shared_proxy(draft.spec, draft.observed.host) or naming.proxy(draft.name)
 
 
-def usable_door(draft: Draft) -> DoorReport | None:
-    """The door's report if it has just answered, has ports for these clients, and is not about to stop."""
-    name = door_name(draft)
-    member, report = draft.observed.members.get(name), draft.observed.doors.get(name, LastReport[DoorReport]()).now
-    if shared_door(draft.spec, draft.observed.host):
+def usable_proxy(draft: Draft) -> ProxyReport | None:
+    """The proxy's report if it has just answered, has ports for these clients, and is not about to stop."""
+    name = proxy_name(draft)
+    member, report = draft.observed.members.get(name), draft.observed.proxies.get(name, LastReport[ProxyReport]()).now
+    if shared_proxy(draft.spec, draft.observed.host):
         return report if report is not None and report.port else None
     return report if member is not None and not member.leaving else None
 
 
 def why_no_primary(draft: Draft) -> str:
-    """What a door tells a client whose time is up; empty if no problem is known.
+    """What a proxy tells a client whose time is up; empty if no problem is known.
 
     That client has not logged in, so it does not get PostgreSQL's errors, which may quote settings or data.
     """

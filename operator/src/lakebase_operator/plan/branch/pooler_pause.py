@@ -4,10 +4,10 @@ A recipe calls `pause_poolers` in each round until it may go on. `keep_pause` ru
 """
 
 from lakebase_operator.api.client_status import PauseState
-from lakebase_operator.api.door import PoolerState
 from lakebase_operator.api.pooler import PoolMode
+from lakebase_operator.api.proxy import PoolerState
 from lakebase_operator.api.status import FailoverPhase, RestorePhase
-from lakebase_operator.plan.client_model import DoorReport, PausePooler, ResumePooler
+from lakebase_operator.plan.client_model import PausePooler, ProxyReport, ResumePooler
 from lakebase_operator.plan.core.computes import is_leaving, is_primary
 from lakebase_operator.plan.core.draft import Draft
 from lakebase_operator.plan.model import EnsureMember
@@ -18,7 +18,7 @@ from lakebase_operator.resources.site import Role
 WAIT_MS_MAX = 5000
 """A change waits this long for open transactions, and then breaks them. The pod of an evicted primary waits 8 s."""
 PAUSE_MS_MAX = 30_000
-"""The poolers are resumed after this long, even if the change is stuck. Their doors then tell clients why. An upgrade
+"""The poolers are resumed after this long, even if the change is stuck. Their proxies then tell clients why. An upgrade
 adds its own limit.
 """
 RENEW_MS = 3000
@@ -71,7 +71,7 @@ def keep_pause(draft: Draft) -> None:
         if key and report.pooler.pause != key:
             draft.do(PausePooler(name, key))
         elif not key and report.pooler.state in _HOLDING:
-            # A door without a target holds the pooler's connections, but one with an old target would let them fail.
+            # A proxy without a target holds the pooler's connections, but one with an old target would let them fail.
             target = (report.route or draft.observed.endpoints).read_write
             if not serving or target in ("", serving):
                 draft.do(ResumePooler(name))
@@ -102,7 +102,7 @@ def _key(draft: Draft, pause: PauseState | None) -> str:
     return f"{pause.started_ms}-{draft.since_ms(pause.started_ms) // RENEW_MS}"
 
 
-def _is_paused(last: LastReport[DoorReport], pause: PauseState) -> bool:
+def _is_paused(last: LastReport[ProxyReport], pause: PauseState) -> bool:
     pooler = last.now.pooler if last.now else None
     return pooler is not None and pooler.state is PoolerState.PAUSED and pooler.pause.startswith(f"{pause.started_ms}-")
 
@@ -118,13 +118,13 @@ def _serving(draft: Draft) -> str:
     return status.primary if serves else ""
 
 
-def _poolers(draft: Draft) -> dict[str, LastReport[DoorReport]]:
+def _poolers(draft: Draft) -> dict[str, LastReport[ProxyReport]]:
     """The poolers that may have clients. One that has been silent for long would only keep the others' clients waiting."""
-    found: dict[str, LastReport[DoorReport]] = {}
+    found: dict[str, LastReport[ProxyReport]] = {}
     for name, member in sorted(draft.observed.members.items()):
         if member.role is not Role.POOLER or not member.running or member.start_problem:
             continue
-        last = draft.observed.doors.get(name) or LastReport[DoorReport]()
+        last = draft.observed.proxies.get(name) or LastReport[ProxyReport]()
         pooler = last.report.pooler if last.report else None
         # An operator that has just started has no report yet.
         may_serve = pooler is None or pooler.state in (PoolerState.SERVING, *_HOLDING)

@@ -55,7 +55,7 @@ def end_branch(draft: Draft, entry: BranchEntry) -> None:
     for name in sorted(draft.observed.members):
         draft.do(RemoveMember(name, volume=True))
     endpoints = draft.observed.endpoints
-    if endpoints.read_write or endpoints.read_only or endpoints.door or endpoints.is_asleep:
+    if endpoints.read_write or endpoints.read_only or endpoints.proxy or endpoints.is_asleep:
         draft.do(PointEndpoints(Endpoints()))
     reason = entry.state.value
     if draft.stored.phase != reason:

@@ -223,7 +223,7 @@ def _condition(draft: Draft, log: Log, survives: Survives) -> Condition:
     reached = (
         "survives no loss of a node" if survives is Survives.NOTHING else f"survives the loss of a {survives.noun}"
     )
-    if draft.site.forwarder:
+    if draft.site.local_proxy:
         is_enough = declared in (None, Survives.NOTHING)
         return Condition.of(FAULT_TOLERANT, is_enough, "OneMachine", f"{reached}: all members run on this machine")
     if not survives.covers(declared or Survives.NODE):

@@ -50,11 +50,11 @@ from lakebase_operator.platform.kubernetes.parts import Parts
 from lakebase_operator.platform.kubernetes.pod_status import members_of_branches
 from lakebase_operator.platform.kubernetes.resize import resize
 from lakebase_operator.platform.kubernetes.watch_cache import metadata
-from lakebase_operator.resources.kubernetes.doors import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.member import safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object
 from lakebase_operator.resources.kubernetes.network_policy import policies
 from lakebase_operator.resources.kubernetes.pod import template
+from lakebase_operator.resources.kubernetes.proxies import shared_by, undeclared
 from lakebase_operator.resources.kubernetes.site import OPERATOR_ROLE
 from lakebase_operator.resources.pg_hba import FIRST_DATABASE
 from lakebase_operator.resources.site import Role

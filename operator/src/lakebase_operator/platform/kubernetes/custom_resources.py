@@ -76,9 +76,9 @@ def read_manifest(found: Object, is_accepted: bool = False) -> LakebaseCluster:
 
 
 def _check_access_rules(spec: ClusterSpec) -> None:
-    """Raises: ManifestError if a door would get a client past a line of `pg_hba.conf`."""
+    """Raises: ManifestError if a proxy would get a client past a line of `pg_hba.conf`."""
     lines = spec.postgres.hba if spec.compute.sleep_after is not None else ()
-    # A door reaches the computes by one family, whichever its client has used.
+    # A proxy reaches the computes by one family, whichever its client has used.
     everywhere = ("all",) if spec.services.is_dual_stack else ("all", "0.0.0.0/0", "::/0")
     for line in (line for line in lines if _depends_on_address(line, everywhere)):
         # The options of a method may hold a password.
@@ -86,7 +86,7 @@ def _check_access_rules(spec: ClusterSpec) -> None:
         raise ManifestError(
             [
                 f"spec.postgres.hba: {beginning!r} depends on the client's address, but a client that wakes the lakebase has "
-                "the door's: write `all`, and a method other than ident; or leave compute.sleepAfter out"
+                "the proxy's: write `all`, and a method other than ident; or leave compute.sleepAfter out"
             ]
         )
 

@@ -42,7 +42,6 @@ from lakebase_operator.platform.member_poller import Description, MemberPoller
 from lakebase_operator.platform.probe import probe
 from lakebase_operator.platform.programs import ProgramFailed
 from lakebase_operator.platform.stored_description import read_description
-from lakebase_operator.resources.kubernetes.doors import shared_by
 from lakebase_operator.resources.kubernetes.member import KIND_OF, REACHED_BY_NAME, safekeeper_budget
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.network_policy import policies
@@ -56,6 +55,7 @@ from lakebase_operator.resources.kubernetes.pod import (
     stays_small,
     template,
 )
+from lakebase_operator.resources.kubernetes.proxies import shared_by
 from lakebase_operator.resources.kubernetes.site import PORTS, PodSite
 from lakebase_operator.resources.site import Port, Role
 

@@ -21,10 +21,10 @@ def destinations(owner: Owner, led: Endpoints) -> dict[str, tuple[tuple[str, ...
     read_write = (led.read_write,) if led.read_write else ()
     readable = tuple(dict.fromkeys((*read_write, *led.read_only)))
     usual = PORTS[Port.POSTGRES]
-    writers, readers = (led.door_port, led.door_port + 1) if led.door_port else (usual, PORTS[Port.READ_ONLY])
+    writers, readers = (led.proxy_port, led.proxy_port + 1) if led.proxy_port else (usual, PORTS[Port.READ_ONLY])
     return {
-        name: ((led.door,), at_door) if led.door and not computes else (computes, usual)
-        for name, computes, at_door in (
+        name: ((led.proxy,), at_proxy) if led.proxy and not computes else (computes, usual)
+        for name, computes, at_proxy in (
             (naming.read_write(owner.name), read_write, writers),
             (naming.read_only(owner.name), led.read_only, readers),
             (naming.readable(owner.name), readable, readers),
@@ -55,9 +55,9 @@ def read_endpoints(objects: Objects, owner: Owner, declared: Services, default: 
         for name in services
     }
 
-    def members(service: str, *, are_doors: bool) -> tuple[str, ...]:
+    def members(service: str, *, are_proxies: bool) -> tuple[str, ...]:
         found = pods[service].items()
-        return tuple(name for name, pod in found if (labels(pod).get(naming.LABEL_ROLE) == Role.DOOR) == are_doors)
+        return tuple(name for name, pod in found if (labels(pod).get(naming.LABEL_ROLE) == Role.PROXY) == are_proxies)
 
     def leads(service: str, family: IpFamily, wanted: tuple[str, ...], port: int) -> bool:
         if family not in families_of(objects, owner, service, default):
@@ -72,13 +72,13 @@ def read_endpoints(objects: Objects, owner: Owner, declared: Services, default: 
             and _names(reached[service, family]) == reachable
         )
 
-    read_write, door = (
-        next(iter(members(naming.read_write(owner.name), are_doors=each)), "") for each in (False, True)
+    read_write, proxy = (
+        next(iter(members(naming.read_write(owner.name), are_proxies=each)), "") for each in (False, True)
     )
-    read_only = members(naming.read_only(owner.name), are_doors=False)
+    read_only = members(naming.read_only(owner.name), are_proxies=False)
     writers = [port for (name, _), port in ports.items() if name == naming.read_write(owner.name)]
-    door_port = next((port for port in writers if door and port != PORTS[Port.POSTGRES]), 0)
-    led = Endpoints(read_write, read_only, door=door, door_port=door_port)
+    proxy_port = next((port for port in writers if proxy and port != PORTS[Port.POSTGRES]), 0)
+    led = Endpoints(read_write, read_only, proxy=proxy, proxy_port=proxy_port)
     # The slices are written one by one, so an operator that ended in between has left them at odds.
     is_led = all(
         leads(name, family, wanted, port)
@@ -98,13 +98,13 @@ def _port(found: Object) -> int:
 
 
 def _pod(objects: Objects, owner: Owner, entry: Object) -> Object | None:
-    """Returns the pod that an entry leads to; None if it is gone, or has another address, as a door after its node's reboot."""
+    """Returns the pod that an entry leads to; None if it is gone, or has another address, as a proxy after its node's reboot."""
     reference = cast("dict[str, str]", entry.get("targetRef") or {})
     pod = objects.get("Pod", owner.namespace, reference.get("name", ""))
     if pod is None or metadata(pod)["uid"] != reference.get("uid"):
         return None
     has_moved = entry.get("addresses") not in [[address] for address in addresses_of(pod)]
-    return None if has_moved and labels(pod).get(naming.LABEL_ROLE) == Role.DOOR else pod
+    return None if has_moved and labels(pod).get(naming.LABEL_ROLE) == Role.PROXY else pod
 
 
 def _names(pods: list[Object]) -> tuple[str, ...]:

@@ -20,9 +20,9 @@ from lakebase_operator.platform.kubernetes.watch_cache import (
 from lakebase_operator.resources.kubernetes.endpoints import Target
 from lakebase_operator.resources.kubernetes.meta import Object, Owner
 from lakebase_operator.resources.postgres_metrics import without_postgres_log
-from lakebase_operator.resources.site import DOOR_ROLES, LAKE_ROLES, Role
+from lakebase_operator.resources.site import LAKE_ROLES, PROXY_ROLES, Role
 
-_STATELESS = (*DOOR_ROLES, *LAKE_ROLES)
+_STATELESS = (*PROXY_ROLES, *LAKE_ROLES)
 QUICK_SECONDS = 5.0
 """A process that exits sooner than this counts towards a crash loop."""
 _ABANDONED_SECONDS = 10.0
@@ -56,7 +56,7 @@ class Process:
     uid: str
     instance: str
     running: bool
-    """False is proof: the node saw the process exit, or never started it. The exception is an abandoned pooler or door, which
+    """False is proof: the node saw the process exit, or never started it. The exception is an abandoned pooler or proxy, which
     does no harm if it runs on.
     """
     abandoned: bool = False

@@ -110,7 +110,7 @@ class ClusterReconciler:
         if is_gone:
             self._platform.gone(found)
         self._rounds.wake()
-        if found["kind"] != "Pod" or labels(found).get(naming.LABEL_ROLE) != Role.DOOR:
+        if found["kind"] != "Pod" or labels(found).get(naming.LABEL_ROLE) != Role.PROXY:
             return
         self._platform.observer.poller.renew_knocks()
         if not self._owner.host:

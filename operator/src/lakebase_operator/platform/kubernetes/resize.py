@@ -54,7 +54,7 @@ def is_as_declared(pod: Object, declared: Template, now: datetime) -> bool:
     if note is not None:
         return _started_with(pod, declared) is not None and resize_of(pod, declared, now) is None
     if notes.get(naming.ANNOTATION_IMAGE, declared.image) != declared.image:
-        # A pooler or a door keeps the image of an earlier operator, unless it cannot run with that.
+        # A pooler or a proxy keeps the image of an earlier operator, unless it cannot run with that.
         process = process_of(pod, now)
         if process.trouble or not process.running:
             return False

@@ -12,7 +12,7 @@ import uuid
 from pathlib import Path
 
 from lakebase_operator.api.cluster import Declared
-from lakebase_operator.api.door import Target
+from lakebase_operator.api.proxy import Target
 from lakebase_operator.plan.branch_model import DatabaseReply, UpgradeJob
 from lakebase_operator.plan.model import (
     Answer,

@@ -1,4 +1,4 @@
-"""Starts the background processes of `up`: supervisor, operator and forwarder."""
+"""Starts the background processes of `up`: supervisor, operator and local proxy."""
 
 import os
 import subprocess

@@ -1,4 +1,4 @@
-"""Finds the directories of branches. Reads no manifest, so that the forwarder starts without the models."""
+"""Finds the directories of branches. Reads no manifest, so that the local proxy starts without the models."""
 
 import os
 from pathlib import Path
@@ -45,8 +45,8 @@ def operator_wake(directory: Directory) -> Path:
     return directory.supervisor.root / _WAKE
 
 
-def forwarder_wake(directory: Directory) -> Path:
-    """Returns the same for the forwarder."""
+def local_proxy_wake(directory: Directory) -> Path:
+    """Returns the same for the local proxy."""
     return directory.host.endpoints / _WAKE
 
 

@@ -24,8 +24,8 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import (
     DELETED,
     branch_names,
-    forwarder_wake,
     is_deleted,
+    local_proxy_wake,
     operator_wake,
 )
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
@@ -110,7 +110,7 @@ def create_branch(
     ports: Mapping[str, int] | None = None,
     secrets: Mapping[str, str] | None = None,
 ) -> StoredBranch:
-    """Declares a new branch, durably and all at once, and wakes the operator and the forwarder.
+    """Declares a new branch, durably and all at once, and wakes the operator and the local proxy.
 
     ports, secrets: the endpoints and the password files of a deleted branch, which this one takes over.
 
@@ -192,9 +192,9 @@ def delete_branch(directory: Directory, uid: str = "") -> None:
 
 
 def announce(directory: Directory) -> None:
-    """Has the operator and the forwarder read the branches again."""
+    """Has the operator and the local proxy read the branches again."""
     wake(operator_wake(directory))
-    wake(forwarder_wake(directory))
+    wake(local_proxy_wake(directory))
 
 
 def _write(directory: Directory, stored: StoredBranch) -> None:

@@ -50,7 +50,7 @@ from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
 
 if TYPE_CHECKING:
-    from lakebase_operator.platform.local.forwarder import TargetFiles
+    from lakebase_operator.platform.local.local_proxy import TargetFiles
 
 # Below the kernel's ephemeral range, so that no outgoing connection takes the port of a member that is down.
 _PORTS = "15000-31999"
@@ -59,7 +59,8 @@ LOOPBACK = "127.0.0.1"
 LOOPBACK_IPV6 = "::1"
 # The supervisor's names for the background processes.
 OPERATOR = "operator"
-FORWARDER = "forwarder"
+LOCAL_PROXY = "forwarder"
+"""The proxy's name in the supervisor's files and in `logs/`. Existing directories have this spelling."""
 # Names of ports that belong to no member.
 READ_WRITE = "read-write"
 READ_ONLY = "read-only"
@@ -146,8 +147,8 @@ class Directory:
 
     @cached_property
     def targets(self) -> "TargetFiles":
-        """The files of the forwarder, which is imported late: `dsn` and the supervisor start faster without it."""
-        from lakebase_operator.platform.local.forwarder import TargetFiles
+        """The files of the local proxy, which is imported late: `dsn` and the supervisor start faster without it."""
+        from lakebase_operator.platform.local.local_proxy import TargetFiles
 
         return TargetFiles(self.endpoints, self.listener)
 
@@ -385,7 +386,7 @@ class Ports:
         return chosen
 
     def take_over(self, ports: Mapping[str, int]) -> None:
-        """Assigns released ports, on which the forwarder may still listen. Raises: NotReady if one has another purpose."""
+        """Assigns released ports, on which the local proxy may still listen. Raises: NotReady if one has another purpose."""
         if not ports:
             return
         with self._editing() as known:

@@ -1,17 +1,17 @@
-"""The forwarder's process: serves the two ports of the lakebase, and those of its branches as they come and go."""
+"""The local proxy's process: serves the two ports of the lakebase, and those of its branches as they come and go."""
 
 import asyncio
 import logging
 import signal
 
 from lakebase_operator.open_files import raise_open_files_limit
-from lakebase_operator.platform.local.branch_homes import branch_names, forwarder_wake, is_deleted
+from lakebase_operator.platform.local.branch_homes import branch_names, is_deleted, local_proxy_wake
 from lakebase_operator.platform.local.directory import READ_ONLY, READ_WRITE, Directory
-from lakebase_operator.platform.local.forwarder import Forwarder, Port
+from lakebase_operator.platform.local.local_proxy import LocalProxy, Port
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.tasks import cancel
 
-_log = logging.getLogger("lakebase.forwarder")
+_log = logging.getLogger("lakebase.local_proxy")
 
 # How often the branches are listed without a wake-up, and a port that another program has is tried again.
 _POLL_SECONDS = 1.0
@@ -28,7 +28,7 @@ async def forward(directory: Directory) -> None:
     raise_open_files_limit()
     ports = {port: directory.endpoint(which) for port, which in _PORTS.items()}
     settings = directory.settings()
-    own = asyncio.ensure_future(Forwarder(directory.targets, settings.name, settings.loopback, ports).run())
+    own = asyncio.ensure_future(LocalProxy(directory.targets, settings.name, settings.loopback, ports).run())
     branches = asyncio.ensure_future(BranchEndpoints(directory).run())
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, own.cancel)
@@ -51,7 +51,7 @@ class BranchEndpoints:
         """Forwards until it is cancelled."""
         woken = asyncio.Event()
         try:
-            with waking(forwarder_wake(self._directory), woken.set):
+            with waking(local_proxy_wake(self._directory), woken.set):
                 while True:
                     await self._follow()
                     await wait_for(woken, max(_POLL_SECONDS, len(self._tasks) / _LISTED_PER_SECOND))
@@ -88,7 +88,7 @@ class BranchEndpoints:
         ports, problem = {Port.READ_WRITE: read_write, Port.READ_ONLY: read_only}, ""
         while True:
             try:
-                await Forwarder(self._directory.of_branch(name).targets, name, self._loopback, ports, "branch").run()
+                await LocalProxy(self._directory.of_branch(name).targets, name, self._loopback, ports, "branch").run()
             except OSError as error:
                 if str(error) != problem:
                     _log.error("branch %s cannot be reached: %s", name, error)

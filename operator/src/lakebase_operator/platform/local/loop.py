@@ -12,7 +12,6 @@ from datetime import UTC, datetime
 
 from prometheus_client import CollectorRegistry, start_http_server
 
-from lakebase_operator.door.tcp import naming
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.plan.model import Event
@@ -33,6 +32,7 @@ from lakebase_operator.platform.log_subject import about
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
 from lakebase_operator.platform.top_statements import running_primary, statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed
+from lakebase_operator.proxy.tcp import naming
 from lakebase_operator.tasks import cancel
 from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.state_json import document

@@ -18,8 +18,8 @@ from lakebase_operator.platform.clients import Clients
 from lakebase_operator.platform.local.directory import Directory, MemberNote
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.files import last_line, read_bytes
-from lakebase_operator.platform.local.forwarder import Targets
 from lakebase_operator.platform.local.jobs import Jobs
+from lakebase_operator.platform.local.local_proxy import Targets
 from lakebase_operator.platform.local.members import MemberState, boot_id, boot_seconds
 from lakebase_operator.platform.local.site import LocalSite
 from lakebase_operator.platform.local.state_files import read_request, read_status
@@ -159,7 +159,7 @@ class Observer:
 
     async def _probe(self) -> bool:
         if not self._forwarded().read_write:
-            # The forwarder would say the same only after 50 ms, which each round of a start or a restore would wait for.
+            # The local proxy would say the same only after 50 ms, which each round of a start or a restore would wait for.
             raise CallFailed(CallProblem.OTHER, "the read-write endpoint leads to no compute")
         return await probe(self._site.settings.loopback, self._site.read_write_port)
 

@@ -6,11 +6,11 @@ from dataclasses import replace
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
-from lakebase_operator.door.find_pgbouncer import VARIABLE, PgBouncerMissing, find_pgbouncer
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.members import WantedMember
 from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.proxy.find_pgbouncer import VARIABLE, PgBouncerMissing, find_pgbouncer
 from lakebase_operator.resources.site import Port, Role
 
 

@@ -35,7 +35,7 @@ class LocalSite:
     operator_role = ""
     """No special role: the operator connects as the superuser over the Unix socket."""
     ends_with_term = False
-    """All clients come through the forwarder, which resets their connections after a failover."""
+    """All clients come through the local proxy, which resets their connections after a failover."""
     has_volumes = False
     """The members' data directories share one disk."""
     has_resources = False
@@ -68,7 +68,7 @@ class LocalSite:
         return getpass.getuser()
 
     @property
-    def forwarder(self) -> str:
+    def local_proxy(self) -> str:
         """The address of the read-write endpoint."""
         return join_address(self.settings.loopback, self.read_write_port)
 

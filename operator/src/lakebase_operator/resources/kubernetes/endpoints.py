@@ -21,7 +21,7 @@ _AFFINITY_SECONDS = 86_400
 
 @dataclass(frozen=True)
 class Target:
-    """A compute or a door that an endpoint leads to."""
+    """A compute or a proxy that an endpoint leads to."""
 
     name: str
     address: str
@@ -49,7 +49,7 @@ def endpoints(owner: Owner, declared: Services) -> list[Object]:
 
 def leading_to(role: Role, owner: Owner) -> list[str]:
     """Returns the names of the Services by which clients reach the members of a role."""
-    if role in (Role.COMPUTE, Role.DOOR):
+    if role in (Role.COMPUTE, Role.PROXY):
         return [naming.read_write(owner.name), naming.read_only(owner.name), naming.readable(owner.name)]
     return [naming.pooler_service(owner.name)] if role is Role.POOLER else []
 

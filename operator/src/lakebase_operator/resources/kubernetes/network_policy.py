@@ -4,7 +4,7 @@ They are a second defence: every port except that of the metrics requires a cert
 """
 
 from lakebase_operator import naming
-from lakebase_operator.api.door import BRANCH_PORTS
+from lakebase_operator.api.proxy import BRANCH_PORTS
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
 from lakebase_operator.resources.kubernetes.site import PORTS
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
@@ -40,11 +40,11 @@ def policies(owner: Owner, operator_namespace: str) -> list[Object]:
     return [*found, _policy(owner, "branches", _of_role(owner, Role.SAFEKEEPER), [branches])]
 
 
-def door_policy(owner: Owner, role: Role) -> Object:
-    """Returns the policy that admits any client to the poolers, or to the door."""
+def proxy_policy(owner: Owner, role: Role) -> Object:
+    """Returns the policy that admits any client to the poolers, or to the proxy."""
     ports = (port for port in (Port.POSTGRES, Port.READ_ONLY) if port in PORTS_OF[role])
     rules = [_ports(*ports)]
-    if role is Role.DOOR and not owner.host:
+    if role is Role.PROXY and not owner.host:
         rules.append({"ports": [{"protocol": "TCP", "port": BRANCH_PORTS[0], "endPort": BRANCH_PORTS[-1]}]})
     return _policy(owner, role.value, _of_role(owner, role), rules)
 

@@ -23,7 +23,7 @@ from lakebase_operator.resources.kubernetes.site import CERTIFICATES, CONFIGURAT
 from lakebase_operator.resources.lakehouse import PROGRAM
 from lakebase_operator.resources.member_manifest import STOP_SECONDS, Manifest, digest
 from lakebase_operator.resources.postgres_metrics import JSON_LOG
-from lakebase_operator.resources.site import DOOR_ROLES, LAKE_ROLES, PORTS_OF, Port, Role
+from lakebase_operator.resources.site import LAKE_ROLES, PORTS_OF, PROXY_ROLES, Port, Role
 
 USER = 10001
 """The user `lakebase` of the images. Any other user works, too, except root: PostgreSQL refuses root."""
@@ -41,10 +41,10 @@ MIRROR = ("python3", *PROGRAM)
 CLAIM_ROLES = (Role.SAFEKEEPER, Role.PAGE_SERVER)
 """The members whose volumes outlive their pods."""
 
-_DOOR_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
-"""Without requests, a door would be the first pod that a busy node starves or evicts."""
-_DOOR_VOLUME = Volume.model_validate({"size": "64Mi"})
-"""In memory: the sockets and generated files of a pooler or a door."""
+_PROXY_RESOURCES = Resources.model_validate({"requests": {"cpu": "50m", "memory": "64Mi"}})
+"""Without requests, a proxy would be the first pod that a busy node starves or evicts."""
+_PROXY_VOLUME = Volume.model_validate({"size": "64Mi"})
+"""In memory: the sockets and generated files of a pooler or a proxy."""
 
 _SHARE = {"name": SHARE_VARIABLE, "valueFrom": {"resourceFieldRef": {"resource": "limits.ephemeral-storage"}}}
 """The container's limit on its node's disk, also one that a LimitRange has added. Without one, all that the node can allocate."""
@@ -90,7 +90,7 @@ class Defaults:
     user: int | None = USER
     """User and group of all pods; None: the cluster chooses them, as OpenShift does."""
     operator_image: str = OPERATOR_IMAGE
-    """For poolers and doors."""
+    """For poolers and proxies."""
     lakehouse_image: str = LAKEHOUSE_IMAGE
 
 
@@ -154,9 +154,9 @@ def template(spec: ClusterSpec, role: Role, defaults: Defaults) -> Template:
             return Template(of_postgres, compute.resources, compute.cache, defaults, spec.overlay.compute, disk)
         case Role.POOLER:
             pooler = spec.pooler or Pooler()
-            return _door_template(pooler.image, pooler.resources, spec.overlay.pooler, defaults)
-        case Role.DOOR:
-            return _door_template("", _DOOR_RESOURCES, spec.overlay.door, defaults)
+            return _proxy_template(pooler.image, pooler.resources, spec.overlay.pooler, defaults)
+        case Role.PROXY:
+            return _proxy_template("", _PROXY_RESOURCES, spec.overlay.door, defaults)
         case Role.LAKEHOUSE:
             return _mirror_template(spec, replace(defaults, seccomp_profile=""))
 
@@ -172,10 +172,10 @@ def _mirror_template(spec: ClusterSpec, defaults: Defaults) -> Template:
     )
 
 
-def _door_template(image: str, declared: Resources, overlay: Mapping[str, object], defaults: Defaults) -> Template:
+def _proxy_template(image: str, declared: Resources, overlay: Mapping[str, object], defaults: Defaults) -> Template:
     without_io_uring = replace(defaults, seccomp_profile="")
     used = image or defaults.operator_image
-    return Template(used, declared, _DOOR_VOLUME, without_io_uring, overlay, {}, keeps_image=not image)
+    return Template(used, declared, _PROXY_VOLUME, without_io_uring, overlay, {}, keeps_image=not image)
 
 
 def pod(
@@ -199,7 +199,7 @@ def pod(
         **({naming.ANNOTATION_IMAGE: of.image} if of.keeps_image else {}),
     }
     program = (
-        ["lakebase-operator", "door", "--config"] if role in DOOR_ROLES else ["lakebase", role.in_engine, "--config"]
+        ["lakebase-operator", "door", "--config"] if role in PROXY_ROLES else ["lakebase", role.in_engine, "--config"]
     )
     container: Object = {
         # The overlay of the computes names their container.
@@ -211,7 +211,7 @@ def pod(
         "securityContext": CONTAINER_SECURITY,
         "terminationMessagePolicy": "FallbackToLogsOnError",
         "readinessProbe": _probe(period=2, failures=2, path="/readyz")
-        if role in DOOR_ROLES
+        if role in PROXY_ROLES
         else _probe(period=5, failures=2),
         "volumeMounts": [
             {"name": "data", "mountPath": DATA},
@@ -397,7 +397,7 @@ def _volume(name: str, role: Role, volume: Volume) -> Object:
     """Returns the source of the data volume. A compute's volume is deleted with its pod, and is on the node's disk by default."""
     if role in CLAIM_ROLES:
         return {"persistentVolumeClaim": {"claimName": name}}
-    if role in DOOR_ROLES:
+    if role in PROXY_ROLES:
         return {"emptyDir": {"medium": "Memory", "sizeLimit": format_size(volume.size)}}
     if volume.storage_class:
         return {"ephemeral": {"volumeClaimTemplate": {"spec": claim_spec(volume)}}}

@@ -35,7 +35,7 @@ class PodSite:
     superusers = ()
     """No user is listed: everything in a pod runs as one user, and a user ID that the cluster chose has no name."""
     operator_role = OPERATOR_ROLE
-    forwarder = ""
+    local_proxy = ""
     has_volumes = True
     has_resources = True
     ends_with_term = True

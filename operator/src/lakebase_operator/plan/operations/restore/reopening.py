@@ -26,7 +26,7 @@ def await_clients(draft: Draft) -> None:
         draft.note(reopening=reopening.but(reached_ms=0))
         return
     reached_ms = reopening.reached_ms or observed.now_ms
-    has_settled = draft.site.forwarder or draft.since_ms(reached_ms) >= SETTLE_MS
+    has_settled = draft.site.local_proxy or draft.since_ms(reached_ms) >= SETTLE_MS
     if has_settled and are_saved(stored) and has_primary(draft):
         record = record.but(
             standstill_ms=max(0, reached_ms - reopening.closed_ms),

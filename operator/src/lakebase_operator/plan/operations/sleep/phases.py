@@ -1,7 +1,7 @@
 """Removes the computes of an unused lakebase, and brings one back when it is needed (`docs/internals/pooler-and-sleep.md`).
 
 Falling asleep is a fence (`fence.py`), and waking is a change of the writer (`terms.py`), so a wrong decision here can break a
-connection, but cannot lose a commit. `endpoints.py` sends clients to the door meanwhile.
+connection, but cannot lose a commit. `endpoints.py` sends clients to the proxy meanwhile.
 """
 
 from collections.abc import Iterator
@@ -10,7 +10,7 @@ from lakebase_operator.api.client_status import SleepPhase, SleepState
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.naming import POOLER_ROLE
-from lakebase_operator.plan.branch.endpoints import SETTLE_MS, door_name, endpoints_for, shared_door, usable_door
+from lakebase_operator.plan.branch.endpoints import SETTLE_MS, endpoints_for, proxy_name, shared_proxy, usable_proxy
 from lakebase_operator.plan.branch.fence import fence_to_nobody
 from lakebase_operator.plan.branch.lakehouse import is_verifying, lacks_commits
 from lakebase_operator.plan.branch.roles import pending_entries
@@ -32,12 +32,12 @@ from lakebase_operator.plan.operations.sleep.activity import Awake, uses
 from lakebase_operator.plan.reports import LastReport
 from lakebase_operator.resources.site import Role
 
-FORWARDER_SETTLE_MS = 500
-"""The same with a forwarder, which confirms its targets."""
+LOCAL_PROXY_SETTLE_MS = 500
+"""The same with a local proxy, which confirms its targets."""
 PHASE_MS_MAX = 15_000
 """After this long, closing is given up, and a primary that has not stopped is fenced."""
-DOOR_SILENT_MS_MAX = 30_000
-"""A lakebase whose door is silent for this long wakes, since no client could wake it. Replacing the door's pod takes less."""
+PROXY_SILENT_MS_MAX = 30_000
+"""A lakebase whose proxy is silent for this long wakes, since no client could wake it. Replacing the proxy's pod takes less."""
 
 _NEED_PRIMARY = (
     RequestKind.SWITCHOVER,
@@ -78,10 +78,10 @@ def why_awake(draft: Draft, log: Log) -> Awake | None:
     return next(_reasons_to_stay(draft, log), None)
 
 
-def is_door_silent(draft: Draft) -> bool:
-    """Whether the door has not answered for longer than the replacement of its pod takes."""
-    door = draft.observed.doors.get(door_name(draft))
-    return door is not None and door.silent_ms >= DOOR_SILENT_MS_MAX
+def is_proxy_silent(draft: Draft) -> bool:
+    """Whether the proxy has not answered for longer than the replacement of its pod takes."""
+    proxy = draft.observed.proxies.get(proxy_name(draft))
+    return proxy is not None and proxy.silent_ms >= PROXY_SILENT_MS_MAX
 
 
 def _needs(draft: Draft) -> Iterator[Awake]:
@@ -89,7 +89,7 @@ def _needs(draft: Draft) -> Iterator[Awake]:
     observed = draft.observed
     if draft.spec.compute.sleep_after is None:
         yield Awake("NotDeclared", "spec.compute.sleepAfter was removed")
-    if observed.waiting_clients or any(last.now and last.now.waiting for last in observed.doors.values()):
+    if observed.waiting_clients or any(last.now and last.now.waiting for last in observed.proxies.values()):
         yield Awake("InUse", "a client has connected")
     if request := pending_request(draft, *_NEED_PRIMARY):
         yield Awake("Changing", f"{request.kind.value} was requested")
@@ -123,10 +123,10 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
         yield Awake("LakehouseVerifying", "`lakehouse verify` compares the tables")
     if lacks_commits(draft, log):
         yield Awake("LakehouseBehind", "the lakehouse is yet to get the last commits")
-    if not draft.site.forwarder and not usable_door(draft):
-        yield Awake("NoDoor", f"{door_name(draft)} does not answer, so no client could wake the lakebase")
-    for name, door in sorted(draft.observed.doors.items()):
-        if door.report is not None and door.failures and not draft.site.forwarder:
+    if not draft.site.local_proxy and not usable_proxy(draft):
+        yield Awake("NoDoor", f"{proxy_name(draft)} does not answer, so no client could wake the lakebase")
+    for name, proxy in sorted(draft.observed.proxies.items()):
+        if proxy.report is not None and proxy.failures and not draft.site.local_proxy:
             yield Awake("NoDoor", f"{name} does not answer, so its clients cannot be held")
 
 
@@ -138,10 +138,10 @@ def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]
     if has_forgotten and not draft.stored.is_storage_asleep:
         # Page servers, and so branches and backups, get only what a safekeeper knows to be committed.
         yield "the safekeepers need a writer to confirm the last commits"
-    # Two hundred branches that all started would keep the door's next pod from finding a node.
-    stays = draft.stored.is_storage_asleep and shared_door(draft.spec, draft.observed.host)
-    if is_door_silent(draft) and not stays:
-        yield f"{door_name(draft)} does not answer"
+    # Two hundred branches that all started would keep the proxy's next pod from finding a node.
+    stays = draft.stored.is_storage_asleep and shared_proxy(draft.spec, draft.observed.host)
+    if is_proxy_silent(draft) and not stays:
+        yield f"{proxy_name(draft)} does not answer"
 
 
 def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
@@ -155,7 +155,7 @@ def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
         if _is_closed(draft):
             _enter(draft, SleepPhase.CLOSED)
         return
-    has_settled = spent_ms >= (FORWARDER_SETTLE_MS if draft.site.forwarder else SETTLE_MS)
+    has_settled = spent_ms >= (LOCAL_PROXY_SETTLE_MS if draft.site.local_proxy else SETTLE_MS)
     if has_settled and all(last.now is not None for last in _activities(draft).values()):
         term, commit_lsn = known_term(stored.term, log.term) + 1, format_lsn(highest_commit_lsn_seen(draft, log))
         asleep = SleepState(phase=SleepPhase.ASLEEP, since_ms=draft.observed.now_ms, commit_lsn=commit_lsn)
@@ -164,9 +164,9 @@ def _close(draft: Draft, log: Log, sleep: SleepState) -> None:
 
 
 def _is_closed(draft: Draft) -> bool:
-    """Whether the endpoints, the door and the poolers all hold new clients."""
+    """Whether the endpoints, the proxy and the poolers all hold new clients."""
     observed = draft.observed
-    routes = [last.report.route for last in observed.doors.values() if last.report and not draft.site.forwarder]
+    routes = [last.report.route for last in observed.proxies.values() if last.report and not draft.site.local_proxy]
     return observed.endpoints == endpoints_for(draft) and all(route and route.is_asleep for route in routes)
 
 
@@ -179,8 +179,8 @@ def _remove_computes(draft: Draft, log: Log, sleep: SleepState) -> None:
     if not computes or draft.since_ms(sleep.since_ms) > PHASE_MS_MAX:
         fence_to_nobody(draft, log)
     if not computes and log.is_fenced(stored.term, NOBODY):
-        # On the one machine of a forwarder, a member is gone only after its exit. A pod may have been deleted by force.
-        draft.note(unproven=() if draft.site.forwarder else (UNKNOWN_PREDECESSOR,))
+        # On the one machine of a local proxy, a member is gone only after its exit. A pod may have been deleted by force.
+        draft.note(unproven=() if draft.site.local_proxy else (UNKNOWN_PREDECESSOR,))
 
 
 def _activities(draft: Draft) -> dict[str, LastReport[ActivityReport]]:

@@ -7,14 +7,14 @@ from lakebase_operator.plan.core.draft import MESSAGE_CHARACTERS, Draft
 from lakebase_operator.plan.core.quorum import NOBODY, STORAGE_WAKING_MS_MAX, Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.operations.sleep.activity import Awake
-from lakebase_operator.plan.operations.sleep.phases import is_door_silent, why_awake
+from lakebase_operator.plan.operations.sleep.phases import is_proxy_silent, why_awake
 
 WAKING_MS_MAX = 10_000
 """A lakebase that has been waking for longer counts as unavailable."""
 
 
 def available_in_sleep(draft: Draft) -> Condition | None:
-    """The condition `Available` while new clients wait at the door; None while the lakebase is awake."""
+    """The condition `Available` while new clients wait at the proxy; None while the lakebase is awake."""
     sleep = draft.stored.sleep
     if sleep is None:
         return None
@@ -23,7 +23,7 @@ def available_in_sleep(draft: Draft) -> Condition | None:
         return Condition.of("Available", False, "CannotWake", text)
     if draft.stored.is_waking and draft.since_ms(sleep.since_ms) > WAKING_MS_MAX:
         return Condition.of("Available", False, "CannotWake", "no compute serves yet")
-    if draft.status.is_asleep and is_door_silent(draft):
+    if draft.status.is_asleep and is_proxy_silent(draft):
         return Condition.of("Available", False, "CannotWake", "the proxy that holds clients does not answer")
     return Condition.of("Available", True, "OnDemand", "a client that connects gets a primary")
 

@@ -1,4 +1,4 @@
-"""Poolers and doors on Kubernetes, against an in-memory API server."""
+"""Poolers and proxies on Kubernetes, against an in-memory API server."""
 
 import asyncio
 from pathlib import Path
@@ -13,11 +13,11 @@ from lakebase_operator.plan.model import Endpoints, EnsureMember, PointEndpoints
 from lakebase_operator.platform.kubernetes.custom_resources import read_manifest
 from lakebase_operator.platform.kubernetes.watch_cache import metadata as metadata_of
 from lakebase_operator.resources.kubernetes.meta import Object, metadata
-from lakebase_operator.resources.kubernetes.network_policy import door_policy
+from lakebase_operator.resources.kubernetes.network_policy import proxy_policy
 from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import PodSite
 from lakebase_operator.resources.pooler_config import pooler
-from lakebase_operator.resources.site import DOOR_ROLES
+from lakebase_operator.resources.site import PROXY_ROLES
 from lakebase_testing.api_in_memory import ApiInMemory
 from lakebase_testing.examples import example_manifest
 from lakebase_testing.golden import check_golden
@@ -40,12 +40,12 @@ def test_objects_match_the_golden_file() -> None:
     with_both = demo(pooler={"instances": 1}, compute={"replicas": 2, "sleepAfter": "10m"})
     made = objects_of(parse_cluster(with_both), "shop", Defaults("engine", "io-uring.json"))
 
-    own = [each for each in made if any(role in str(metadata_of(each)["name"]) for role in DOOR_ROLES)]
+    own = [each for each in made if any(role in str(metadata_of(each)["name"]) for role in PROXY_ROLES)]
 
     assert len(made) - len(own) == len(objects_of(parse_cluster(demo()), "shop", Defaults("engine")))
-    own += [door_policy(OWNER, role) for role in DOOR_ROLES]
+    own += [proxy_policy(OWNER, role) for role in PROXY_ROLES]
     shown = [{"kind": each["kind"], "name": metadata_of(each)["name"], "spec": each.get("spec")} for each in own]
-    check_golden(Path(__file__).parent / "resources" / "golden" / "kubernetes-doors.yaml", shown)
+    check_golden(Path(__file__).parent / "resources" / "golden" / "kubernetes-proxies.yaml", shown)
 
 
 @pytest.mark.parametrize(
@@ -147,10 +147,10 @@ def test_pooler_on_a_dead_node_gets_a_new_pod(store: ApiInMemory) -> None:
     assert "deletionTimestamp" not in metadata_of(store.objects[POD])
 
 
-def test_endpoints_lead_to_the_door_until_its_address_changes(store: ApiInMemory) -> None:
+def test_endpoints_lead_to_the_proxy_until_its_address_changes(store: ApiInMemory) -> None:
     """After its node's reboot the pod is the same, and its address is not."""
-    led, path = Endpoints(door="demo-door-0"), f"{SHOP}/pods/demo-door-0"
-    meta = metadata(OWNER, led.door, role="door", member=led.door)
+    led, path = Endpoints(proxy="demo-door-0"), f"{SHOP}/pods/demo-door-0"
+    meta = metadata(OWNER, led.proxy, role="door", member=led.proxy)
     store.write(path, {"kind": "Pod", "metadata": meta, "status": {"podIP": "127.0.0.1"}})
 
     async def whole() -> None:
@@ -170,7 +170,7 @@ def test_endpoints_lead_to_the_door_until_its_address_changes(store: ApiInMemory
     "end", ["10.0.0.0/8 trust", "10.0.0.0 255.0.0.0 md5", "samenet md5", ".example.org reject", "all ident"]
 )
 def test_sleep_is_refused_with_rules_about_addresses(end: str) -> None:
-    """Through the door, a client from outside would pass for one from the pods' network."""
+    """Through the proxy, a client from outside would pass for one from the pods' network."""
     general = [
         "# a comment",
         "local all all peer map=staff",

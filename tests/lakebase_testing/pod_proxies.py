@@ -1,4 +1,4 @@
-"""Runs a pooler or a door as in its pod, but on loopback: the rendered files, the real PgBouncer and a stock PostgreSQL."""
+"""Runs a pooler or a proxy as in its pod, but on loopback: the rendered files, the real PgBouncer and a stock PostgreSQL."""
 
 import http.client
 import json
@@ -19,14 +19,14 @@ from pydantic import TypeAdapter
 
 from lakebase_operator.addresses import IpFamily
 from lakebase_operator.api.cluster import LakebaseCluster, Services
-from lakebase_operator.api.door import DoorReport, PoolerReport, Route, Target
+from lakebase_operator.api.proxy import PoolerReport, ProxyReport, Route, Target
 from lakebase_operator.api.status import Identity
-from lakebase_operator.door.pgbouncer_handover import LIBRARY_VARIABLE
 from lakebase_operator.platform.declared_roles import ensure_pooler
+from lakebase_operator.proxy.pgbouncer_handover import LIBRARY_VARIABLE
 from lakebase_operator.resources import pg_hba
 from lakebase_operator.resources import pooler_config as rendering
 from lakebase_operator.resources.kubernetes.site import PodSite
-from lakebase_operator.resources.site import DOOR_ROLES, PORTS_OF, Place, Port, Role
+from lakebase_operator.resources.site import PORTS_OF, PROXY_ROLES, Place, Port, Role
 from lakebase_testing.certificates import Authority, Credentials
 from lakebase_testing.environment import postgres_owner, scratch
 from lakebase_testing.ports import free_port
@@ -67,7 +67,7 @@ class Scene(PodSite):
         super().__init__("", services, family or IpFamily.IPV4)
         self._is_confined = family is None
         self.postgres_user = postgres_owner().pw_name
-        self.root = scratch("door")
+        self.root = scratch("proxy")
         self.authority = Authority(self.root / "ca", IDENTITY.cluster)
         self.authority.directory.chmod(0o755)
         self.operator = self.authority.issue("operator", "operator")
@@ -101,7 +101,7 @@ class Scene(PodSite):
 
     def place(self, name: str, role: Role) -> Place:
         if name not in self._places:
-            own = self.authority.issue_for_postgres("client" if role in DOOR_ROLES else role.value, name).libpq()
+            own = self.authority.issue_for_postgres("client" if role in PROXY_ROLES else role.value, name).libpq()
             ports = {port: free_port() for port in PORTS_OF[role]}
             files = own["sslcert"], own["sslkey"], own["sslrootcert"]
             place = Place("127.0.0.1", "127.0.0.1", ports, str(self.root / f"{name}.data"), *files)
@@ -116,7 +116,7 @@ class Member:
 
     def __init__(self, scene: Scene, name: str, role: Role, wait_seconds: int = 30) -> None:
         self._scene, self._name, self._role, self._wait_seconds = scene, name, role, wait_seconds
-        self.inner_door_port = free_port()
+        self.inner_proxy_port = free_port()
         self.ports = scene.place(name, role).ports
         self._first_branch_port = free_port()
         self.directory = scene.root / name
@@ -129,9 +129,9 @@ class Member:
 
     def declare(self, **parameters: str) -> None:
         """Writes the member's files."""
-        render = rendering.pooler if self._role is Role.POOLER else rendering.door
+        render = rendering.pooler if self._role is Role.POOLER else rendering.proxy
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(rendering, "INNER_DOOR", f"127.0.0.1:{self.inner_door_port}")
+            patch.setattr(rendering, "INNER_PROXY", f"127.0.0.1:{self.inner_proxy_port}")
             patch.setattr(rendering, "BRANCH_PORTS", [self._first_branch_port])
             patch.setattr(rendering, "_WAIT_SECONDS", self._wait_seconds)
             for name, text in render(declared(**parameters), IDENTITY, self._name, self._scene).files.items():
@@ -153,7 +153,7 @@ class Member:
         assert status == 0
         assert "Traceback" not in self.process.log_text()
 
-    def call(self, method: str, path: str, body: object = None, caller: Credentials | None = None) -> DoorReport:
+    def call(self, method: str, path: str, body: object = None, caller: Credentials | None = None) -> ProxyReport:
         """Calls the admin port. Raises: OSError, also with the status of a refusal."""
         context = (caller or self._scene.operator).client_context()
         with closing(http.client.HTTPSConnection("127.0.0.1", self.ports[Port.ADMIN], context=context)) as connection:
@@ -162,9 +162,9 @@ class Member:
             content = answer.read()
         if answer.status != 200:
             raise OSError(answer.status, content)
-        return TypeAdapter(DoorReport).validate_json(content)
+        return TypeAdapter(ProxyReport).validate_json(content)
 
-    def status(self, wait_ms: int = 0) -> DoorReport:
+    def status(self, wait_ms: int = 0) -> ProxyReport:
         return self.call("GET", f"/v1/status?wait_ms={wait_ms}")
 
     def route(self, route: Route) -> None:

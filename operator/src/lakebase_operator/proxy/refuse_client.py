@@ -6,8 +6,8 @@ import socket
 import ssl
 import struct
 
-from lakebase_operator.door.startup_packet import PROBE
 from lakebase_operator.naming import POOLER_ROLE
+from lakebase_operator.proxy.startup_packet import PROBE
 
 # PostgreSQL's MAX_STARTUP_PACKET_LENGTH.
 _START_BYTES_MAX = 10_000

@@ -1,4 +1,4 @@
-"""The doors of a lakebase's branches, within the process of its own door. Ports tell them apart, so no TLS is read.
+"""The proxies of a lakebase's branches, within the process of its own proxy. Ports tell them apart, so no TLS is read.
 
 The operator opens one by setting its route, and points the branch's Services at the ports that it got.
 """
@@ -13,11 +13,11 @@ from uuid import UUID
 
 from pydantic import TypeAdapter
 
-from lakebase_operator.api.door import BRANCH_PORTS, BranchRoute, DoorReport
-from lakebase_operator.door.proxy import Door, OpenPassage, Port
+from lakebase_operator.api.proxy import BRANCH_PORTS, BranchRoute, ProxyReport
+from lakebase_operator.proxy.proxy import OpenPassage, Port, Proxy
 from lakebase_operator.tasks import wait_until
 
-_log = logging.getLogger("lakebase.door")
+_log = logging.getLogger("lakebase.proxy")
 
 _PAIRS = len(BRANCH_PORTS) // 2
 _FREED_MAX = 100
@@ -28,13 +28,13 @@ _SAVED = TypeAdapter(dict[str, tuple[int, BranchRoute]])
 
 @dataclass
 class _Branch:
-    door: Door
+    proxy: Proxy
     port: int
     routed: BranchRoute
 
 
-class BranchDoors:
-    """A door for each branch that the operator has named, by the branch's UUID."""
+class BranchProxies:
+    """A proxy for each branch that the operator has named, by the branch's UUID."""
 
     def __init__(self, first: tuple[str, int], file: Path, open_passage: OpenPassage, wait_seconds: float) -> None:
         """first: the host, and the first of the ports; file: where ports and routes are saved."""
@@ -55,7 +55,7 @@ class BranchDoors:
     @property
     def clients(self) -> int:
         """The clients of all branches, waiting or connected."""
-        return sum(it.door.waiting + it.door.connections for it in self._branches.values())
+        return sum(it.proxy.waiting + it.proxy.connections for it in self._branches.values())
 
     @property
     def is_used(self) -> bool:
@@ -66,31 +66,31 @@ class BranchDoors:
         """Sets the certificate with which clients are told why they are refused."""
         self._tls = context
         for branch in self._branches.values():
-            branch.door.tls = context
+            branch.proxy.tls = context
 
-    def report(self, uuid: str) -> DoorReport:
+    def report(self, uuid: str) -> ProxyReport:
         """Returns the state of one branch; an empty one if it has no ports."""
         found = self._branches.get(uuid)
         if found is None:
-            return DoorReport()
-        return DoorReport(found.routed.route, found.door.waiting, found.door.connections, port=found.port)
+            return ProxyReport()
+        return ProxyReport(found.routed.route, found.proxy.waiting, found.proxy.connections, port=found.port)
 
     async def waiting(self, seconds: float) -> tuple[str, ...]:
         """Returns the names of the branches whose clients wait, as soon as there is one, or when the time is over."""
         await wait_until(self._client_waits, seconds)
-        return tuple(it.routed.name for it in self._branches.values() if it.door.waiting)
+        return tuple(it.routed.name for it in self._branches.values() if it.proxy.waiting)
 
     def route(self, uuid: str, routed: BranchRoute) -> None:
         """Sets where a branch's clients go. Raises: OSError if it is new, and no ports can be opened."""
         found = self._branches.get(uuid) or self._open_free(uuid, routed)
         found.routed = routed
-        found.door.route(routed.route)
+        found.proxy.route(routed.route)
         self._save()
 
     def remove(self, uuid: str) -> None:
         """Closes a branch's ports and connections, if it has any."""
         if (found := self._branches.pop(uuid, None)) is not None:
-            found.door.close()
+            found.proxy.close()
             self._freed.append(found.port)
             self._on_waiting()
             self._save()
@@ -100,14 +100,14 @@ class BranchDoors:
         try:
             if self._file.exists():
                 for uuid, (port, routed) in _SAVED.validate_json(self._file.read_bytes()).items():
-                    self._open(uuid, port, routed).door.route(routed.route)
+                    self._open(uuid, port, routed).proxy.route(routed.route)
         except (ValueError, OSError) as error:
             _log.warning("%s: branches wait for their routes from the operator: %s", self._file, error)
 
     def close(self) -> None:
         """Closes all ports and connections."""
         for branch in self._branches.values():
-            branch.door.close()
+            branch.proxy.close()
 
     def _open_free(self, uuid: str, routed: BranchRoute) -> _Branch:
         """The search begins at a pair that the UUID gives, so the next pod, which may get this address, gives the same one."""
@@ -124,19 +124,19 @@ class BranchDoors:
         raise problem
 
     def _open(self, uuid: str, port: int, routed: BranchRoute) -> _Branch:
-        door = Door(f"branch {routed.name}", self._open_passage, self._wait_seconds, self._on_waiting)
-        door.tls = self._tls
+        proxy = Proxy(f"branch {routed.name}", self._open_passage, self._wait_seconds, self._on_waiting)
+        proxy.tls = self._tls
         try:
-            door.listen(Port.READ_WRITE, self._host, port)
-            door.listen(Port.READ_ONLY, self._host, port + 1)
+            proxy.listen(Port.READ_WRITE, self._host, port)
+            proxy.listen(Port.READ_ONLY, self._host, port + 1)
         except OSError:
-            door.close()
+            proxy.close()
             raise
-        found = self._branches[uuid] = _Branch(door, port, routed)
+        found = self._branches[uuid] = _Branch(proxy, port, routed)
         return found
 
     def _on_waiting(self) -> None:
-        if any(it.door.waiting for it in self._branches.values()):
+        if any(it.proxy.waiting for it in self._branches.values()):
             self._client_waits.set()
         else:
             self._client_waits.clear()

@@ -1,17 +1,17 @@
-"""The objects that all poolers of a lakebase share, or its door: Service, disruption budget and network policy."""
+"""The objects that all poolers of a lakebase share, or its proxy: Service, disruption budget and network policy."""
 
 from lakebase_operator import naming
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.resources.kubernetes.endpoints import endpoint
 from lakebase_operator.resources.kubernetes.meta import Object, Owner, metadata, new_object
-from lakebase_operator.resources.kubernetes.network_policy import door_policy
+from lakebase_operator.resources.kubernetes.network_policy import proxy_policy
 from lakebase_operator.resources.kubernetes.overlay import merged
-from lakebase_operator.resources.site import DOOR_ROLES, Role
+from lakebase_operator.resources.site import PROXY_ROLES, Role
 
 
 def shared_by(role: Role, owner: Owner, spec: ClusterSpec, *, has_network_policies: bool) -> list[Object]:
     """Returns the objects that the members of a role need for their clients; none for the roles of the engine."""
-    found = [door_policy(owner, role)] if has_network_policies and role in DOOR_ROLES else []
+    found = [proxy_policy(owner, role)] if has_network_policies and role in PROXY_ROLES else []
     if role is not Role.POOLER or spec.pooler is None:
         return found
     name, poolers = naming.pooler_service(owner.name), {**owner.labels, naming.LABEL_ROLE: role.value}

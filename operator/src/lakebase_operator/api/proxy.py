@@ -1,4 +1,4 @@
-"""What the operator and a door or a pooler say to each other, as JSON with these names. Both ignore keys that they do not know:
+"""What the operator and a proxy or a pooler say to each other, as JSON with these names. Both ignore keys that they do not know:
 a pooler keeps running while the operator is updated.
 """
 
@@ -12,7 +12,7 @@ PAUSE_LEASE_MS = 10_000
 STATUS_WAIT_MS_MAX = 60_000
 """A longer `wait_ms` of `GET /v1/status` is cut to this."""
 BRANCH_PORTS = range(10_000, 12_000)
-"""Where a lakebase's door takes the clients of its branches: two ports for each, five times as many as there can be branches."""
+"""Where a lakebase's proxy takes the clients of its branches: two ports for each, five times as many as there can be branches."""
 
 
 @dataclass(frozen=True)
@@ -90,7 +90,7 @@ class PoolerReport:
 
 
 @dataclass(frozen=True)
-class DoorReport:
+class ProxyReport:
     """The answer to every other request: about the lakebase, or below `/v1/branches/` about that branch."""
 
     route: Route | None = None

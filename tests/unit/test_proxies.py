@@ -1,43 +1,43 @@
-"""How the operator learns that a client waits at the door of a sleeping lakebase."""
+"""How the operator learns that a client waits at the proxy of a sleeping lakebase."""
 
 import asyncio
 
-from lakebase_operator.plan.client_model import DoorReport
+from lakebase_operator.plan.client_model import ProxyReport
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.doors import BranchKnocks, Knocks
+from lakebase_operator.platform.proxies import BranchKnocks, Knocks
 
 
-def test_knock_is_heard_after_the_door_was_away() -> None:
-    """The next round of a sleeping lakebase may be half a minute away, so the watch must outlive a restart of the door."""
+def test_knock_is_heard_after_the_proxy_was_away() -> None:
+    """The next round of a sleeping lakebase may be half a minute away, so the watch must outlive a restart of the proxy."""
     asked: list[str] = []
 
-    async def restarting(name: str) -> DoorReport:
+    async def restarting(name: str) -> ProxyReport:
         asked.append(name)
         if len(asked) == 1:
             raise CallFailed(CallProblem.REFUSED, "restarts")
-        return DoorReport(waiting=1)
+        return ProxyReport(waiting=1)
 
     async def whole() -> None:
         knocked = asyncio.Event()
         knocks = Knocks(restarting, knocked.set)
-        knocks.watch(["door"])
-        knocks.watch(["door"])
+        knocks.watch(["proxy"])
+        knocks.watch(["proxy"])
         await asyncio.wait_for(knocked.wait(), 30)
         await knocks.close()
 
     asyncio.run(whole())
 
-    assert asked == ["door", "door"]
+    assert asked == ["proxy", "proxy"]
 
 
-def test_request_ends_when_the_door_is_no_longer_watched() -> None:
+def test_request_ends_when_the_proxy_is_no_longer_watched() -> None:
     """A lakebase that is awake costs no open request."""
 
     async def whole() -> None:
-        answer = asyncio.Future[DoorReport]()
+        answer = asyncio.Future[ProxyReport]()
         knocks = Knocks(lambda _: answer, lambda: None)
-        knocks.watch(["door"])
+        knocks.watch(["proxy"])
         await asyncio.sleep(0)
 
         knocks.watch([])
@@ -48,7 +48,7 @@ def test_request_ends_when_the_door_is_no_longer_watched() -> None:
 
 
 def test_a_branchs_knock_is_heard_at_once_when_the_watch_is_renewed() -> None:
-    """Regression: after the door's pod was replaced, the request to the old address kept a client waiting for ten seconds."""
+    """Regression: after the proxy's pod was replaced, the request to the old address kept a client waiting for ten seconds."""
 
     async def whole() -> str:
         lost, answered, knocked = asyncio.Future[list[str]](), asyncio.Future[list[str]](), asyncio.Queue[str]()
@@ -56,11 +56,11 @@ def test_a_branchs_knock_is_heard_at_once_when_the_watch_is_renewed() -> None:
         answers = iter([lost, answered])
         knocks = BranchKnocks(lambda _: next(answers, answered))
         knocks.on_knock = knocked.put_nowait
-        knocks.watch("door")
+        knocks.watch("proxy")
         await asyncio.sleep(0)
 
         knocks.watch(None)
-        knocks.watch("door")
+        knocks.watch("proxy")
 
         name = await asyncio.wait_for(knocked.get(), 30)
         await knocks.close()

@@ -19,14 +19,14 @@ from enum import StrEnum
 from typing import Protocol
 
 from lakebase_operator.addresses import join_address
-from lakebase_operator.api.door import Route, Target
-from lakebase_operator.door import tcp
-from lakebase_operator.door.handover import EARLIER_BYTES_MAX
-from lakebase_operator.door.refuse_client import begins_login, cancel_request, refuse, unanswered
-from lakebase_operator.door.startup_packet import PROBE
+from lakebase_operator.api.proxy import Route, Target
 from lakebase_operator.listening import bound_socket
+from lakebase_operator.proxy import tcp
+from lakebase_operator.proxy.handover import EARLIER_BYTES_MAX
+from lakebase_operator.proxy.refuse_client import begins_login, cancel_request, refuse, unanswered
+from lakebase_operator.proxy.startup_packet import PROBE
 
-_log = logging.getLogger("lakebase.door")
+_log = logging.getLogger("lakebase.proxy")
 
 # A new client's first bytes are looked for this soon, and then with each check.
 _FIRST_BYTES_SECONDS = 0.002
@@ -109,7 +109,7 @@ class _Client:
     cancelling: asyncio.Task[None] | None = None
 
 
-class Door:
+class Proxy:
     """Serves both ports."""
 
     def __init__(

@@ -1,6 +1,6 @@
-"""`lakebase-operator door`: the process of a door or a pooler.
+"""`lakebase-operator door`: the process of a proxy or a pooler.
 
-A door member is a `Door` that relays. A pooler is PgBouncer, and in a pod also a `Door` that connects PgBouncer to the primary.
+A proxy's pod runs a `Proxy` that relays. A pooler is PgBouncer, and in a pod also a `Proxy` that leads PgBouncer to the primary.
 """
 
 import asyncio
@@ -12,22 +12,22 @@ from pathlib import Path
 
 from pydantic import TypeAdapter
 
-from lakebase_operator.api.door import DoorReport, PoolerState, Route
+from lakebase_operator.api.proxy import PoolerState, ProxyReport, Route
 from lakebase_operator.bounded_server import IDLE_SECONDS
-from lakebase_operator.door.admin import serving_admin
-from lakebase_operator.door.branch_doors import BranchDoors
-from lakebase_operator.door.byte_copy import Relays
-from lakebase_operator.door.config import read_config
-from lakebase_operator.door.console import Console
-from lakebase_operator.door.member_ports import follow_certificates, serve_pages
-from lakebase_operator.door.metrics import door_metrics, pooler_metrics
-from lakebase_operator.door.pgbouncer_handover import PgBouncerHandover
-from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
-from lakebase_operator.door.proxy import Door, Port
 from lakebase_operator.open_files import raise_open_files_limit
+from lakebase_operator.proxy.admin import serving_admin
+from lakebase_operator.proxy.branch_proxies import BranchProxies
+from lakebase_operator.proxy.byte_copy import Relays
+from lakebase_operator.proxy.config import read_config
+from lakebase_operator.proxy.console import Console
+from lakebase_operator.proxy.member_ports import follow_certificates, serve_pages
+from lakebase_operator.proxy.metrics import pooler_metrics, proxy_metrics
+from lakebase_operator.proxy.pgbouncer_handover import PgBouncerHandover
+from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.proxy.proxy import Port, Proxy
 from lakebase_operator.tasks import wait_until
 
-_log = logging.getLogger("lakebase.door")
+_log = logging.getLogger("lakebase.proxy")
 
 _ROUTE = TypeAdapter(Route)
 # How often a member that drains looks for its clients.
@@ -50,7 +50,7 @@ def run(path: Path) -> None:
 
 
 class Agent:
-    """A door or a pooler."""
+    """A proxy or a pooler."""
 
     def __init__(self, path: Path) -> None:
         config = self._config = read_config(path)
@@ -59,16 +59,16 @@ class Agent:
         self.admin_tls = config.tls.context(is_mutual=True)
         address = config.listen.read_write
         self._relays = Relays(PgBouncerHandover(address[1]) if address and config.pooler else None)
-        self._door = Door(config.title, self._relays.open, config.wait_seconds, self._on_waiting)
+        self._proxy = Proxy(config.title, self._relays.open, config.wait_seconds, self._on_waiting)
         first, saved = config.listen.branches, config.data_dir / "branches.json"
-        self.branches = first and BranchDoors(first, saved, self._relays.open, config.wait_seconds)
+        self.branches = first and BranchProxies(first, saved, self._relays.open, config.wait_seconds)
         self._use_tls(config.tls.context(is_mutual=False))
-        self._has_door = address is not None
+        self._has_proxy = address is not None
         self._route: Route | None = None
         # Lets a restarted container serve without the operator.
         self._route_file = config.data_dir / "route.json"
         # Why a pod's pooler would refuse its clients. On one machine PostgreSQL has its access rules before a pooler starts.
-        self._login_problem = "no login has been tried yet" if self._has_door else ""
+        self._login_problem = "no login has been tried yet" if self._has_proxy else ""
         self._client_waits = asyncio.Event()
         self._stopping = asyncio.Event()
 
@@ -82,7 +82,7 @@ class Agent:
         self._restore_route()
         for port, address in ((Port.READ_WRITE, listen.read_write), (Port.READ_ONLY, listen.read_only)):
             if address is not None:
-                self._door.listen(port, *address)
+                self._proxy.listen(port, *address)
         if self.branches is not None:
             raise_open_files_limit()
             self.branches.restore()
@@ -98,16 +98,16 @@ class Agent:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for task in (*tasks, trying):
                 task.cancel()
-        self._door.close()
+        self._proxy.close()
         if self.branches is not None:
             self.branches.close()
 
-    def report(self) -> DoorReport:
+    def report(self) -> ProxyReport:
         """Returns the state for the operator."""
         pooler = self.pooler.report() if self.pooler else None
         if pooler is not None and pooler.state is PoolerState.SERVING and self._login_problem:
             pooler = replace(pooler, state=PoolerState.STARTING, problem=self._login_problem)
-        own = DoorReport(self._route, self._door.waiting, self._door.connections, pooler)
+        own = ProxyReport(self._route, self._proxy.waiting, self._proxy.connections, pooler)
         if self.branches is None:
             return own
         return replace(own, branches=self.branches.uuids, is_used_by_branches=self.branches.is_used)
@@ -115,7 +115,7 @@ class Agent:
     def set_route(self, route: Route) -> None:
         """Sets where clients go."""
         self._route = route
-        self._door.route(route)
+        self._proxy.route(route)
         try:
             self._route_file.write_bytes(_ROUTE.dump_json(route))
         except OSError as error:
@@ -126,17 +126,17 @@ class Agent:
         await wait_until(self._client_waits, seconds)
 
     def _use_tls(self, context: ssl.SSLContext) -> None:
-        self._door.tls = context
+        self._proxy.tls = context
         if self.branches is not None:
             self.branches.use_tls(context)
 
     def _clients(self) -> int:
         if self.pooler is not None:
             return self.pooler.report().clients
-        return self._door.connections + self._door.waiting + (self.branches.clients if self.branches else 0)
+        return self._proxy.connections + self._proxy.waiting + (self.branches.clients if self.branches else 0)
 
     def _on_waiting(self) -> None:
-        if self._door.waiting:
+        if self._proxy.waiting:
             self._client_waits.set()
         else:
             self._client_waits.clear()
@@ -150,7 +150,7 @@ class Agent:
 
     async def _try_logins(self) -> None:
         """Runs until PostgreSQL has admitted the pooler once. Its node may get the access rule a minute after this pod began."""
-        while self.pooler is not None and self._has_door:
+        while self.pooler is not None and self._has_proxy:
             if self._route is not None and self._route.read_write is None:
                 # A try would wake the lakebase. Clients must get here to do that, or to learn why there is no primary.
                 self._login_problem = ""
@@ -169,7 +169,7 @@ class Agent:
     async def _drain_when_asked(self) -> None:
         await self._stopping.wait()
         # On one machine there is no other pooler that clients could move to.
-        if self._has_door:
+        if self._has_proxy:
             await asyncio.sleep(_LINGER_SECONDS)
             for _ in range(round(_DRAIN_SECONDS / _POLL_SECONDS)):
                 if not self._clients():
@@ -183,7 +183,7 @@ class Agent:
         pooler = self.report().pooler
         state = pooler.state if pooler else PoolerState.SERVING
         if path == "/metrics":
-            return 200, (door_metrics(self._door, self._relays) if self._has_door else "") + (
+            return 200, (proxy_metrics(self._proxy, self._relays) if self._has_proxy else "") + (
                 pooler_metrics(self.pooler) if self.pooler else ""
             )
         if path not in ("/healthz", "/readyz"):

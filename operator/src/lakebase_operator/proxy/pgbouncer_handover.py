@@ -1,4 +1,4 @@
-"""Gives the PgBouncer of a pod the door's connection to PostgreSQL (`docs/formats/handover.md`).
+"""Gives the PgBouncer of a pod the proxy's connection to PostgreSQL (`docs/formats/handover.md`).
 
 PgBouncer's side is `operator/pgbouncer_preload.c`.
 """
@@ -6,7 +6,7 @@ PgBouncer's side is `operator/pgbouncer_preload.c`.
 import socket
 import struct
 
-from lakebase_operator.door import tcp
+from lakebase_operator.proxy import tcp
 
 LIBRARY_VARIABLE = "LAKEBASE_PGBOUNCER_PRELOAD"
 """Names the compiled library. The operator's image sets it."""
@@ -15,11 +15,11 @@ LIBRARY_VARIABLE = "LAKEBASE_PGBOUNCER_PRELOAD"
 class PgBouncerHandover:
     """The only socket that PgBouncer's mailboxes accept messages from."""
 
-    def __init__(self, door_port: int) -> None:
-        """Raises: OSError if another door has this port."""
-        self._name = f"\0lakebase/door/{door_port}"
+    def __init__(self, proxy_port: int) -> None:
+        """Raises: OSError if another proxy has this port."""
+        self._name = f"\0lakebase/door/{proxy_port}"
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-        with tcp.naming(door_port, "read-write"):
+        with tcp.naming(proxy_port, "read-write"):
             self._socket.bind(self._name)
 
     def offer(self, client: socket.socket, server: socket.socket) -> bool:

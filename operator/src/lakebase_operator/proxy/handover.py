@@ -7,8 +7,8 @@ import struct
 from collections.abc import Callable
 from pathlib import Path
 
-from lakebase_operator.api.door import Target
-from lakebase_operator.door.sockets import pinned
+from lakebase_operator.api.proxy import Target
+from lakebase_operator.proxy.sockets import pinned
 
 _NAME = "\0lakebase/"
 _FIRST, _AGAIN = b"F", b"A"

@@ -1,7 +1,7 @@
-"""The local endpoints: a door (`door/proxy.py`) that takes its route from a file.
+"""The local proxy: a `Proxy` (`proxy/proxy.py`) that serves the endpoints on one machine, and takes its route from a file.
 
-The operator writes the targets to `targets.json`, and the forwarder confirms them in `forwarded.json`. It copies no bytes: each
-connection is handed over to a PostgreSQL. The forwarder keeps only a descriptor, to reset the connection, and a control
+The operator writes the targets to `targets.json`, and the local proxy confirms them in `forwarded.json`. It copies no bytes: each
+connection is handed over to a PostgreSQL. The local proxy keeps only a descriptor, to reset the connection, and a control
 connection that closes when the session ends.
 """
 
@@ -11,14 +11,14 @@ import logging
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
-from lakebase_operator.api.door import Route, Target
-from lakebase_operator.door.handover import Offer
-from lakebase_operator.door.proxy import Door, Port
+from lakebase_operator.api.proxy import Route, Target
 from lakebase_operator.platform.local.files import publish, read_as, write_durably
 from lakebase_operator.platform.local.wake import wake
 from lakebase_operator.platform.local.waking import wait_for, waking
+from lakebase_operator.proxy.handover import Offer
+from lakebase_operator.proxy.proxy import Port, Proxy
 
-_log = logging.getLogger("lakebase.forwarder")
+_log = logging.getLogger("lakebase.local_proxy")
 
 # How often the targets file is reread without a wake-up; less often during sleep, which may be that of 200 branches.
 _POLL_SECONDS = 1.0
@@ -31,7 +31,7 @@ _WAIT_SECONDS = 10.0
 class Targets:
     """The targets of each port."""
 
-    # Incremented at each change, so that the operator can see when the forwarder has applied it.
+    # Incremented at each change, so that the operator can see when the local proxy has applied it.
     version: int = 0
     read_write: list[Target] = field(default_factory=list[Target])
     read_only: list[Target] = field(default_factory=list[Target])
@@ -40,7 +40,7 @@ class Targets:
     # These two are as in `Route`.
     is_asleep: bool = False
     why: str = ""
-    # Only in the forwarder's confirmation: clients that have begun to log in at a port without a target.
+    # Only in the local proxy's confirmation: clients that have begun to log in at a port without a target.
     waiting: int = field(default=0, compare=False)
 
     def of(self, port: Port) -> list[Target]:
@@ -49,10 +49,10 @@ class Targets:
 
 
 class TargetFiles:
-    """The files through which the operator sets the targets and the forwarder confirms them."""
+    """The files through which the operator sets the targets and the local proxy confirms them."""
 
     def __init__(self, root: Path, listener: Path) -> None:
-        """root: an existing directory; listener: the named pipe that the forwarder wakes after a change."""
+        """root: an existing directory; listener: the named pipe that the local proxy wakes after a change."""
         self._targets = root / "targets.json"
         self._forwarded = root / "forwarded.json"
         self.wake = root / "forwarder.wake"
@@ -83,21 +83,21 @@ class TargetFiles:
         return read_as(self._targets, Targets) or Targets()
 
     def forwarded(self) -> Targets | None:
-        """Returns the targets that the forwarder has applied; None if it has never run.
+        """Returns the targets that the local proxy has applied; None if it has never run.
 
         Raises: ValueError where the file is damaged.
         """
         return read_as(self._forwarded, Targets)
 
     def report(self, targets: Targets, *, wakes: bool = True) -> None:
-        """Publishes the targets that the forwarder has applied."""
+        """Publishes the targets that the local proxy has applied."""
         publish(self._forwarded, asdict(targets))
         if wakes:
             wake(self._listener)
 
 
-class Forwarder(Door):
-    """The door of a lakebase or a branch on this machine."""
+class LocalProxy(Proxy):
+    """The proxy of a lakebase or a branch on this machine."""
 
     def __init__(
         self, files: TargetFiles, cluster: str, host: str, ports: dict[Port, int], kind: str = "lakebase"
@@ -112,7 +112,7 @@ class Forwarder(Door):
         self._reported: Targets | None = None
 
     async def run(self) -> None:
-        """Forwards until it is cancelled. Established sessions outlive the forwarder.
+        """Forwards until it is cancelled. Established sessions outlive the local proxy.
 
         Raises: OSError if a port cannot be bound.
         """

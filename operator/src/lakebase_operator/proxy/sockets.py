@@ -1,7 +1,7 @@
 """Reaches the Unix sockets of a compute without following symbolic links.
 
 A branch's superuser can replace its socket, or the directory of it, by a link to a socket of the lakebase. The link leads
-nowhere for the confined compute, but would lead the forwarder and the commands to the lakebase.
+nowhere for the confined compute, but would lead the local proxy and the commands to the lakebase.
 """
 
 import errno

@@ -15,7 +15,7 @@ from lakebase_operator.addresses import split_address
 
 
 class ConfigInvalid(Exception):
-    """The file is no configuration of a door."""
+    """The file is no configuration of a proxy."""
 
 
 def _split(address: object) -> tuple[str, str]:
@@ -27,14 +27,14 @@ Address = Annotated[tuple[str, int], BeforeValidator(_split)]
 
 @dataclass(frozen=True)
 class Listen:
-    """The agent's ports. A pooler on one machine has no door of its own, and so none of the last three."""
+    """The agent's ports. A pooler on one machine has no proxy of its own, and so none of the last three."""
 
     admin: Address
     metrics: Address
     read_write: Address | None = None
     read_only: Address | None = None
     branches: Address | None = None
-    """For a lakebase's door: the first of the ports that it opens for branches."""
+    """For a lakebase's proxy: the first of the ports that it opens for branches."""
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,4 @@
-"""The admin port of a door or a pooler: HTTP over mutual TLS, for the lakebase's operator alone (`api/door.py`)."""
+"""The admin port of a proxy or a pooler: HTTP over mutual TLS, for the lakebase's operator alone (`api/proxy.py`)."""
 
 import ssl
 from contextlib import AbstractAsyncContextManager
@@ -9,13 +9,13 @@ from uuid import UUID
 from aiohttp import web
 from pydantic import TypeAdapter
 
-from lakebase_operator.api.door import STATUS_WAIT_MS_MAX, BranchRoute, DoorReport, Pause, Route, WaitingBranches
-from lakebase_operator.door.branch_doors import BranchDoors
-from lakebase_operator.door.config import Config
-from lakebase_operator.door.member_ports import is_from, refusal, serving_tls
-from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.api.proxy import STATUS_WAIT_MS_MAX, BranchRoute, Pause, ProxyReport, Route, WaitingBranches
+from lakebase_operator.proxy.branch_proxies import BranchProxies
+from lakebase_operator.proxy.config import Config
+from lakebase_operator.proxy.member_ports import is_from, refusal, serving_tls
+from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer
 
-_REPORT, _ROUTE, _PAUSE = TypeAdapter(DoorReport), TypeAdapter(Route), TypeAdapter(Pause)
+_REPORT, _ROUTE, _PAUSE = TypeAdapter(ProxyReport), TypeAdapter(Route), TypeAdapter(Pause)
 _BRANCH_ROUTE = TypeAdapter(BranchRoute)
 _BRANCHES = "/v1/branches"
 
@@ -24,10 +24,10 @@ class Member(Protocol):
     """What the admin port controls."""
 
     pooler: PgBouncer | None
-    branches: BranchDoors | None
+    branches: BranchProxies | None
     admin_tls: ssl.SSLContext
 
-    def report(self) -> DoorReport: ...
+    def report(self) -> ProxyReport: ...
 
     def set_route(self, route: Route) -> None: ...
 
@@ -69,7 +69,7 @@ async def _answer(request: web.BaseRequest, member: Member) -> web.Response:
     return web.Response(body=_REPORT.dump_json(member.report()), content_type="application/json")
 
 
-async def _answer_for_branch(request: web.BaseRequest, branches: BranchDoors, uuid: str) -> web.Response:
+async def _answer_for_branch(request: web.BaseRequest, branches: BranchProxies, uuid: str) -> web.Response:
     if request.method == "PUT":
         routed = _BRANCH_ROUTE.validate_json(await request.read())
         try:

@@ -6,8 +6,8 @@ import struct
 from pathlib import Path
 
 from lakebase_operator.api.pooler import CONSOLE, LOOKUP_DATABASE
-from lakebase_operator.door.sockets import pinned
-from lakebase_operator.door.startup_packet import PROBE_USER, startup_packet
+from lakebase_operator.proxy.sockets import pinned
+from lakebase_operator.proxy.startup_packet import PROBE_USER, startup_packet
 
 Row = dict[str, str]
 

@@ -1,19 +1,19 @@
-"""The metrics of a door or a pooler, in Prometheus' text format. They name no user and no database: anybody may read them."""
+"""The metrics of a proxy or a pooler, in Prometheus' text format. They name no user and no database: anybody may read them."""
 
 from collections.abc import Mapping
 
-from lakebase_operator.api.door import PoolerState
-from lakebase_operator.door.byte_copy import Relays
-from lakebase_operator.door.pgbouncer_supervisor import PgBouncer, total
-from lakebase_operator.door.proxy import Door
+from lakebase_operator.api.proxy import PoolerState
+from lakebase_operator.proxy.byte_copy import Relays
+from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer, total
+from lakebase_operator.proxy.proxy import Proxy
 
 
-def door_metrics(door: Door, relays: Relays) -> str:
-    """Returns the metrics of a door, also of the one within a pooler."""
+def proxy_metrics(proxy: Proxy, relays: Relays) -> str:
+    """Returns the metrics of a proxy, also of the one within a pooler."""
     return (
-        _metric("lakebase_door_waiting_clients", "Clients that wait for a target.", door.waiting)
-        + _metric("lakebase_door_connections", "Connections that are relayed or handed over.", door.connections)
-        + _metric("lakebase_door_refused_clients_total", "Clients that got an error instead.", door.refused)
+        _metric("lakebase_door_waiting_clients", "Clients that wait for a target.", proxy.waiting)
+        + _metric("lakebase_door_connections", "Connections that are relayed or handed over.", proxy.connections)
+        + _metric("lakebase_door_refused_clients_total", "Clients that got an error instead.", proxy.refused)
         + _metric("lakebase_door_copied_bytes_total", "Bytes that were relayed.", relays.copied_bytes)
     )
 

@@ -11,11 +11,11 @@ from http.server import BaseHTTPRequestHandler
 from aiohttp import web
 
 from lakebase_operator.bounded_server import IDLE_SECONDS, BoundedServer
-from lakebase_operator.door import tcp
-from lakebase_operator.door.config import Tls
 from lakebase_operator.listening import bound_socket
+from lakebase_operator.proxy import tcp
+from lakebase_operator.proxy.config import Tls
 
-_log = logging.getLogger("lakebase.door")
+_log = logging.getLogger("lakebase.proxy")
 
 # Requests that are open at the end are only waits.
 _SHUTDOWN_SECONDS = 0.05

@@ -1,4 +1,4 @@
-"""A pooler and a door as they run in pods, with the rendered files, the real PgBouncer and a stock PostgreSQL."""
+"""A pooler and a proxy as they run in pods, with the rendered files, the real PgBouncer and a stock PostgreSQL."""
 
 import asyncio
 import os
@@ -17,16 +17,16 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from lakebase_operator.api.door import BranchRoute, DoorReport, PoolerState, Route
 from lakebase_operator.api.pooler import PARAMETERS
-from lakebase_operator.door import console
-from lakebase_operator.door.config import read_config
-from lakebase_operator.door.pgbouncer_supervisor import PgBouncer
-from lakebase_operator.door.startup_packet import PROBE, startup_packet
+from lakebase_operator.api.proxy import BranchRoute, PoolerState, ProxyReport, Route
 from lakebase_operator.naming import POOLER_ROLE
+from lakebase_operator.proxy import console
+from lakebase_operator.proxy.config import read_config
+from lakebase_operator.proxy.pgbouncer_supervisor import PgBouncer
+from lakebase_operator.proxy.startup_packet import PROBE, startup_packet
 from lakebase_operator.resources.site import Port, Role
 from lakebase_testing.certificates import Authority
-from lakebase_testing.pod_doors import IDENTITY, Member, Scene, succeeds
+from lakebase_testing.pod_proxies import IDENTITY, Member, Scene, succeeds
 from lakebase_testing.postgres import value
 from lakebase_testing.process import freeze_all, thaw_all
 from lakebase_testing.waiting import PATIENCE_SECONDS, hold, wait_for
@@ -57,9 +57,9 @@ def pooler(scene: Scene) -> Iterator[Member]:
 
 
 @pytest.fixture(scope="module")
-def door(scene: Scene) -> Iterator[Member]:
-    """A door; each test sets its route."""
-    with Member(scene, "demo-door-0", Role.DOOR).running() as member:
+def proxy(scene: Scene) -> Iterator[Member]:
+    """A proxy; each test sets its route."""
+    with Member(scene, "demo-door-0", Role.PROXY).running() as member:
         yield member
 
 
@@ -137,7 +137,7 @@ def test_pause_waits_for_transactions_and_ends_by_itself(pooler: Member) -> None
 
 @pytest.mark.promise("Behind the pooler, a killed primary fails only open transactions")
 def test_failover_fails_only_open_transactions(scene: Scene, pooler: Member) -> None:
-    """The old primary still runs, so only the door can end PgBouncer's connections to it."""
+    """The old primary still runs, so only the proxy can end PgBouncer's connections to it."""
     with ThreadPoolExecutor() as threads, pooler.connect() as idle, closing(pooler.connect()) as busy:
         busy.execute("begin")
         pooler.route(Route())
@@ -149,7 +149,7 @@ def test_failover_fails_only_open_transactions(scene: Scene, pooler: Member) -> 
         assert answer.result() == 1
 
 
-def test_door_copies_no_bytes_of_pooled_queries(pooler: Member) -> None:
+def test_proxy_copies_no_bytes_of_pooled_queries(pooler: Member) -> None:
     """Not even on a connection that has waited for a primary. Copying in Python cost as much CPU time as PgBouncer itself."""
     route = pooler.status().route
     assert route is not None
@@ -173,7 +173,7 @@ def test_door_copies_no_bytes_of_pooled_queries(pooler: Member) -> None:
 
 @pytest.mark.parametrize("request_bytes", [1, 16 << 20])
 def test_failover_ends_statements_at_a_frozen_primary(scene: Scene, pooler: Member, request_bytes: int) -> None:
-    """PgBouncer waits for the answer, or for room to send. Only the door's descriptor of the same socket can end that."""
+    """PgBouncer waits for the answer, or for room to send. Only the proxy's descriptor of the same socket can end that."""
     with ThreadPoolExecutor() as threads, closing(pooler.connect()) as busy:
         busy.execute("begin")
         backend = int(str(value(busy, "select pg_backend_pid()")))
@@ -207,11 +207,11 @@ def test_clients_wait_for_a_dead_primary_that_the_route_still_names(scene: Scene
 
 
 def test_handed_over_connections_leave_no_socket_behind(scene: Scene, pooler: Member) -> None:
-    """The door has each of PgBouncer's sockets too, and a socket that it kept would keep the lakebase awake."""
+    """The proxy has each of PgBouncer's sockets too, and a socket that it kept would keep the lakebase awake."""
 
     def sockets_when_paused() -> int:
         wait_for("the pause", lambda: pooler.pause("empty").state is PoolerState.PAUSED)
-        wait_for("the door to let go", lambda: not pooler.status().connections)
+        wait_for("the proxy to let go", lambda: not pooler.status().connections)
         return sum(len(list(Path(f"/proc/{pid}/fd").iterdir())) for pid in pooler.process.tree())
 
     before = sockets_when_paused()
@@ -227,14 +227,14 @@ def test_handed_over_connections_leave_no_socket_behind(scene: Scene, pooler: Me
 
 
 @pytest.mark.parametrize("has_mailbox", [False, True])
-def test_door_copies_for_a_pgbouncer_that_takes_no_socket(scene: Scene, pooler: Member, has_mailbox: bool) -> None:
+def test_proxy_copies_for_a_pgbouncer_that_takes_no_socket(scene: Scene, pooler: Member, has_mailbox: bool) -> None:
     """As without the library, or without a free descriptor."""
     with (
-        socket.create_connection(("127.0.0.1", pooler.inner_door_port), PATIENCE_SECONDS) as client,
+        socket.create_connection(("127.0.0.1", pooler.inner_proxy_port), PATIENCE_SECONDS) as client,
         socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as mailbox,
     ):
         if has_mailbox:
-            mailbox.bind(f"\0lakebase/door/{pooler.inner_door_port}/{client.getsockname()[1]}")
+            mailbox.bind(f"\0lakebase/door/{pooler.inner_proxy_port}/{client.getsockname()[1]}")
         client.sendall(TLS_REQUEST)
         assert client.recv(1) == b"S"
         if has_mailbox:
@@ -361,54 +361,54 @@ def test_pgbouncer_is_started_again(pooler: Member) -> None:
     wait_for("another PgBouncer", lambda: child not in pooler.process.tree() and succeeds(pooler.ask)())
 
 
-def test_admin_port_is_for_the_operator(scene: Scene, door: Member) -> None:
+def test_admin_port_is_for_the_operator(scene: Scene, proxy: Member) -> None:
     """Whoever sets the route gets the clients."""
     foreign = scene.authority.issue_with_subject(f"/O={uuid.uuid4()}/OU=operator/CN=operator", "foreign")
     for caller in (scene.authority.issue("compute", "demo-1"), foreign):
         with pytest.raises(OSError, match="403"):
-            door.call("PUT", "/v1/route", {}, caller)
+            proxy.call("PUT", "/v1/route", {}, caller)
     with pytest.raises(OSError, match="400"):
-        door.call("PUT", "/v1/route", {"read_write": 1})
+        proxy.call("PUT", "/v1/route", {"read_write": 1})
 
 
 @pytest.mark.promise("Health checks, status, down and up leave a lakebase asleep")
-def test_only_logins_wake(scene: Scene, door: Member) -> None:
+def test_only_logins_wake(scene: Scene, proxy: Member) -> None:
     """Health checks and probes do not count. A session that came just before the sleep goes on."""
-    door.route(scene.route)
-    with ThreadPoolExecutor(10) as threads, door.connect() as late:
-        door.route(Route(is_asleep=True))
+    proxy.route(scene.route)
+    with ThreadPoolExecutor(10) as threads, proxy.connect() as late:
+        proxy.route(Route(is_asleep=True))
         for first in (b"", b"GET / HTTP/1.0\r\n\r\n", PROBE):
-            with socket.create_connection(("127.0.0.1", door.ports[Port.POSTGRES])) as check:
+            with socket.create_connection(("127.0.0.1", proxy.ports[Port.POSTGRES])) as check:
                 check.sendall(first)
-                assert door.status(wait_ms=100).waiting == 0
-        answers = [threads.submit(door.ask) for _ in range(10)]
-        wait_for("all clients to wait", lambda: door.status().waiting == 10)
-        door.route(scene.route)
+                assert proxy.status(wait_ms=100).waiting == 0
+        answers = [threads.submit(proxy.ask) for _ in range(10)]
+        wait_for("all clients to wait", lambda: proxy.status().waiting == 10)
+        proxy.route(scene.route)
         assert [answer.result() for answer in answers] == [1] * 10
         assert value(late, "select 1") == 1
-    wait_for("the connections to end", lambda: door.status() == DoorReport(scene.route, branches=()))
+    wait_for("the connections to end", lambda: proxy.status() == ProxyReport(scene.route, branches=()))
 
 
-def test_door_waits_for_a_server_that_refuses(scene: Scene, door: Member) -> None:
+def test_proxy_waits_for_a_server_that_refuses(scene: Scene, proxy: Member) -> None:
     """A PostgreSQL that stops accepts TLS, and only then says no."""
-    door.route(scene.route)
+    proxy.route(scene.route)
     with ThreadPoolExecutor() as threads:
         with scene.server.connect():
             os.kill(scene.server.process.pid, signal.SIGTERM)
             wait_for("the smart shutdown", lambda: not succeeds(lambda: scene.server.connect().close())())
-            hold(0.1)  # Longer than the door trusts its last probe.
-            answer = threads.submit(door.ask)
+            hold(0.1)  # Longer than the proxy trusts its last probe.
+            answer = threads.submit(proxy.ask)
             hold(0.3)
             scene.server.stop()
         scene.server.start()
         assert answer.result() == 1
 
 
-def test_relay_passes_large_values_and_cancel_requests(scene: Scene, door: Member) -> None:
+def test_relay_passes_large_values_and_cancel_requests(scene: Scene, proxy: Member) -> None:
     """The value is larger than the kernel's buffers, so the relay has to wait for the receiver."""
-    door.route(scene.route)
+    proxy.route(scene.route)
     large = os.urandom(16 << 20)
-    with ThreadPoolExecutor() as threads, door.connect() as connection:
+    with ThreadPoolExecutor() as threads, proxy.connect() as connection:
         assert connection.execute("select %b", [large], binary=True).fetchone() == (large,)
         sleep = threads.submit(value, connection, "select pg_sleep(60)")
         wait_for("the statement to end", lambda: connection.cancel_safe() or sleep.done())
@@ -416,7 +416,7 @@ def test_relay_passes_large_values_and_cancel_requests(scene: Scene, door: Membe
 
 
 @pytest.mark.promise("A client that cannot wake its lakebase is told why")
-@pytest.mark.parametrize("role", [Role.DOOR, Role.POOLER])
+@pytest.mark.parametrize("role", [Role.PROXY, Role.POOLER])
 def test_client_is_told_why_when_time_is_up(scene: Scene, role: Role) -> None:
     """Also within TLS, and through PgBouncer."""
     with Member(scene, f"demo-{role}-1", role, wait_seconds=1).running() as member:
@@ -487,21 +487,21 @@ def test_branches_wait_at_ports_of_their_own_which_outlast_a_restart(scene: Scen
     # All three prefer the first pair of ports.
     first, second, third = (f"/v1/branches/{uuid.UUID(int=n)}" for n in (0, 1000, 2000))
     asleep, awake = asdict(BranchRoute("pr-1", Route(is_asleep=True))), asdict(BranchRoute("pr-1", scene.route))
-    door = Member(scene, "demo-door-7", Role.DOOR)
-    with door.running():
-        assert door.call("GET", first) == DoorReport()
-        port, other = (door.call("PUT", path, asleep).port for path in (first, second))
-    with door.running(), ThreadPoolExecutor() as threads:
-        answer = threads.submit(door.ask, options=f"port={port}")
-        door.call("GET", "/v1/branches?wait_ms=60000")
-        assert [door.call("GET", path).waiting for path in (first, second, "/v1/status")] == [1, 0, 0]
-        door.call("PUT", first, awake)
+    proxy = Member(scene, "demo-door-7", Role.PROXY)
+    with proxy.running():
+        assert proxy.call("GET", first) == ProxyReport()
+        port, other = (proxy.call("PUT", path, asleep).port for path in (first, second))
+    with proxy.running(), ThreadPoolExecutor() as threads:
+        answer = threads.submit(proxy.ask, options=f"port={port}")
+        proxy.call("GET", "/v1/branches?wait_ms=60000")
+        assert [proxy.call("GET", path).waiting for path in (first, second, "/v1/status")] == [1, 0, 0]
+        proxy.call("PUT", first, awake)
         assert answer.result() == 1
 
-        door.call("DELETE", second)
+        proxy.call("DELETE", second)
         with pytest.raises(psycopg.OperationalError, match="refused"):
-            door.ask(options=f"port={other}")
-        assert door.call("PUT", third, asleep).port not in (port, other)
-        assert len(door.status().branches or ()) == 2
+            proxy.ask(options=f"port={other}")
+        assert proxy.call("PUT", third, asleep).port not in (port, other)
+        assert len(proxy.status().branches or ()) == 2
         with pytest.raises(OSError, match="400"):
-            door.call("PUT", "/v1/branches/pr-1", asleep)
+            proxy.call("PUT", "/v1/branches/pr-1", asleep)

@@ -1,4 +1,4 @@
-"""The forwarder's two ports stay the same while the members behind them change. An echo server stands in for PostgreSQL."""
+"""The local proxy's two ports stay the same while the members behind them change. An echo server stands in for PostgreSQL."""
 
 import asyncio
 import contextlib
@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 
-from lakebase_operator.door import proxy
 from lakebase_operator.plan.reports import CallProblem
 from lakebase_operator.platform import CallFailed
-from lakebase_operator.platform.local import forwarder
-from lakebase_operator.platform.local.forwarder import Forwarder, Port, Target, TargetFiles
+from lakebase_operator.platform.local import local_proxy
+from lakebase_operator.platform.local.local_proxy import LocalProxy, Port, Target, TargetFiles
 from lakebase_operator.platform.probe import probe
+from lakebase_operator.proxy import proxy
 from lakebase_testing.ports import free_port
 from lakebase_testing.waiting import wait_for
 
@@ -99,19 +99,19 @@ class Echo:
 
 
 class Scene:
-    """A forwarder and three echo servers."""
+    """A local proxy and three echo servers."""
 
     def __init__(self, root: Path) -> None:
         self.files = TargetFiles(root, root / "listener.wake")
         self.ports = {port: free_port() for port in Port}
         self.a, self.b, self.c = (Echo(name, root) for name in "abc")
         self.writers: list[asyncio.StreamWriter] = []
-        self._forwarder = asyncio.ensure_future(Forwarder(self.files, "demo", "127.0.0.1", self.ports).run())
+        self._local_proxy = asyncio.ensure_future(LocalProxy(self.files, "demo", "127.0.0.1", self.ports).run())
 
-    async def end_forwarder(self) -> None:
-        """Ends the forwarder."""
-        self._forwarder.cancel()
-        await asyncio.wait({self._forwarder})
+    async def end_local_proxy(self) -> None:
+        """Ends the local proxy."""
+        self._local_proxy.cancel()
+        await asyncio.wait({self._local_proxy})
 
     async def connect(self, port: Port) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Opens a connection to one of the ports."""
@@ -149,7 +149,7 @@ async def scene(root: Path) -> AsyncGenerator[Scene]:
             writer.close()
             with contextlib.suppress(ConnectionError):
                 await writer.wait_closed()
-        await made.end_forwarder()
+        await made.end_local_proxy()
         for echo in echoes:
             await echo.stop()
 
@@ -323,7 +323,7 @@ def test_the_next_server_takes_over_a_connection_without_an_answer(tmp_path: Pat
 @pytest.mark.parametrize("greeting", [START, SSL_REQUEST + START])
 def test_waiting_without_a_primary_times_out(tmp_path: Path, greeting: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client gets a PostgreSQL error (57P03), which drivers show and retry, not only a closed connection."""
-    monkeypatch.setattr(forwarder, "_WAIT_SECONDS", 0.2)
+    monkeypatch.setattr(local_proxy, "_WAIT_SECONDS", 0.2)
 
     async def story(it: Scene) -> None:
         await it.set([], [])
@@ -350,7 +350,7 @@ def test_nobody_waits_for_a_fenced_lakebase(tmp_path: Path) -> None:
         await it.set([], [it.b.target], is_fenced=True)
         reader, writer = await it.connect(Port.READ_WRITE)
         writer.write(START)
-        async with asyncio.timeout(forwarder._WAIT_SECONDS / 2):  # pyright: ignore[reportPrivateUsage]  # The test is about this private limit.
+        async with asyncio.timeout(local_proxy._WAIT_SECONDS / 2):  # pyright: ignore[reportPrivateUsage]  # The test is about this private limit.
             assert b"lakebase demo is fenced" in await reader.read(-1)
         assert await it.name(Port.READ_ONLY) == "b"
 
@@ -434,13 +434,13 @@ def test_a_request_to_cancel_reaches_the_primary_that_keeps_its_readers(tmp_path
     run(tmp_path, story)
 
 
-def test_sessions_outlive_the_forwarder(tmp_path: Path) -> None:
-    """The supervisor starts another forwarder a moment later, without an effect on open sessions."""
+def test_sessions_outlive_the_local_proxy(tmp_path: Path) -> None:
+    """The supervisor starts another local proxy a moment later, without an effect on open sessions."""
 
     async def story(it: Scene) -> None:
         reader, writer = await it.connect(Port.READ_WRITE)
         assert await reader.readline() == b"a\n"
-        await it.end_forwarder()
+        await it.end_local_proxy()
         writer.write(b"still here\n")
         assert await reader.readline() == b"still here\n"
 
@@ -455,7 +455,7 @@ def test_a_port_that_somebody_else_has_is_named(tmp_path: Path) -> None:
         files = TargetFiles(tmp_path, tmp_path / "listener.wake")
 
         with pytest.raises(OSError, match="Address already in use") as caught:
-            asyncio.run(Forwarder(files, "demo", "127.0.0.1", ports).run())
+            asyncio.run(LocalProxy(files, "demo", "127.0.0.1", ports).run())
 
     assert caught.value.filename == f"port {taken} (read-only)"
 

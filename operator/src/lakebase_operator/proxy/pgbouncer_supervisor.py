@@ -14,17 +14,17 @@ import time
 from asyncio.subprocess import DEVNULL, Process
 from pathlib import Path
 
-from lakebase_operator.api.door import PAUSE_ANSWER_MS, PAUSE_LEASE_MS, PoolerReport, PoolerState
 from lakebase_operator.api.pooler import CONSOLE, MAJOR_LINE
-from lakebase_operator.door.config import Config, PoolerConfig
-from lakebase_operator.door.console import Console, ConsoleError, Row
-from lakebase_operator.door.find_pgbouncer import find_pgbouncer
-from lakebase_operator.door.pgbouncer_handover import LIBRARY_VARIABLE
-from lakebase_operator.door.session_settings import with_sessions
+from lakebase_operator.api.proxy import PAUSE_ANSWER_MS, PAUSE_LEASE_MS, PoolerReport, PoolerState
 from lakebase_operator.naming import POOLER_ROLE
+from lakebase_operator.proxy.config import Config, PoolerConfig
+from lakebase_operator.proxy.console import Console, ConsoleError, Row
+from lakebase_operator.proxy.find_pgbouncer import find_pgbouncer
+from lakebase_operator.proxy.pgbouncer_handover import LIBRARY_VARIABLE
+from lakebase_operator.proxy.session_settings import with_sessions
 from lakebase_operator.tasks import wait_until
 
-_log = logging.getLogger("lakebase.door")
+_log = logging.getLogger("lakebase.proxy")
 
 # How often the files and PgBouncer's state are read: as a rule, and while it starts or pauses.
 _POLL_SECONDS = 1.0

@@ -9,14 +9,14 @@ import socket
 import time
 from collections.abc import Callable
 
-from lakebase_operator.api.door import Target
-from lakebase_operator.door.handover import EARLIER_BYTES_MAX
-from lakebase_operator.door.pgbouncer_handover import PgBouncerHandover
-from lakebase_operator.door.startup_packet import PROBE
+from lakebase_operator.api.proxy import Target
+from lakebase_operator.proxy.handover import EARLIER_BYTES_MAX
+from lakebase_operator.proxy.pgbouncer_handover import PgBouncerHandover
+from lakebase_operator.proxy.startup_packet import PROBE
 
 # The most that is held for each direction: nothing more is read until the receiver has taken it.
 _CHUNK_BYTES = 64 << 10
-# The door then tries again, which is sooner than the kernel's growing pauses.
+# The proxy then tries again, which is sooner than the kernel's growing pauses.
 _CONNECT_SECONDS = 1.0
 # A probe without an answer is repeated after this time.
 _ANSWER_SECONDS = 10.0
@@ -27,7 +27,7 @@ _CANNOT_CONNECT_NOW = b"\0C57P03\0"
 # A server answers each of the two requests for encryption with one byte. With more, the login has begun.
 _NEGOTIATION_BYTES = 2
 _TLS_AGREED = b"S"
-# A peer that has vanished is given up after a minute. PgBouncer's settings reach only its connection to the door.
+# A peer that has vanished is given up after a minute. PgBouncer's settings reach only its connection to the proxy.
 _KEEPALIVE = {socket.TCP_KEEPIDLE: 30, socket.TCP_KEEPINTVL: 10, socket.TCP_KEEPCNT: 3}
 
 
@@ -96,7 +96,7 @@ class Relay:
         self._server.close()
 
     async def _start(self, client: socket.socket, earlier: bytes, target: Target, probe: asyncio.Task[bool]) -> None:
-        # The door tries again after a failure, and tells the client when its time is up.
+        # The proxy tries again after a failure, and tells the client when its time is up.
         with contextlib.suppress(OSError):
             _tune(client)
             if await asyncio.shield(probe):
