@@ -1187,14 +1187,14 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   lastProven:
-                    description: The last proof that succeeded.
+                    description: The last verification that succeeded.
                     properties:
                       number:
-                        description: The number of the backup that was proven.
+                        description: The number of the backup that was verified.
                         type: integer
                         format: int64
                       atMs:
-                        description: When the proof ended, as Unix time in milliseconds.
+                        description: When the verification ended, as Unix time in milliseconds.
                         type: integer
                         format: int64
                       tookMs:
@@ -1206,7 +1206,7 @@ spec:
                         type: integer
                         format: int64
                       parts:
-                        description: The tables are divided into this many parts, of which the proof checked `part`.
+                        description: The tables are divided into this many parts, of which the verification checked `part`.
                         type: integer
                         format: int64
                       relations:
@@ -1221,10 +1221,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   backups:
-                    description: The runs of the backup job, or of the proof job.
+                    description: The runs of the backup job, or of the verification job.
                     properties:
                       running:
-                        description: A backup or a proof in progress.
+                        description: A backup or a verification in progress.
                         properties:
                           key:
                             description: Identifies the job of this run.
@@ -1302,10 +1302,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   proofs:
-                    description: The runs of the backup job, or of the proof job.
+                    description: The runs of the backup job, or of the verification job.
                     properties:
                       running:
-                        description: A backup or a proof in progress.
+                        description: A backup or a verification in progress.
                         properties:
                           key:
                             description: Identifies the job of this run.

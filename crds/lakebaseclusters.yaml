@@ -1110,10 +1110,10 @@ spec:
                     type: string
                     default: weekly
                   verify:
-                    description: A check of your own, as part of each proof.
+                    description: A check of your own, as part of each verification.
                     properties:
                       sql:
-                        description: SQL statements. The proof fails if one of them raises an error or returns `false`.
+                        description: SQL statements. The verification fails if one of them raises an error or returns `false`.
                         maxLength: 16384
                         minLength: 1
                         pattern: ^[^\x00]*$
@@ -2599,14 +2599,14 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   lastProven:
-                    description: The last proof that succeeded.
+                    description: The last verification that succeeded.
                     properties:
                       number:
-                        description: The number of the backup that was proven.
+                        description: The number of the backup that was verified.
                         type: integer
                         format: int64
                       atMs:
-                        description: When the proof ended, as Unix time in milliseconds.
+                        description: When the verification ended, as Unix time in milliseconds.
                         type: integer
                         format: int64
                       tookMs:
@@ -2618,7 +2618,7 @@ spec:
                         type: integer
                         format: int64
                       parts:
-                        description: The tables are divided into this many parts, of which the proof checked `part`.
+                        description: The tables are divided into this many parts, of which the verification checked `part`.
                         type: integer
                         format: int64
                       relations:
@@ -2633,10 +2633,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   backups:
-                    description: The runs of the backup job, or of the proof job.
+                    description: The runs of the backup job, or of the verification job.
                     properties:
                       running:
-                        description: A backup or a proof in progress.
+                        description: A backup or a verification in progress.
                         properties:
                           key:
                             description: Identifies the job of this run.
@@ -2714,10 +2714,10 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   proofs:
-                    description: The runs of the backup job, or of the proof job.
+                    description: The runs of the backup job, or of the verification job.
                     properties:
                       running:
-                        description: A backup or a proof in progress.
+                        description: A backup or a verification in progress.
                         properties:
                           key:
                             description: Identifies the job of this run.

@@ -1,4 +1,4 @@
-# The lakebase of cluster.yaml with backups. The first backup and its proof begin when this file is applied; no member restarts.
+# The lakebase of cluster.yaml with backups. The first backup and its verification begin when this file is applied; no member restarts.
 # `kubectl lakebase status demo` shows both. Details: docs/guides/backups.md.
 apiVersion: lakebase.dev/v1alpha1
 kind: LakebaseCluster
@@ -14,7 +14,7 @@ spec:
     keep: {last: 24, daily: 7, weekly: 4, monthly: 12}
     prove: weekly # a throw-away PostgreSQL is started from the backup, and checked
     verify:
-      sql: SELECT count(*) > 0 FROM pg_tables # a check of your own: an error or `false` fails the proof
+      sql: SELECT count(*) > 0 FROM pg_tables # a check of your own: an error or `false` fails the verification
   # The rest is the same as in cluster.yaml.
   postgres:
     majorVersion: 18

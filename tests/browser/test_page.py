@@ -115,14 +115,14 @@ def test_branches_and_restores_are_shown_only_where_there_are_any(page: Page, se
     page.screenshot(path=pictures / "restoring.png", full_page=True)
 
 
-def test_the_last_backup_and_its_proof_are_shown(page: Page, seen: Seen, pictures: Path) -> None:
+def test_the_last_backup_and_its_verification_are_shown(page: Page, seen: Seen, pictures: Path) -> None:
     """They may be of different backups."""
     seen.show(observations.backed_up())
     page.goto(seen.address)
 
     backups = page.get_by_role("region", name="Backups")
     expect(backups).to_contain_text("has 1.5 GiB; 4 kept")
-    expect(backups).to_contain_text("Backup 6 was proven")
+    expect(backups).to_contain_text("Backup 6 was verified")
     expect(page.locator("#notes")).to_contain_text("a backup is under way: 40 %")
     page.screenshot(path=pictures / "backed-up.png", full_page=True)
 

@@ -202,7 +202,7 @@ def _change_primary(world: World, first: int, second: int) -> None:
 
 
 def _back_up(world: World, first: int, _: int) -> None:
-    world.ask(RequestKind.BACKUP if first % 4 else RequestKind.PROVE)
+    world.ask(RequestKind.BACKUP if first % 4 else RequestKind.VERIFY)
 
 
 def _migrate(world: World, first: int, second: int) -> None:

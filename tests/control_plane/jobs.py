@@ -1,4 +1,4 @@
-"""A model of the one-shot jobs: the import, backups, lookups, proofs and upgrades."""
+"""A model of the one-shot jobs: the import, backups, lookups, verifications and upgrades."""
 
 import json
 from dataclasses import replace

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from control_plane.site import SimulatedSite
-from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof, Run, Runs
+from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Run, Runs
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, History, KeptState, RestoreKind
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import (
@@ -177,12 +177,12 @@ def _status(observed: Observed) -> ClusterStatus:
 
 
 def backed_up() -> Observed:
-    """A lakebase with a proven backup, whose next backup is under way."""
+    """A lakebase with a verified backup, whose next backup is under way."""
     observed = well()
     backup = BackupStatus(
         url="s3://second/demo",
         last=LastBackup(number=7, at_ms=NOW_MS, newest_commit="2026-12-27T05:00:01.123456Z", bytes=3 << 29, kept=4),
-        last_proven=LastProof(number=6, at_ms=NOW_MS, layers=12, relations=340),
+        last_proven=LastVerification(number=6, at_ms=NOW_MS, layers=12, relations=340),
         backups=Runs(running=Run(key="k", progress="40 %")),
     )
     return replace(observed, stored=Stored(_status(observed).model_copy(update={"backup": backup}), "18"))

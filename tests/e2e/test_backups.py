@@ -1,4 +1,4 @@
-"""A backup to a second store, its proof, and a restore after the first bucket is lost. Each test builds on the one before."""
+"""A backup to a second store, its verification, and a restore after the first bucket is lost. Each test builds on the last."""
 
 from typing import cast
 
@@ -42,8 +42,8 @@ def wait_condition(lakebase: Lakebase, kind: str, text: str) -> None:
     wait_for(f"{kind}: {text}", lambda: text in lakebase.condition(kind), 240, lambda: lakebase.condition(kind))
 
 
-@pytest.mark.promise("On Kubernetes, backups are made and proven without a restart")
-def test_backup_is_made_and_proven_without_restarting_a_member(second_store: Document, lakebase: Lakebase) -> None:
+@pytest.mark.promise("On Kubernetes, backups are made and verified without a restart")
+def test_backup_is_made_and_verified_without_restarting_a_member(second_store: Document, lakebase: Lakebase) -> None:
     """The first manifest names a Secret that does not exist. The status says so, and the correction takes effect at once."""
     sql(lakebase, "CREATE TABLE kept AS SELECT generate_series(1, 1000) AS id")
     members, example = lakebase.pods(), cast("dict[str, Document]", example_field("backup.yaml", "backup"))
@@ -59,9 +59,9 @@ def test_backup_is_made_and_proven_without_restarting_a_member(second_store: Doc
     assert lakebase.pods() == members
 
 
-@pytest.mark.promise("A failed proof says why, and leaves the lakebase ready")
-def test_failed_proof_says_why_and_leaves_the_lakebase_ready(lakebase: Lakebase) -> None:
-    """The proof's pod is deleted, so the reason must reach the command and the status."""
+@pytest.mark.promise("A failed verification says why, and leaves the lakebase ready")
+def test_failed_verification_says_why_and_leaves_the_lakebase_ready(lakebase: Lakebase) -> None:
+    """The verification's pod is deleted, so the reason must reach the command and the status."""
     lakebase.change(backup={"verify": {"sql": "SELECT count(*) FROM missing_table"}})
 
     with pytest.raises(CommandFailed, match="missing_table"):

@@ -112,17 +112,17 @@ def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, cli
     )
 
 
-@pytest.mark.promise("On Kubernetes, backups are made and proven without a restart")
+@pytest.mark.promise("On Kubernetes, backups are made and verified without a restart")
 @pytest.mark.promise("On Kubernetes, a client works at its first try once a feature says that it is done")
 def test_backup_has_the_rows_of_a_client(lakebase: Lakebase, client: Client) -> None:
-    """The proof queries a PostgreSQL that is started from the backup."""
+    """The verification queries a PostgreSQL that is started from the backup."""
     to = cast("Document", example_field("backup.yaml", "backup"))["to"]
     verify = {"sql": "SELECT count(*) = 1 FROM features WHERE id = 0"}
 
     with declared(lakebase, "backup", {"to": to, "prove": "never", "verify": verify}):
         wait_true(lakebase, "BackedUp")
         client("psql -Xc 'UPDATE features SET id = 0 WHERE id = 1'")
-        assert "proven" in lakebase.command("backup", "--keep", "1d", "--prove")
+        assert "verified" in lakebase.command("backup", "--keep", "1d", "--prove")
 
     wait_for("backups are off", lambda: not lakebase.condition("BackedUp") and not lakebase.pod("demo-proof"), 60)
     assert client(_WORK) == _ROWS

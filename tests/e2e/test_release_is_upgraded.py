@@ -127,5 +127,5 @@ def test_upgrade_under_load_keeps_commits_clients_branch_slot_and_backup(lakebas
     assert sql(branch, "SELECT count(*) FROM of_the_branch").strip() == "1000"
     inserts = "pg_logical_slot_get_changes('kept', NULL, NULL) WHERE data LIKE 'table public.pgbench_history: INSERT%'"
     assert sql(lakebase, f"SELECT count(*) FROM {inserts}") == sql(lakebase, "SELECT count(*) FROM pgbench_history")
-    # This backup reuses the layers that the release has copied, and its proof reads them all.
-    assert "proven" in lakebase.command("backup", "--prove")
+    # This backup reuses the layers that the release has copied, and its verification reads them all.
+    assert "verified" in lakebase.command("backup", "--prove")

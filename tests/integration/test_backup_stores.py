@@ -134,7 +134,7 @@ def to_format_1(backups: Path) -> None:
 @pytest.mark.promise("A backup has the present data also after object storage was set back")
 @pytest.mark.parametrize("first", ["whole", "format 1", "killed"])
 def test_layer_of_another_history_is_not_taken_for_its_namesake(site: Site, first: str) -> None:
-    """Regression: after the store was set back, a backup copied nothing, passed its proof, and had the former rows."""
+    """Regression: after the store was set back, a backup copied nothing, passed its verification, and had the former rows."""
     site.back_up()
     if first == "format 1":
         to_format_1(site.backups)
@@ -284,7 +284,7 @@ def test_damaged_record_hides_no_other_backup(site: Site) -> None:
 
 @pytest.mark.promise("A backup copies archived or vanished layers again, and warns")
 def test_archived_copies_are_named_and_made_again(site: Site, bucket: CloudBucket) -> None:
-    """Regression: backups went on using them, proofs blamed the keys, and a restore waited without end."""
+    """Regression: backups went on using them, verifications blamed the keys, and a restore waited without end."""
     site.back_up()
     bucket.archived = {key for key in bucket.objects if "/copies/" in key}
 

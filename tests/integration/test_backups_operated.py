@@ -91,9 +91,9 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
         second.wait_status("all layers to be copied", lambda status: status.borrowing and status.borrowing.bytes == 0)
         wait_for("the page server to lose the key", lambda: key_holders(second) == {"operator"})
         shutil.rmtree(backups)
-        second.wait_status("the first proof", lambda status: status.backup and status.backup.proofs.ended, 240)
+        second.wait_status("the first verification", lambda status: status.backup and status.backup.proofs.ended, 240)
         assert second.condition("BackupProven") == "True/ProofIsRecent"
-        assert "was proven" in second.command("status").stdout
+        assert "was verified" in second.command("status").stdout
         # Without their caches, the page server and the compute can read only what the new object storage has.
         status = second.status()
         second.command("kill", f"demo-ps-{status.shards[0].shard}", "--lose-disk")

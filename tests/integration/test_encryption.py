@@ -88,10 +88,12 @@ def test_every_write_names_the_key_of_its_store(policy: KmsPolicy, rows: int) ->
 
         first.change(backup={"to": {"url": f"{policy.url}/{backups}", "kmsKey": OF_BACKUPS}})
         first.up()
-        # A proof writes its hold first. Then it only reads, which is slow behind the proxies of this test.
-        wait_for("the hold of the first proof", lambda: "holds" in kinds(policy, backups) or policy.refused, 480)
+        # A verification writes its hold first. Then it only reads, which is slow behind the proxies of this test.
+        wait_for("the hold of the first verification", lambda: "holds" in kinds(policy, backups) or policy.refused, 480)
         if IS_SOAK:
-            first.wait_status("the first proof", lambda status: status.backup and status.backup.proofs.ended, 240)
+            first.wait_status(
+                "the first verification", lambda status: status.backup and status.backup.proofs.ended, 240
+            )
             assert first.condition("BackupProven") == "True/ProofIsRecent"
         first.command("down")
 

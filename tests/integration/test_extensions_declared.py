@@ -95,7 +95,7 @@ def assert_no_job_ran(copy: LocalLakebase | LocalBranch) -> None:
 def test_indexes_and_jobs_survive_a_failover_a_cold_start_a_branch_and_a_backup(
     indexed: Indexed, tmp_path: Path
 ) -> None:
-    """Copies give the same answers, but must not run the original's jobs. A soak run also proves the backup."""
+    """Copies give the same answers, but must not run the original's jobs. A soak run also verifies the backup."""
     require(indexed.extension, "pg_cron", "pgaudit")
     databases = app_with(indexed.extension, "pg_cron", "pgaudit")
     with LocalLakebase(up=False, replicas=1) as first:

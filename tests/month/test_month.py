@@ -38,7 +38,7 @@ class Month:
         self.lakebase, self.clock = lakebase, clock
         self.ledger: set[tuple[int, int]] = set()
         """Day and id of each row that was committed, and not taken back by a restore."""
-        self.proven_parts: set[int] = set()
+        self.verified_parts: set[int] = set()
         self.branches: dict[str, tuple[LocalBranch, Seen]] = {}
         with self.connect() as connection:
             create_table(connection)
@@ -81,9 +81,9 @@ class Month:
 
     def jump(self, seconds: int) -> None:
         """Puts the clock forward while no job runs, which would exceed its time limit. Waits for the jobs that become due."""
-        self.lakebase.wait_status("backups and proofs to end", self._are_jobs_done, JOBS_SECONDS)
+        self.lakebase.wait_status("backups and verifications to end", self._are_jobs_done, JOBS_SECONDS)
         self.clock.jump(seconds)
-        self.lakebase.wait_status("the backups and proofs that are due", self._are_jobs_done, JOBS_SECONDS)
+        self.lakebase.wait_status("the backups and verifications that are due", self._are_jobs_done, JOBS_SECONDS)
 
     def _are_jobs_done(self, status: ClusterStatus) -> bool:
         if status.backup is None:
@@ -91,7 +91,7 @@ class Month:
         jobs = (status.backup.backups, status.backup.proofs)
         assert [job.problem for job in jobs] == ["", ""]
         if status.backup.last_proven is not None:
-            self.proven_parts.add(status.backup.last_proven.part)
+            self.verified_parts.add(status.backup.last_proven.part)
         is_idle = all(not job.running and not job.is_requested and job.next_ms > self.clock.now_ms() for job in jobs)
         return is_idle and status.holds("BackedUp") and status.holds("BackupProven")
 
@@ -185,7 +185,7 @@ def test_a_month_loses_no_row_and_leaves_no_garbage(tmp_path: Path) -> None:
             status = lakebase.wait_ready()
             lakebase.administer(status.primary, "pg_amcheck", "--install-missing", "--heapallindexed", "app")
             lakebase.command("backup")
-        assert month.proven_parts == {1, 2, 3, 4}
+        assert month.verified_parts == {1, 2, 3, 4}
         assert_no_garbage(lakebase, clock, backups)
         for name in ("operator", *(grant.name for grant in status.safekeepers)):
             issued, _ = lifetime((lakebase.directory.certificates / f"{name}.pem").read_text())
@@ -199,7 +199,7 @@ def test_a_month_loses_no_row_and_leaves_no_garbage(tmp_path: Path) -> None:
 
 
 def leave_hold(backups: Path, status: ClusterStatus, clock: JumpingClock) -> None:
-    """Holds the newest backup for two days, as a proof does that is killed (`docs/formats/backups.md`)."""
+    """Holds the newest backup for two days, as a verification does that is killed (`docs/formats/backups.md`)."""
     assert status.identity is not None
     holds = backups / status.identity.cluster / "holds"
     holds.mkdir(exist_ok=True)

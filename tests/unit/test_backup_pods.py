@@ -1,4 +1,4 @@
-"""The pods of backups, proofs and restores: which keys each gets, and how the operator reads their results."""
+"""The pods of backups, verifications and restores: which keys each gets, and how the operator reads their results."""
 
 import asyncio
 import json
@@ -117,8 +117,8 @@ def test_backup_with_only_a_role_does_not_go_to_the_first_stores_endpoint() -> N
     assert cast("Object", found["spec"])["serviceAccountName"] == "remote-role"
 
 
-def test_one_role_for_both_stores_serves_the_proof_too() -> None:
-    """Otherwise backups would succeed, and every proof would be denied."""
+def test_one_role_for_both_stores_serves_the_verification_too() -> None:
+    """Otherwise backups would succeed, and every verification would be denied."""
     found = pods(demo(objectStorage=FIRST, backup={"to": {"url": "s3://remote/demo"}}))["demo-proof"]
 
     assert cast("Object", found["spec"])["serviceAccountName"] == "near-role"
@@ -153,8 +153,8 @@ def test_users_text_reaches_the_engine_unchanged() -> None:
     assert "--from=s3://remote/$$(HOME)" in container(found)["args"]
 
 
-def test_proof_has_the_image_and_nodes_of_computes_but_may_run_beside_one() -> None:
-    """With a compute on each node, their required anti-affinity would keep every backup and proof pending."""
+def test_verification_has_the_image_and_nodes_of_computes_but_may_run_beside_one() -> None:
+    """With a compute on each node, their required anti-affinity would keep every backup and verification pending."""
     overlay = {"compute": {"spec": {"affinity": {"nodeAffinity": {"a": 1}, "podAntiAffinity": {"b": 2}}}}}
 
     found = pods(demo(backup=BACKUP, overlay=overlay, postgres={"image": "with-extensions"}))["demo-proof"]
@@ -196,7 +196,7 @@ def test_result_is_read_from_the_pod(end: Object, of_pod: str, state: JobState, 
     ],
 )
 def test_eviction_is_told_from_a_failure(meta: Object, conditions: list[Object], why: str) -> None:
-    """Regression: a drain made the proof fail, and its alert fire."""
+    """Regression: a drain made the verification fail, and its alert fire."""
     found, state = pods()["demo-proof"], {"terminated": {"exitCode": 143}}
     metadata(found).update(meta, uid="v")
     found["status"] = {"conditions": conditions, "containerStatuses": [{"name": "proof", "state": state}]}
@@ -207,15 +207,15 @@ def test_eviction_is_told_from_a_failure(meta: Object, conditions: list[Object],
     assert (job.is_evicted, job.message) == (True, f"its pod was evicted: {why}")
 
 
-def test_proof_requests_its_scratch_space_beside_the_declared_resources() -> None:
+def test_verification_requests_its_scratch_space_beside_the_declared_resources() -> None:
     """Otherwise it may get a node without room, and is the first to be evicted."""
     found = pods(demo(backup=BACKUP, pageServers={"resources": {"requests": {"cpu": "1"}}}))["demo-proof"]
 
     assert cast("Object", container(found)["resources"])["requests"] == {"cpu": "1", "ephemeral-storage": "4Gi"}
 
 
-def test_backup_and_proof_start_once_and_are_removed_separately() -> None:
-    """Steps may be repeated or late, and a proof may run through many backups."""
+def test_backup_and_verification_start_once_and_are_removed_separately() -> None:
+    """Steps may be repeated or late, and a verification may run through many backups."""
     server, backup = ApiInMemory(), CLUSTER.spec.backup
     assert backup is not None
 
@@ -225,7 +225,7 @@ def test_backup_and_proof_start_once_and_are_removed_separately() -> None:
             jobs = Jobs(ObjectWriter(api, Objects(api, (), lambda found, is_gone: None), OWNER), DEFAULTS)
             for key in ("first", "late"):
                 await jobs.back_up(CLUSTER, BackupJob(backup, "c", key))
-                await jobs.prove(CLUSTER, ProofJob(backup, "c", key, (1, 4)))
+                await jobs.verify(CLUSTER, ProofJob(backup, "c", key, (1, 4)))
             seen = {name: job.key for name, job in jobs.seen().items()}
             await jobs.remove("backup")
             await api.close()
@@ -272,7 +272,7 @@ def test_restore_has_the_operators_engine() -> None:
     assert cast("Object", found["spec"])["imagePullSecrets"] == [{"name": "of-engine"}]
 
 
-def test_proof_in_another_image_runs_the_operators_engine_and_library(tmp_path: Path) -> None:
+def test_verification_in_another_image_runs_the_operators_engine_and_library(tmp_path: Path) -> None:
     """Regression: the older engine in `postgres.image` could not read a new backup."""
     found = pods(demo(backup=BACKUP, postgres={"image": "older"}))["demo-proof"]
     [copier] = cast("dict[str, list[dict[str, list[object]]]]", found["spec"])["initContainers"]

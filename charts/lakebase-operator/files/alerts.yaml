@@ -137,7 +137,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the proof of its backup has failed or is overdue"
+          summary: "{{ $labels.namespace }}/{{ $labels.cluster }}: the verification of its backup has failed or is overdue"
           runbook_url: docs/operations/monitoring.md#lakebasebackupunproven
       - alert: LakebaseBackupsVanished
         expr: time() - max by (namespace, cluster) (lakebase_operator_backup_vanished_timestamp_seconds) < 86400

@@ -87,10 +87,14 @@ class Metrics:
         self._restores = counter(
             "restores", "Restores and undos that have ended", kind=RestoreKind, result=_RESTORED.values()
         )
-        self._backup_overdue = gauge("backup_overdue", "1 while the last backup or proof is too old", "kind")
-        self._backup_failures = gauge("backup_failures", "Failed backups or proofs since the last success", "kind")
-        self._backup_at = gauge("backup_success_timestamp_seconds", "When a backup or proof last succeeded", "kind")
-        self._backup_seconds = gauge("backup_seconds", "Time that the last backup or proof took", "kind")
+        self._backup_overdue = gauge("backup_overdue", "1 while the last backup or verification is too old", "kind")
+        self._backup_failures = gauge(
+            "backup_failures", "Failed backups or verifications since the last success", "kind"
+        )
+        self._backup_at = gauge(
+            "backup_success_timestamp_seconds", "When a backup or verification last succeeded", "kind"
+        )
+        self._backup_seconds = gauge("backup_seconds", "Time that the last backup or verification took", "kind")
         self._backup_complete = gauge("backup_complete_timestamp_seconds", "All earlier commits are in the last backup")
         self._backup_vanished = gauge("backup_vanished_timestamp_seconds", "When backups were last found to be gone")
         self._backup_bytes = gauge("backup_bytes", "Layers that the last backup needs")

@@ -179,8 +179,8 @@ def backup_job(cluster: str) -> str:
     return f"{check_cluster_name(cluster)}-backup"
 
 
-def proof_job(cluster: str) -> str:
-    """Returns the name of the pod that proves a backup."""
+def verification_job(cluster: str) -> str:
+    """Returns the name of the pod that verifies a backup, `demo-proof`."""
     return f"{check_cluster_name(cluster)}-proof"
 
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof
+from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
 from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport
@@ -278,9 +278,9 @@ class Moment:
     kept: tuple[Kept, ...] = ()
     """The most recently left state first."""
     backup: Backup | None = None
-    proof: LastProof | None = None
+    proof: LastVerification | None = None
     backup_notes: tuple[str, ...] = ()
-    """The backup and the proof under way, and the warnings of the last ones."""
+    """The backup and the verification under way, and the warnings of the last ones."""
     borrowed_bytes: int = 0
     """What is left to copy from the backup that the lakebase was restored from."""
 
@@ -417,12 +417,12 @@ def _backup(state: BackupStatus) -> Backup | None:
 
 
 def _backup_notes(state: BackupStatus) -> tuple[str, ...]:
-    runs = {"backup": state.backups.running, "proof": state.proofs.running}
+    runs = {"backup": state.backups.running, "verification": state.proofs.running}
     notes = [f"a {what} is under way: {run.progress}".removesuffix(": ") for what, run in runs.items() if run]
     if state.last is not None and state.last.warning:
         notes.append(f"backup {state.last.number}: {state.last.warning}")
     if state.last_proven is not None and state.last_proven.warning:
-        notes.append(f"proof: {state.last_proven.warning}")
+        notes.append(f"verification: {state.last_proven.warning}")
     return tuple(notes)
 
 

@@ -845,7 +845,7 @@ spec:
       labels:
         severity: warning
       annotations:
-        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the proof of its backup has failed or is overdue'
+        summary: '{{ $labels.namespace }}/{{ $labels.cluster }}: the verification of its backup has failed or is overdue'
         runbook_url: https://git.example.org/lakebase/docs/operations/monitoring.md#lakebasebackupunproven
     - alert: LakebaseBackupsVanished
       expr: time() - max by (namespace, cluster) (lakebase_operator_backup_vanished_timestamp_seconds) < 86400

@@ -1,4 +1,4 @@
-"""When backups and proofs run, what the status says of them, and the command that asks for one; in simulated time."""
+"""When backups and verifications run, what the status says of them, and the command that asks for one; in simulated time."""
 
 import json
 from dataclasses import replace
@@ -30,8 +30,8 @@ from lakebase_operator.plan.model import (
 from lakebase_operator.plan.operations.backup.due_times import (
     BACKUP_GRACE_MS,
     BACKUP_RETRY_MS_MAX,
-    PROOF_RETRY_MS,
     RUN_MS_MIN,
+    VERIFICATION_RETRY_MS,
 )
 from lakebase_operator.plan.operations.backup.runs import (
     EVICTIONS_MAX,
@@ -138,12 +138,12 @@ class Scene:
         return Outcome(Result.DONE)
 
 
-def proven(**backup: object) -> Scene:
-    """A lakebase just after its first backup and proof."""
+def verified(**backup: object) -> Scene:
+    """A lakebase just after its first backup and verification."""
     return Scene(**backup).run().succeed("backup").succeed("proof")
 
 
-def test_first_backup_and_proof_run_at_once_and_then_nothing_is_written() -> None:
+def test_first_backup_and_verification_run_at_once_and_then_nothing_is_written() -> None:
     """A mistake in the keys should show while somebody still looks."""
     scene = Scene().run()
     assert (scene.reasons, scene.status.phase, scene.status.waiting) == (["NoBackupYet", "NoProofYet"], "Ready", ())
@@ -159,7 +159,7 @@ def test_first_backup_and_proof_run_at_once_and_then_nothing_is_written() -> Non
 
 @pytest.mark.parametrize(("schedule", "due_ms"), [("0 */6 * * *", 6 * HOUR_MS), ("continuous", 60_000)])
 def test_backups_follow_the_schedule_and_missed_ones_count_once(schedule: str, due_ms: int) -> None:
-    """The first proof never ends here, and must not hold them up."""
+    """The first verification never ends here, and must not hold them up."""
     large = 10 << 40
     scene = Scene(schedule=schedule).run().succeed("backup", bytes=large)
 
@@ -171,7 +171,7 @@ def test_backups_follow_the_schedule_and_missed_ones_count_once(schedule: str, d
 
 def test_backups_of_stuck_page_servers_are_made_but_count_as_old() -> None:
     """They succeed, and have no new commit."""
-    scene = proven()
+    scene = verified()
     scene.ingest(0)
 
     assert not scene.run(HOUR_MS + BACKUP_GRACE_MS).jobs
@@ -238,7 +238,7 @@ def test_job_that_is_refused_or_does_not_begin_fails_with_the_reason() -> None:
 @pytest.mark.parametrize(("prove", "days"), [("daily", 1), ("weekly", 7), ("monthly", 28)])
 def test_every_table_is_checked_within_28_days(prove: str, days: int) -> None:
     """Then the turns begin again."""
-    scene, parts = proven(prove=prove), 28 // days
+    scene, parts = verified(prove=prove), 28 // days
     for _ in range(parts):
         scene.run(days * DAY_MS).succeed("proof")
 
@@ -246,10 +246,10 @@ def test_every_table_is_checked_within_28_days(prove: str, days: int) -> None:
     assert checked == [(part, parts) for part in (*range(1, parts + 1), 1)]
 
 
-def test_failed_proof_is_repeated_for_the_same_tables_after_a_backup() -> None:
-    """That backup replaces the copies that the proof found damaged."""
+def test_failed_verification_is_repeated_for_the_same_tables_after_a_backup() -> None:
+    """That backup replaces the copies that the verification found damaged."""
     scene = Scene().run().succeed("backup").end("proof", JobState.FAILED, "checksum mismatch")
-    assert (list(scene.run(PROOF_RETRY_MS).jobs), scene.reasons[1]) == (["backup"], "ProofFailed")
+    assert (list(scene.run(VERIFICATION_RETRY_MS).jobs), scene.reasons[1]) == (["backup"], "ProofFailed")
 
     scene.succeed("backup").succeed("proof")
 
@@ -259,7 +259,7 @@ def test_failed_proof_is_repeated_for_the_same_tables_after_a_backup() -> None:
 
 def test_another_url_starts_afresh_and_none_ends_all_jobs() -> None:
     """A job for the former store must not count for the new one."""
-    scene = proven().run(HOUR_MS)
+    scene = verified().run(HOUR_MS)
     former = scene.jobs["backup"].key
 
     scene.declare(to={"url": "s3://third/demo"})
@@ -272,7 +272,7 @@ def test_another_url_starts_afresh_and_none_ends_all_jobs() -> None:
 
 def test_conditions_age_while_the_lakebase_is_paused() -> None:
     """A forgotten pause stops backups."""
-    scene = proven()
+    scene = verified()
     scene.declare({"paused": True})
 
     assert (scene.run(9 * DAY_MS).reasons, scene.jobs) == (["BackupOld", "ProofOld"], {})
@@ -280,7 +280,7 @@ def test_conditions_age_while_the_lakebase_is_paused() -> None:
 
 def test_clock_that_was_ahead_does_not_put_backups_off() -> None:
     """The next one would be due in a year."""
-    assert "backup" in proven().run(-365 * DAY_MS).jobs
+    assert "backup" in verified().run(-365 * DAY_MS).jobs
 
 
 def test_failover_goes_first_but_a_stuck_one_does_not_stop_backups() -> None:
@@ -295,7 +295,7 @@ def test_failover_goes_first_but_a_stuck_one_does_not_stop_backups() -> None:
 
 def test_fenced_lakebase_takes_up_a_request_for_a_backup() -> None:
     """People fence a lakebase before they move it elsewhere."""
-    scene = proven()
+    scene = verified()
     scene.declare({"fenced": True})
     scene.run().request(Request("r", RequestKind.BACKUP))
 
@@ -304,16 +304,18 @@ def test_fenced_lakebase_takes_up_a_request_for_a_backup() -> None:
 
 def test_lost_status_costs_one_backup() -> None:
     """The job of the lost run is replaced."""
-    scene = proven().run(HOUR_MS)
+    scene = verified().run(HOUR_MS)
     scene.observed = with_status(scene.observed, backup=None)
 
     assert scene.run().succeed("backup").reasons == ["BackupIsRecent", "NoProofYet"]
 
 
 @pytest.mark.parametrize(("number", "lsn", "copied_bytes"), [(1, "FF/0", 1), (7, "FF/8", 1), (7, "FF/0", 2)])
-def test_vanished_backups_are_named_for_a_week_and_a_proof_is_due(number: int, lsn: str, copied_bytes: int) -> None:
-    """Regression: without its disk, the directory was made anew, and the status had backup 1 above the proof of backup 4."""
-    scene = proven().run(3 * DAY_MS).succeed("backup", lsn, number=number, copied_bytes=copied_bytes)
+def test_vanished_backups_are_named_for_a_week_and_a_verification_is_due(
+    number: int, lsn: str, copied_bytes: int
+) -> None:
+    """Regression: without its disk, the directory was made anew, and the status had backup 1 above a verified backup 4."""
+    scene = verified().run(3 * DAY_MS).succeed("backup", lsn, number=number, copied_bytes=copied_bytes)
 
     assert (scene.events[-1], scene.reasons[1], list(scene.jobs)) == ("BackupsVanished", "NoProofYet", ["proof"])
     assert scene.state.proofs.overdue_ms > scene.observed.now_ms
@@ -326,7 +328,7 @@ def test_vanished_backups_are_named_for_a_week_and_a_proof_is_due(number: int, l
 @pytest.mark.parametrize("is_running", [False, True])
 def test_restore_or_undo_makes_a_backup_due(is_running: bool) -> None:
     """Regression: the newest backup had the rejected state for a day, and counted as recent. So may one that is running."""
-    scene = proven(schedule="0 0 * * *").run(DAY_MS if is_running else 0)
+    scene = verified(schedule="0 0 * * *").run(DAY_MS if is_running else 0)
     scene.observed = with_status(scene.observed, backup=scene.state.model_copy(update={"branch": "the former state"}))
     scene.run(1)
     if is_running:
@@ -338,12 +340,15 @@ def test_restore_or_undo_makes_a_backup_due(is_running: bool) -> None:
 
 def test_jobs_that_hang_are_stopped() -> None:
     """Regression: one of them blocked all later ones."""
-    scene = proven().run(7 * DAY_MS)
+    scene = verified().run(7 * DAY_MS)
     assert len(scene.run(RUN_MS_MIN - 1).jobs) == 2
 
     assert scene.run(1000).reasons == ["BackupFailed", "ProofFailed"]
     assert "did not end within 3 hours" in scene.state.proofs.problem
-    assert scene.run(PROOF_RETRY_MS).succeed("backup").succeed("proof").reasons == ["BackupIsRecent", "ProofIsRecent"]
+    assert scene.run(VERIFICATION_RETRY_MS).succeed("backup").succeed("proof").reasons == [
+        "BackupIsRecent",
+        "ProofIsRecent",
+    ]
 
 
 def test_time_limit_doubles_until_a_long_backup_succeeds() -> None:
@@ -357,8 +362,8 @@ def test_time_limit_doubles_until_a_long_backup_succeeds() -> None:
     assert scene.run(7 * DAY_MS).succeed("backup").state.backups.timeouts == 0
 
 
-def test_evicted_proof_is_repeated_and_fails_only_if_that_goes_on() -> None:
-    """A drain says nothing about the backup, but a proof that fills every node must be named."""
+def test_evicted_verification_is_repeated_and_fails_only_if_that_goes_on() -> None:
+    """A drain says nothing about the backup, but a verification that fills every node must be named."""
     scene = Scene().run().succeed("backup")
     for _ in range(EVICTIONS_MAX):
         assert scene.end("proof", JobState.FAILED, EVICTED).reasons[1] == "NoProofYet"
@@ -369,7 +374,7 @@ def test_evicted_proof_is_repeated_and_fails_only_if_that_goes_on() -> None:
 @pytest.mark.parametrize(
     ("message", "is_advised"), [("s3://second/demo: " + "x" * 600, True), ("damaged", False)], ids=["store", "data"]
 )
-def test_proof_without_the_role_that_backups_have_names_the_field(message: str, is_advised: bool) -> None:
+def test_verification_without_the_role_that_backups_have_names_the_field(message: str, is_advised: bool) -> None:
     """The operator does not read the Secret, which may have only a region."""
     scene, first = Scene(), {"url": "s3://first/demo", "serviceAccountName": "role"}
     scene.declare({"objectStorage": first}, to={"url": "s3://second/demo", "credentials": {"secretName": "region"}})
@@ -403,7 +408,7 @@ class Waiting(Person):
 
 @pytest.mark.parametrize("end", ["FF/0", "denied", INTERRUPTED])
 def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """The one that runs already lacks the commits since. A proof on request works with `prove: never`, too."""
+    """The one that runs already lacks the commits since. A verification on request works with `prove: never`, too."""
     person = Waiting(Scene(prove="never").run(), end, "FF/0", "FF/0")
 
     person.back_up(prove=True)
@@ -411,14 +416,14 @@ def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest
     said = capsys.readouterr().out
     assert not person.ends
     assert f"up to the commit of {NEWEST}" in said
-    assert "backup 7 was proven" in said
+    assert "backup 7 was verified" in said
 
 
 @pytest.mark.parametrize(
     ("spec", "ends", "message"),
     [
         ({}, ["denied"], "the backup failed: denied"),
-        ({}, ["FF/0", "damaged"], "the proof failed: damaged"),
+        ({}, ["FF/0", "damaged"], "the verification failed: damaged"),
         ({}, ["0/0"], "may lack the newest commits"),
         ({}, [], "but the backup goes on"),
         ({"paused": True}, [], "is paused"),
@@ -427,7 +432,7 @@ def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest
 )
 def test_command_says_why_it_fails(spec: dict[str, object], ends: list[str], message: str) -> None:
     """Scripts go on to change the database if it succeeds."""
-    scene = proven()
+    scene = verified()
     scene.declare(spec)
 
     with pytest.raises(CommandFailed, match=message):
@@ -440,7 +445,7 @@ def test_command_says_why_it_fails(spec: dict[str, object], ends: list[str], mes
 )
 def test_requested_backup_is_kept_and_no_other(keep: dict[str, int], asked: str, hours: int) -> None:
     """Regression: with `daily` alone, the next backup of the day removed the one from before a migration."""
-    scene = proven(keep=keep).run(HOUR_MS)
+    scene = verified(keep=keep).run(HOUR_MS)
     scene.request(Request("before the migration", RequestKind.BACKUP, asked))
 
     scene.run().succeed("backup").end("backup", JobState.FAILED, INTERRUPTED).succeed("backup").run(HOUR_MS)
@@ -450,7 +455,7 @@ def test_requested_backup_is_kept_and_no_other(keep: dict[str, int], asked: str,
 
 def test_keep_that_is_not_carried_out_is_not_passed_over() -> None:
     """`6m` may be meant as months, and an older operator ignores the duration."""
-    scene = proven()
+    scene = verified()
     scene.request(Request("half a year", RequestKind.BACKUP, "6m"))
     assert not scene.run().jobs
     assert scene.events[-1].endswith("Refused")
@@ -458,7 +463,7 @@ def test_keep_that_is_not_carried_out_is_not_passed_over() -> None:
         Waiting(scene, "FF/0").back_up(keep="30d")
 
 
-def test_warning_of_a_proof_is_shown_and_fails_nothing() -> None:
+def test_warning_of_a_verification_is_shown_and_fails_nothing() -> None:
     """An index that was checked only in part must not keep the other tables from their turn."""
     scene = Scene().run().succeed("backup").succeed("proof", warning="i was not compared")
 
@@ -469,7 +474,7 @@ def test_warning_of_a_proof_is_shown_and_fails_nothing() -> None:
 
 def test_vanished_backups_are_named_before_the_next_scheduled_one() -> None:
     """Regression: with daily backups, an empty store counted as `BackupIsRecent` for a day."""
-    scene = proven(schedule="@daily").run(LOOKUP_MS)
+    scene = verified(schedule="@daily").run(LOOKUP_MS)
     assert ([it.number for it in scene.steps if isinstance(it, LookupJob)], scene.jobs) == ([7], {})
 
     scene.lookup = JobState.FAILED
@@ -478,7 +483,7 @@ def test_vanished_backups_are_named_before_the_next_scheduled_one() -> None:
 
 def test_lookups_that_fail_or_hang_neither_multiply_nor_block_backups() -> None:
     """A backup every few minutes would push the older ones out of `keep.last`."""
-    scene = proven(schedule="@daily")
+    scene = verified(schedule="@daily")
     scene.lookup = JobState.FAILED
     scene.run(LOOKUP_MS).run().succeed("backup", number=8)
     assert not scene.run(LOOKUP_MS).run().jobs

@@ -1,4 +1,4 @@
-"""`spec.backup`: where backups go, when they are made and proven, and which of them are kept."""
+"""`spec.backup`: where backups go, when they are made and verified, and which of them are kept."""
 
 from enum import StrEnum
 from typing import Annotated
@@ -40,7 +40,7 @@ class Keep(Model):
     monthly: _Count | None = None
 
 
-class Prove(StrEnum):
+class VerificationInterval(StrEnum):
     """How often a throw-away PostgreSQL is started from the newest backup, and checked."""
 
     DAILY = "daily"
@@ -50,10 +50,10 @@ class Prove(StrEnum):
 
 
 class Verify(Model):
-    """A check of your own, as part of each proof."""
+    """A check of your own, as part of each verification."""
 
     sql: str = Field(min_length=1, max_length=_SQL_CHARACTERS_MAX, pattern=r"^[^\x00]*$")
-    """SQL statements. The proof fails if one of them raises an error or returns `false`."""
+    """SQL statements. The verification fails if one of them raises an error or returns `false`."""
     database: str = Field(default="", max_length=63, pattern=r"^[^\x00]*$")
     """The database that they run in. Empty: that of `bootstrap`, or else `postgres`."""
 
@@ -67,7 +67,7 @@ class Backup(Model):
     )
     """Five fields of cron or a name like `@daily`, in UTC; `continuous` is every minute. The first backup is made at once."""
     keep: Keep = Keep(last=24, daily=7, weekly=4, monthly=12)
-    prove: Prove = Prove.WEEKLY
+    prove: VerificationInterval = VerificationInterval.WEEKLY
     verify: Verify | None = None
     renew_after: Annotated[DurationMs, within(_WHOLE_DAYS, DAY_MS, _RENEW_MS_MAX, DAY_MS)] | None = Field(
         default=None,

@@ -1,6 +1,6 @@
 """The parts of a status that are about backups. Times are Unix times in milliseconds, unless they are texts.
 
-Nothing here is needed to restore: if the status is lost, a backup and a proof are made at once.
+Nothing here is needed to restore: if the status is lost, a backup and a verification are made at once.
 """
 
 from lakebase_operator.api.model import OperatorModel
@@ -26,18 +26,18 @@ class LastBackup(OperatorModel):
     warning: str = ""
 
 
-class LastProof(OperatorModel):
-    """The last proof that succeeded."""
+class LastVerification(OperatorModel):
+    """The last verification that succeeded."""
 
     number: int
-    """The number of the backup that was proven."""
+    """The number of the backup that was verified."""
     at_ms: int
-    """When the proof ended, as Unix time in milliseconds."""
+    """When the verification ended, as Unix time in milliseconds."""
     took_ms: int = 0
     newest_commit: str = ""
     part: int = 1
     parts: int = 1
-    """The tables are divided into this many parts, of which the proof checked `part`."""
+    """The tables are divided into this many parts, of which the verification checked `part`."""
     relations: int = 0
     layers: int = 0
     warning: str = ""
@@ -45,7 +45,7 @@ class LastProof(OperatorModel):
 
 
 class Run(OperatorModel):
-    """A backup or a proof in progress."""
+    """A backup or a verification in progress."""
 
     key: str
     """Identifies the job of this run."""
@@ -65,7 +65,7 @@ class Run(OperatorModel):
 
 
 class Runs(OperatorModel):
-    """The runs of the backup job, or of the proof job."""
+    """The runs of the backup job, or of the verification job."""
 
     running: Run | None = None
     ended: int = 0
@@ -112,7 +112,7 @@ class BackupStatus(OperatorModel):
     keep_hours: int = 0
     """How long the next backup is to stay, since a person has asked for it."""
     last: LastBackup | None = None
-    last_proven: LastProof | None = None
+    last_proven: LastVerification | None = None
     backups: Runs = Runs()
     proofs: Runs = Runs()
 

@@ -213,7 +213,7 @@ def _everyday(on: _Platform) -> list[Verb]:
 def _data(on: _Platform) -> list[Verb]:
     verb = partial(on.verb, branches=False)
     backing_up = (
-        option("--prove", "", "then start a PostgreSQL from the backup, and check it"),
+        option("--prove", "", "then verify the backup by starting a PostgreSQL from it"),
         option("--keep", "DURATION", "keep it so long, as in 30d, whatever spec.backup.keep says", type=value("keep")),
         _TIMEOUT,
     )

@@ -11,7 +11,7 @@ The planner relies on these rules, which each platform has to keep (`docs/intern
 - Decisions use ages and durations, because clocks may be wrong. `now_ms` is recorded in the status, and decides only when a
   stalled change of the writer starts over, how long a switchover waits for its target, when certificates are due, and the
   time limits and pauses of changes of the shards, the time limits of a restore, when branches and kept states expire,
-  when backups, proofs and failed roles are due, and the time limits of a pause, of falling asleep and of moves of safekeepers.
+  when backups, verifications and failed roles are due, and the time limits of a pause, falling asleep and moves of safekeepers.
 """
 
 from collections.abc import Mapping
@@ -227,7 +227,7 @@ class ObservedJob:
     """Identifies the run: the `key` of the step that started it."""
     state: JobState
     message: str = ""
-    """The job's last message; while the state is RUNNING, why the job has not begun. For a backup or a proof that has
+    """The job's last message; while the state is RUNNING, why the job has not begun. For a backup or a verification that has
     succeeded: its whole report.
     """
     progress: str = ""
@@ -302,13 +302,13 @@ class RequestKind(StrEnum):
     UNDO = "undo"
     UPGRADE = "upgrade"
     BACKUP = "backup"
-    PROVE = "prove"
+    VERIFY = "prove"
     WAKE_STORAGE = "wake-storage"
     """Starts sleeping page servers, for a command that asks them itself."""
 
 
 RESTORE_REQUESTS = (RequestKind.PREVIEW, RequestKind.RESTORE, RequestKind.UNDO, RequestKind.UPGRADE)
-BACKUP_REQUESTS = (RequestKind.BACKUP, RequestKind.PROVE)
+BACKUP_REQUESTS = (RequestKind.BACKUP, RequestKind.VERIFY)
 
 
 @dataclass(frozen=True)

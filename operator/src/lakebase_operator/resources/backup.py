@@ -1,11 +1,11 @@
-"""The engine's arguments for a backup, a proof and a restore, without the program. Platforms add the paths of their files."""
+"""The engine's arguments for a backup, a verification and a restore, without the program. Platforms add their own paths."""
 
 from lakebase_operator.api.backup import DAY_MS, Backup
 from lakebase_operator.api.cluster import ClusterSpec, Restore
 from lakebase_operator.api.status import Identity
 
 BACKUP_JOB = "backup"
-PROOF_JOB = "proof"
+VERIFICATION_JOB = "proof"
 KEYS_PREFIX = "BACKUP_"
 """The engine reads the settings of the backup's store from the usual variables with this prefix."""
 
@@ -46,8 +46,10 @@ def listed_pattern(number: int) -> str:
     return f"^ *{number} "
 
 
-def prove_arguments(backup: Backup, spec: ClusterSpec, cluster: str, part: tuple[int, int], sql_file: str) -> list[str]:
-    """Returns the arguments for a proof of the newest backup. sql_file: has `verify.sql`, if that is declared."""
+def verification_arguments(
+    backup: Backup, spec: ClusterSpec, cluster: str, part: tuple[int, int], sql_file: str
+) -> list[str]:
+    """Returns the arguments for a verification of the newest backup. sql_file: has `verify.sql`, if that is declared."""
     found = ["backup", "prove", f"--from={backup.to.url}", f"--of={cluster}", f"--part={part[0]}/{part[1]}"]
     if backup.verify is not None:
         database, _ = spec.bootstrap.login or ("postgres", "")

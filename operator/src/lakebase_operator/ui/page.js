@@ -186,7 +186,7 @@ function backupLines({ backup, proof, borrowed_bytes }) {
     const next = backup.next_ms ? ` The next is due at ${timeOf(backup.next_ms)}.` : "";
     lines.push(`Backup ${backup.number} of ${timeOf(backup.at_ms)} reaches to ${newest}, and has ${bytes(backup.bytes)}; ${backup.kept} kept.${next}`);
   }
-  if (proof) lines.push(`Backup ${proof.number} was proven at ${timeOf(proof.at_ms)}: ${proof.layers} layers and ${proof.relations} relations.`);
+  if (proof) lines.push(`Backup ${proof.number} was verified at ${timeOf(proof.at_ms)}: ${proof.layers} layers and ${proof.relations} relations.`);
   return lines;
 }
 

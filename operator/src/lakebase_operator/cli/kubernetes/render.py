@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from lakebase_operator import naming
-from lakebase_operator.api.backup import Prove
+from lakebase_operator.api.backup import VerificationInterval
 from lakebase_operator.api.cluster import DeletionPolicy, LakebaseCluster
 from lakebase_operator.api.manifest import ManifestError, read_cluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus, ComputeGrant, ShardGrant
@@ -12,7 +12,7 @@ from lakebase_operator.plan.model import EnsureMember, Observed, Plan, StoreAnsw
 from lakebase_operator.plan.operations.reshard.phases import even_ranges
 from lakebase_operator.plan.planner import plan
 from lakebase_operator.platform.user_messages import CommandFailed
-from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, proof_pod
+from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, verification_pod
 from lakebase_operator.resources.kubernetes.endpoints import endpoints
 from lakebase_operator.resources.kubernetes.import_pod import import_pod
 from lakebase_operator.resources.kubernetes.member import companions, safekeeper_budget
@@ -72,8 +72,8 @@ def objects_of(cluster: LakebaseCluster, namespace: str, defaults: Defaults) -> 
         found.append(import_pod(cluster, owner, status.identity, spec.page_servers.first_shards, "first", defaults))
     if spec.backup is not None and status.identity is not None:
         found.append(backup_pod(spec, owner, spec.backup, status.identity.cluster, "first", defaults))
-        if spec.backup.prove is not Prove.NEVER:
-            found.append(proof_pod(spec, owner, spec.backup, status.identity.cluster, "first", (1, 1), defaults))
+        if spec.backup.prove is not VerificationInterval.NEVER:
+            found.append(verification_pod(spec, owner, spec.backup, status.identity.cluster, "first", (1, 1), defaults))
     for step in _plan(cluster, Stored(status, "1")).steps:
         if isinstance(step, EnsureMember):
             found += _member(cluster, owner, step.manifest, defaults)

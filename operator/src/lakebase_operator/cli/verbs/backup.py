@@ -1,4 +1,4 @@
-"""The command `backup` on both platforms: asks for a backup now, and perhaps for its proof, and waits for the results."""
+"""The command `backup` on both platforms: asks for a backup now, and perhaps for its verification, and waits for the results."""
 
 import uuid
 
@@ -7,13 +7,13 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import LATE_SECONDS, submit, withdraw
 from lakebase_operator.cli.target import Target, only_lakebase
-from lakebase_operator.cli.views.backups import backup_text, proof_text
+from lakebase_operator.cli.views.backups import backup_text, verification_text
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.user_messages import CommandFailed
 
 
 def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, timeout: float) -> None:
-    """Returns when a backup has all commits from before the command, and with --prove is proven. Raises: CommandFailed."""
+    """Returns when a backup has all commits from before the command, and with --prove is verified. Raises: CommandFailed."""
     lakebase.check_running()
     only_lakebase(lakebase, "backup")
     deadline = person.seconds() + timeout
@@ -35,11 +35,11 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
                 f"the backup may lack the newest commits, since members are behind or away: see `{lakebase.command('status')}`"
             )
         if prove:
-            proof = _await_run(lakebase, person, RequestKind.PROVE, deadline).last_proven
-            assert proof is not None, "a proof has just succeeded"
-            person.tell(proof_text(proof))
-            if proof.warning:
-                person.remark(proof.warning)
+            verification = _await_run(lakebase, person, RequestKind.VERIFY, deadline).last_proven
+            assert verification is not None, "a verification has just succeeded"
+            person.tell(verification_text(verification))
+            if verification.warning:
+                person.remark(verification.warning)
     except KeyboardInterrupt:
         person.remark(f"what has begun goes on without this command: `{lakebase.command('status')}` shows it")
         raise
@@ -62,7 +62,7 @@ def _no_place(lakebase: Target) -> CommandFailed:
 
 def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: float, keep: str = "") -> BackupStatus:
     """Asks for a run, and returns the state after a run that began later has succeeded. Raises: CommandFailed."""
-    what = "backup" if kind is RequestKind.BACKUP else "proof"
+    what = "backup" if kind is RequestKind.BACKUP else "verification"
     request = Request(str(uuid.uuid4()), kind, keep, asked_ms=person.now_ms())
     first = _state(lakebase, lakebase.read_status())
     before = _runs(first, kind)

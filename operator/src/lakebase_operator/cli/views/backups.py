@@ -1,10 +1,10 @@
-"""Renders backups and proofs for a terminal; a part of `status` and `backup` on both platforms."""
+"""Renders backups and verifications for a terminal; a part of `status` and `backup` on both platforms."""
 
 import json
 
 from rich.text import Text
 
-from lakebase_operator.api.backup_status import LastBackup, LastProof
+from lakebase_operator.api.backup_status import LastBackup, LastVerification
 from lakebase_operator.platform.user_messages import size_text, time_text
 from lakebase_operator.view_model import Moment
 
@@ -14,7 +14,7 @@ _LISTED = {"number", "at_ms", "lsn", "newest_commit", "bytes", "kept_until"}
 
 
 def backups(moment: Moment) -> list[Text]:
-    """Renders the last backup, the last proof, and what is under way; nothing for what there is not."""
+    """Renders the last backup, the last verification, and what is under way; nothing for what there is not."""
     parts: list[Text] = []
     if moment.borrowed_bytes:
         parts.append(
@@ -24,7 +24,7 @@ def backups(moment: Moment) -> list[Text]:
         upcoming = f"; the next at {time_text(moment.backup.next_ms)}" if moment.backup.next_ms else ""
         parts.append(Text(backup_text(moment.backup) + upcoming))
     if moment.proof is not None:
-        parts.append(Text(proof_text(moment.proof)))
+        parts.append(Text(verification_text(moment.proof)))
     return [*parts, *(Text(note, _BUSY) for note in moment.backup_notes)]
 
 
@@ -40,7 +40,9 @@ def backups_json(listed: list[LastBackup]) -> str:
     return json.dumps([each.model_dump(include=_LISTED, by_alias=True) for each in listed], indent=2)
 
 
-def proof_text(proof: LastProof) -> str:
-    """Says what a proof has checked."""
-    checked = f"{proof.layers} layers and {proof.relations} relations in {proof.took_ms / 1000:.1f} s"
-    return f"backup {proof.number} was proven at {time_text(proof.at_ms)}: {checked}"
+def verification_text(verification: LastVerification) -> str:
+    """Says what a verification has checked."""
+    checked = (
+        f"{verification.layers} layers and {verification.relations} relations in {verification.took_ms / 1000:.1f} s"
+    )
+    return f"backup {verification.number} was verified at {time_text(verification.at_ms)}: {checked}"

@@ -109,7 +109,7 @@ class Applier:
             case BackupJob() | LookupJob():
                 await self._parts.jobs.back_up(cluster, step)
             case ProofJob():
-                await self._parts.jobs.prove(cluster, step)
+                await self._parts.jobs.verify(cluster, step)
             case UpgradeJob():
                 await self._parts.jobs.upgrade(cluster, step)
             case RemoveJob(name):

@@ -1,4 +1,4 @@
-"""Runs a lakebase's import, backups, proofs and upgrades, each as a pod. The job for deletion is in `removal.py`."""
+"""Runs a lakebase's import, backups, verifications and upgrades, each as a pod. The job for deletion is in `removal.py`."""
 
 from datetime import datetime
 from typing import cast
@@ -14,8 +14,8 @@ from lakebase_operator.platform.kubernetes.pod_status import container_of, proce
 from lakebase_operator.platform.kubernetes.removal import Removal
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, conditions, labels, metadata, status_of
 from lakebase_operator.platform.programs import DENIED
-from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
-from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, lookup_pod, proof_pod
+from lakebase_operator.resources.backup import BACKUP_JOB, VERIFICATION_JOB
+from lakebase_operator.resources.kubernetes.backup_pods import backup_pod, lookup_pod, verification_pod
 from lakebase_operator.resources.kubernetes.import_pod import IMPORT, import_pod, reader
 from lakebase_operator.resources.kubernetes.meta import Object, hashed
 from lakebase_operator.resources.kubernetes.pod import Defaults
@@ -26,7 +26,7 @@ _MESSAGE_CHARACTERS = 500
 _POD_NAMES = {
     IMPORT: naming.import_job,
     BACKUP_JOB: naming.backup_job,
-    PROOF_JOB: naming.proof_job,
+    VERIFICATION_JOB: naming.verification_job,
     UPGRADE_JOB: naming.upgrade_job,
 }
 _ERROR = "lakebase: "
@@ -73,9 +73,9 @@ class Jobs:
         )
         await self._writer.create(made)
 
-    async def prove(self, cluster: Declared, step: ProofJob) -> None:
-        """Starts a proof, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
-        made = proof_pod(
+    async def verify(self, cluster: Declared, step: ProofJob) -> None:
+        """Starts a verification, unless the pod of one exists. Raises: ApiFailed, CallRefused."""
+        made = verification_pod(
             cluster.spec, self._owner, step.backup, step.cluster, step.key, step.part, self._defaults, step.majors
         )
         await self._writer.create(made)
@@ -89,7 +89,7 @@ class Jobs:
         pod = self._pod(job)
         if pod is None:
             return
-        # Forced deletion is safe: an import or an upgrade writes only to its own branch, and backups and proofs may run
+        # Forced deletion is safe: an import or an upgrade writes only to its own branch, and backups and verifications may run
         # twice at once. For a finished pod it saves a second or two before the next pod can take the name.
         process = process_of(pod, self._api.now())
         await self._writer.delete_pod(pod, force=process.abandoned or not process.running)

@@ -1,4 +1,4 @@
-"""The jobs of a lakebase on this machine: the import or the restore that creates it, backups, proofs, and upgrades."""
+"""The jobs of a lakebase on this machine: the import or the restore that creates it, backups, verifications, and upgrades."""
 
 import logging
 import os
@@ -24,13 +24,13 @@ from lakebase_operator.platform.programs import DENIED, ProgramFailed, run
 from lakebase_operator.platform.stored_description import read_description
 from lakebase_operator.resources.backup import (
     BACKUP_JOB,
-    PROOF_JOB,
+    VERIFICATION_JOB,
     create_arguments,
     create_variables,
     list_arguments,
     listed_pattern,
-    prove_arguments,
     restore_arguments,
+    verification_arguments,
 )
 from lakebase_operator.resources.encryption import kms_variables
 from lakebase_operator.resources.initdb import OPTIONS
@@ -43,7 +43,7 @@ BACKUP_RATE_MIB = 40
 _INITDB_SECONDS = 300
 # A large database is read, checked and uploaded.
 _JOB_SECONDS = 7 * 86_400
-# A proof shares the machine with the primary, but its members have time limits.
+# A verification shares the machine with the primary, but its members have time limits.
 _NICE = ("nice", "-n", "19")
 # Linux may share the processors among sessions first, and then `nice` counts only within one. Where a setting is missing or
 # forbidden, the command runs without it.
@@ -58,7 +58,7 @@ class Jobs:
     def __init__(self, directory: Directory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings
-        self._jobs = {name: Job(directory, name) for name in (IMPORT_JOB, BACKUP_JOB, PROOF_JOB, UPGRADE_JOB)}
+        self._jobs = {name: Job(directory, name) for name in (IMPORT_JOB, BACKUP_JOB, VERIFICATION_JOB, UPGRADE_JOB)}
         self._import_job = self._jobs[IMPORT_JOB]
 
     def seen(self) -> dict[str, ObservedJob]:
@@ -82,8 +82,8 @@ class Jobs:
                     work = partial(self._back_up, step) if isinstance(step, BackupJob) else partial(self._look_up, step)
                     self._jobs[BACKUP_JOB].start(step.key, work)
             case ProofJob():
-                if PROOF_JOB not in seen:
-                    self._jobs[PROOF_JOB].start(step.key, partial(self._prove, cluster, step))
+                if VERIFICATION_JOB not in seen:
+                    self._jobs[VERIFICATION_JOB].start(step.key, partial(self._verify, cluster, step))
             case UpgradeJob(asked):
                 if UPGRADE_JOB not in seen:
                     self._jobs[UPGRADE_JOB].start(asked.branch, partial(self._upgrade, cluster, asked))
@@ -113,13 +113,13 @@ class Jobs:
             raise ProgramFailed(f"backup {step.number} is not in {step.backup.to.url}")
         return ""
 
-    async def _prove(self, cluster: Declared, step: ProofJob) -> str:
-        job, engine = self._jobs[PROOF_JOB], self._settings.engine
+    async def _verify(self, cluster: Declared, step: ProofJob) -> str:
+        job, engine = self._jobs[VERIFICATION_JOB], self._settings.engine
         await self._make_scratch(job)
         sql_file = job.scratch / "verify.sql"
         if step.backup.verify is not None:
             write_durably(sql_file, step.backup.verify.sql)
-        arguments = prove_arguments(step.backup, cluster.spec, step.cluster, step.part, str(sql_file))
+        arguments = verification_arguments(step.backup, cluster.spec, step.cluster, step.part, str(sql_file))
         arguments += [f"--postgres-bin={found}" for major in step.majors if (found := engine.bin_dir(major))]
         arguments.append(f"--vfs-library={engine.vfs_library}")
         if engine.postgres_user:

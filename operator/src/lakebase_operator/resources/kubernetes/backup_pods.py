@@ -1,4 +1,4 @@
-"""The pods that make a backup and prove it (`docs/guides/backups.md`). The pod that restores one is in `import_pod.py`.
+"""The pods that make a backup and verify it (`docs/guides/backups.md`). The pod that restores one is in `import_pod.py`.
 
 Each pod leaves its report in its termination message, and its progress in its log.
 """
@@ -12,12 +12,12 @@ from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.resources.backup import (
     BACKUP_JOB,
-    PROOF_JOB,
+    VERIFICATION_JOB,
     create_arguments,
     create_variables,
     list_arguments,
     listed_pattern,
-    prove_arguments,
+    verification_arguments,
 )
 from lakebase_operator.resources.kubernetes.job import (
     SCRATCH,
@@ -33,11 +33,11 @@ from lakebase_operator.resources.kubernetes.pod import Defaults
 from lakebase_operator.resources.kubernetes.site import PodSite
 
 ANNOTATION_SQL = f"{naming.API_GROUP}/verify-sql"
-"""On a proof's pod: `backup.verify.sql`. The kubelet makes a file of it, so that no shell ever sees the text."""
+"""On a verification's pod: `backup.verify.sql`. The kubelet makes a file of it, so that no shell ever sees the text."""
 _SQL_DIRECTORY = "/etc/lakebase-verify"
 _SQL_FILE = "verify.sql"
-_SCRATCH_SIZES = {BACKUP_JOB: "1Gi", PROOF_JOB: "4Gi"}
-"""A node that is short of disk first evicts the pods that use more than they request. A proof's caches alone take 2 GiB."""
+_SCRATCH_SIZES = {BACKUP_JOB: "1Gi", VERIFICATION_JOB: "4Gi"}
+"""A node that is short of disk first evicts the pods that use more than they request. A verification's caches take 2 GiB."""
 _SCRIPT = f"""
 [ -w /dev/stdout ] && set -- "$@" --progress-to /dev/stdout
 exec lakebase "$@" --scratch {SCRATCH} --report /dev/termination-log
@@ -91,7 +91,7 @@ def _with_both_stores(
     )
 
 
-def proof_pod(
+def verification_pod(
     spec: ClusterSpec,
     owner: Owner,
     backup: Backup,
@@ -101,23 +101,23 @@ def proof_pod(
     defaults: Defaults,
     majors: Sequence[int] = (POSTGRES_MAJOR,),
 ) -> Object:
-    """Returns the pod of a proof. Arguments are those of `backup_pod`, and those of a `ProofJob`.
+    """Returns the pod of a verification. Arguments are those of `backup_pod`, and those of a `ProofJob`.
 
     It has the computes' image, for their extensions and locales. It has neither the address nor the keys of the first store.
     """
-    arguments = prove_arguments(backup, spec, cluster, part, f"{_SQL_DIRECTORY}/{_SQL_FILE}")
+    arguments = verification_arguments(backup, spec, cluster, part, f"{_SQL_DIRECTORY}/{_SQL_FILE}")
     image = spec.postgres.image or defaults.engine_image
     is_custom = image != defaults.engine_image
     script, library = (_SCRIPT_WITH_COPIES, _COPIED_LIBRARY) if is_custom else (_SCRIPT, PodSite.vfs_library)
     arguments += [*(f"--postgres-bin={PodSite.postgres_bin_dir(it)}" for it in majors), f"--vfs-library={library}"]
-    container = _container(PROOF_JOB, image, arguments, script)
+    container = _container(VERIFICATION_JOB, image, arguments, script)
     notes, volumes = {naming.ANNOTATION_REVISION: key}, list[Object]()
     if backup.verify is not None:
         notes[ANNOTATION_SQL] = backup.verify.sql
         file = {"path": _SQL_FILE, "fieldRef": {"fieldPath": f"metadata.annotations['{ANNOTATION_SQL}']"}}
         volumes.append({"name": "verify", "downwardAPI": {"items": [file]}})
         container["volumeMounts"] = [*SCRATCH_MOUNTS, {"name": "verify", "mountPath": _SQL_DIRECTORY, "readOnly": True}]
-    meta = metadata(owner, naming.proof_job(owner.name), role=PROOF_JOB, annotations=notes)
+    meta = metadata(owner, naming.verification_job(owner.name), role=VERIFICATION_JOB, annotations=notes)
     store = backup.to
     if store.credentials is None and not store.service_account_name:
         # The backup was then written with the role of the first store.
@@ -127,8 +127,8 @@ def proof_pod(
 
 
 def _with_engine_of(image: str, pod: Object) -> Object:
-    """Gives a proof the engine that wrote the backup, and its library. That of the computes may be too old to read it."""
-    proof = cast("dict[str, list[Object]]", pod["spec"])["containers"][0]
+    """Gives a verification the engine that wrote the backup, and its library. That of the computes may be too old to read it."""
+    verification = cast("dict[str, list[Object]]", pod["spec"])["containers"][0]
     mount = {"name": "engine", "mountPath": _COPIES}
     copier: Object = {
         "name": "copy-engine",
@@ -136,11 +136,11 @@ def _with_engine_of(image: str, pod: Object) -> Object:
         "command": ["sh", "-ceu", _COPY_ENGINE],
         "volumeMounts": [mount],
         # Quotas and policies apply to init containers, too. Equal requests add nothing to those of the pod.
-        **{key: proof[key] for key in ("resources", "securityContext", "terminationMessagePolicy")},
+        **{key: verification[key] for key in ("resources", "securityContext", "terminationMessagePolicy")},
     }
     added: Object = {
         "initContainers": [copier],
-        "containers": [{"name": PROOF_JOB, "volumeMounts": [{**mount, "readOnly": True}]}],
+        "containers": [{"name": VERIFICATION_JOB, "volumeMounts": [{**mount, "readOnly": True}]}],
         "volumes": [{"name": "engine", "emptyDir": {}}],
     }
     return merged(pod, {"spec": added})

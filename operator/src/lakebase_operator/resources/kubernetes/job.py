@@ -1,4 +1,4 @@
-"""What the pods of import, export, backup, proof, upgrade and removal have in common. Each runs one task, and ends.
+"""What the pods of import, export, backup, verification, upgrade and removal have in common. Each runs one task, and ends.
 
 They use the nodes, the image registry and the user that the manifest declares for computes. They request the resources that it
 declares for page servers, since they do similar work. So they are accepted in every namespace that accepts the members.

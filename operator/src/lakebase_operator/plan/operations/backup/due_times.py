@@ -1,16 +1,16 @@
-"""When the next backup and the next proof are due, how long they may take, when they are old, and which tables a proof checks."""
+"""When backups and verifications are due, how long they may take, when they are old, and which tables are checked next."""
 
-from lakebase_operator.api.backup import DAY_MS, Backup, Prove
-from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof, Runs
+from lakebase_operator.api.backup import DAY_MS, Backup, VerificationInterval
+from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Runs
 from lakebase_operator.api.schedule import next_ms
 
 BACKUP_RETRY_MS = 10_000
 BACKUP_RETRY_MS_MAX = 600_000
-PROOF_RETRY_MS = 300_000
-PROOF_RETRY_MS_MAX = DAY_MS
-"""The pause after a failure doubles up to these limits. A proof reads the whole backup, so it is repeated more rarely."""
+VERIFICATION_RETRY_MS = 300_000
+VERIFICATION_RETRY_MS_MAX = DAY_MS
+"""The pause after a failure doubles up to these limits. A verification reads the whole backup, so it is repeated more rarely."""
 BACKUP_GRACE_MS = 1_800_000
-PROOF_GRACE_MS = DAY_MS
+VERIFICATION_GRACE_MS = DAY_MS
 """A success counts as old when the next one is overdue by this, plus twice the time that it took."""
 FIRST_GRACE_MS = DAY_MS
 """The first backup copies everything."""
@@ -19,23 +19,27 @@ RUN_MS_MIN = 3 * 3_600_000
 
 _SLOW_RATE_MIB = 10
 _ALL_TABLES_DAYS = 28
-_PROOF_DAYS = {Prove.DAILY: 1, Prove.WEEKLY: 7, Prove.MONTHLY: _ALL_TABLES_DAYS}
+_VERIFICATION_DAYS = {
+    VerificationInterval.DAILY: 1,
+    VerificationInterval.WEEKLY: 7,
+    VerificationInterval.MONTHLY: _ALL_TABLES_DAYS,
+}
 _DOUBLINGS_MAX = 20
 
 
 def with_times(declared: Backup, state: BackupStatus) -> BackupStatus:
     """Returns the state with `next_ms` and `overdue_ms` of both jobs. Runs that were missed are made up for by one."""
-    return state.but(backups=_of_backups(declared, state), proofs=_of_proofs(declared, state))
+    return state.but(backups=_of_backups(declared, state), proofs=_of_verifications(declared, state))
 
 
-def next_part(prove: Prove, last: LastProof | None) -> tuple[int, int]:
+def next_part(prove: VerificationInterval, last: LastVerification | None) -> tuple[int, int]:
     """Returns which part of the tables is checked next, and of how many, so that each table has its turn within 28 days."""
-    parts = _ALL_TABLES_DAYS // _PROOF_DAYS.get(prove, _ALL_TABLES_DAYS)
+    parts = _ALL_TABLES_DAYS // _VERIFICATION_DAYS.get(prove, _ALL_TABLES_DAYS)
     return (last.part % parts + 1 if last is not None and last.parts == parts else 1), parts
 
 
-def time_limit_ms(declared: Backup, state: BackupStatus, runs: Runs, last: LastBackup | LastProof | None) -> int:
-    """Returns the age at which a job counts as hung. runs, last: of the backups, or of the proofs.
+def time_limit_ms(declared: Backup, state: BackupStatus, runs: Runs, last: LastBackup | LastVerification | None) -> int:
+    """Returns the age at which a job counts as hung. runs, last: of the backups, or of the verifications.
 
     The operator cannot see a pod's progress, so there is time to read the whole backup slowly. The limit doubles whenever it
     is reached, so that a healthy job of any length succeeds in the end.
@@ -66,17 +70,20 @@ def _of_backups(declared: Backup, state: BackupStatus) -> Runs:
     return runs.but(next_ms=due_ms, overdue_ms=overdue_ms)
 
 
-def _of_proofs(declared: Backup, state: BackupStatus) -> Runs:
+def _of_verifications(declared: Backup, state: BackupStatus) -> Runs:
     runs, last = state.proofs, state.last_proven
-    if declared.prove is Prove.NEVER:
+    if declared.prove is VerificationInterval.NEVER:
         return runs.but(next_ms=0, overdue_ms=0)
     if last is None:
-        due_ms, overdue_ms = state.since_ms, max(state.since_ms, state.vanished_ms) + FIRST_GRACE_MS + PROOF_GRACE_MS
+        due_ms, overdue_ms = (
+            state.since_ms,
+            max(state.since_ms, state.vanished_ms) + FIRST_GRACE_MS + VERIFICATION_GRACE_MS,
+        )
     else:
-        due_ms = last.at_ms - last.took_ms + _PROOF_DAYS[declared.prove] * DAY_MS
-        overdue_ms = due_ms + PROOF_GRACE_MS + 2 * last.took_ms
+        due_ms = last.at_ms - last.took_ms + _VERIFICATION_DAYS[declared.prove] * DAY_MS
+        overdue_ms = due_ms + VERIFICATION_GRACE_MS + 2 * last.took_ms
     if runs.failures:
-        due_ms = _retry_ms(runs, PROOF_RETRY_MS, PROOF_RETRY_MS_MAX)
+        due_ms = _retry_ms(runs, VERIFICATION_RETRY_MS, VERIFICATION_RETRY_MS_MAX)
     return runs.but(next_ms=due_ms, overdue_ms=overdue_ms)
 
 

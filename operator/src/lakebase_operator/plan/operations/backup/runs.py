@@ -1,4 +1,4 @@
-"""Runs backups and proofs when they are due, and records their results in `status.backup`.
+"""Runs backups and verifications when they are due, and records their results in `status.backup`.
 
 A run is first stored in the status, then gets its job, and ends when that job's result is recorded. A job without a run is
 removed. The engine allows any number of jobs at once, so a lost or stale status costs only work. Nothing here grants anything or
@@ -10,7 +10,7 @@ from typing import TypeVar
 from pydantic import BaseModel, Field, ValidationError
 
 from lakebase_operator.api.backup import DAY_MS, Backup, parse_keep_hours
-from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastProof, Run, Runs
+from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Run, Runs
 from lakebase_operator.api.engine_config import POSTGRES_MAJOR
 from lakebase_operator.api.majors import MAJORS
 from lakebase_operator.api.point_in_time import format_time
@@ -27,7 +27,7 @@ from lakebase_operator.plan.core.storage_costs import PROGRESS_MS
 from lakebase_operator.plan.model import BACKUP_REQUESTS, JobState, ObservedJob, RemoveJob, RequestKind, Result
 from lakebase_operator.plan.operations.backup.due_times import next_part, time_limit_ms, with_times
 from lakebase_operator.plan.operations.backup.step_types import BackupJob, LookupJob, ProofJob
-from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
+from lakebase_operator.resources.backup import BACKUP_JOB, VERIFICATION_JOB
 
 FLUSH_MS_MAX = 30_000
 """After this wait for the page servers, a backup takes what object storage has."""
@@ -65,7 +65,7 @@ class _BackupReport(_Report):
     kept_until: str | None = Field(default=None, max_length=40)
 
 
-class _ProofReport(_Report):
+class _VerificationReport(_Report):
     relations: int
     layers: int
     took_ms: int
@@ -89,7 +89,7 @@ def keep_backups(draft: Draft, log: Log) -> None:
     if requested is RequestKind.BACKUP:
         keep_hours = max(keep_hours, state.keep_hours)
         state = state.but(backups=state.backups.but(is_requested=True), keep_hours=keep_hours)
-    elif requested is RequestKind.PROVE:
+    elif requested is RequestKind.VERIFY:
         state = state.but(proofs=state.proofs.but(is_requested=True))
     if (run := state.backups.running) is not None:
         committed = (run.lsn, run.lsn_ms) if run.lsn_ms else None
@@ -97,7 +97,7 @@ def keep_backups(draft: Draft, log: Log) -> None:
         state = _follow_backup(draft, state, run, job)
     if (run := state.proofs.running) is not None:
         step = ProofJob(declared, draft.identity.cluster, run.key, (run.part, run.parts), _majors(draft))
-        state = _follow_proof(draft, state, run, step)
+        state = _follow_verification(draft, state, run, step)
     state = _begin_due(draft, log, declared, with_times(declared, state))
     if state.last is not None and (key := _lookup_key(state, now_ms)):
         state = _follow_lookup(draft, state, LookupJob(declared, draft.identity.cluster, key, state.last.number))
@@ -119,7 +119,10 @@ def _of_branch(state: BackupStatus, branch: str, now_ms: int) -> BackupStatus:
 
 def _remove_jobs(draft: Draft) -> None:
     state = draft.stored.backup
-    for name, run in ((BACKUP_JOB, state and state.backups.running), (PROOF_JOB, state and state.proofs.running)):
+    for name, run in (
+        (BACKUP_JOB, state and state.backups.running),
+        (VERIFICATION_JOB, state and state.proofs.running),
+    ):
         job = draft.observed.jobs.get(name)
         wanted = run.key if run is not None else _lookup_key(state, draft.observed.now_ms)
         if job is not None and job.key != wanted:
@@ -177,7 +180,7 @@ def _take_up_request(draft: Draft) -> tuple[RequestKind | None, int]:
 
 def _begin_due(draft: Draft, log: Log, declared: Backup, state: BackupStatus) -> BackupStatus:
     # Recipes that grant take their UUIDs from the front.
-    *_, backup_key, proof_key = draft.observed.fresh_ids
+    *_, backup_key, verification_key = draft.observed.fresh_ids
     if _is_due(draft, state.backups) and not backup_obstacle(draft):
         # Sleeping page servers have uploaded everything.
         shards = () if draft.stored.is_storage_asleep else draft.stored.serving_shards
@@ -188,7 +191,7 @@ def _begin_due(draft: Draft, log: Log, declared: Backup, state: BackupStatus) ->
         state = state.but(backups=_begun(draft, state.backups, run), keep_hours=0)
     if state.last is not None and _is_due(draft, state.proofs) and not _is_being_repaired(state, state.last):
         part, parts = next_part(declared.prove, state.last_proven)
-        state = state.but(proofs=_begun(draft, state.proofs, Run(key=proof_key, part=part, parts=parts)))
+        state = state.but(proofs=_begun(draft, state.proofs, Run(key=verification_key, part=part, parts=parts)))
     return with_times(declared, state)
 
 
@@ -202,7 +205,7 @@ def _is_due(draft: Draft, runs: Runs) -> bool:
 
 
 def _is_being_repaired(state: BackupStatus, last: LastBackup) -> bool:
-    """Whether the backup that follows a failed proof is still running. It copies the damaged layers again."""
+    """Whether the backup that follows a failed verification is still running. It copies the damaged layers again."""
     is_older = last.at_ms - last.took_ms < state.proofs.ended_ms
     return state.proofs.failures > 0 and is_older and state.backups.running is not None
 
@@ -258,17 +261,21 @@ def _follow_backup(draft: Draft, state: BackupStatus, run: Run, step: BackupJob)
 
 
 def _notice_vanished(draft: Draft, state: BackupStatus, report: _BackupReport) -> BackupStatus:
-    """Warns and makes a proof due if the new backup did not find the last one in the store."""
-    last, proofs = state.last, state.proofs
+    """Warns and makes a verification due if the new backup did not find the last one in the store."""
+    last, verifications = state.last, state.proofs
     if last is None or report.number > last.number:
         return state
-    # An unchanged backup keeps its number, and copies only what a proof has found damaged.
-    is_copied_anew = report.copied_bytes >= report.bytes and not proofs.failures
+    # An unchanged backup keeps its number, and copies only what a verification has found damaged.
+    is_copied_anew = report.copied_bytes >= report.bytes and not verifications.failures
     if (report.number, report.lsn) == (last.number, last.lsn) and not is_copied_anew:
         return state
-    # Earlier proofs, and one that is running, say nothing about the new copies.
-    proofs = Runs(ended=proofs.ended, is_requested=proofs.is_requested or proofs.running is not None)
-    state = state.but(vanished_ms=draft.observed.now_ms, has_lookup_failed=False, last_proven=None, proofs=proofs)
+    # Earlier verifications, and one that is running, say nothing about the new copies.
+    verifications = Runs(
+        ended=verifications.ended, is_requested=verifications.is_requested or verifications.running is not None
+    )
+    state = state.but(
+        vanished_ms=draft.observed.now_ms, has_lookup_failed=False, last_proven=None, proofs=verifications
+    )
     numbers = f"The last backup had the number {last.number}, and the new one has {report.number}"
     draft.event("BackupsVanished", f"{_vanished_text(state)}. {numbers}", warning=True)
     return state
@@ -300,23 +307,24 @@ def _majors(draft: Draft) -> tuple[int, ...]:
     return (POSTGRES_MAJOR,) if is_single else MAJORS
 
 
-def _follow_proof(draft: Draft, state: BackupStatus, run: Run, step: ProofJob) -> BackupStatus:
+def _follow_verification(draft: Draft, state: BackupStatus, run: Run, step: ProofJob) -> BackupStatus:
     limit_ms = time_limit_ms(step.backup, state, state.proofs, state.last_proven)
-    runs, report = _follow(draft, state.proofs, run, step, _ProofReport, limit_ms)
+    runs, report = _follow(draft, state.proofs, run, step, _VerificationReport, limit_ms)
     if runs.failures > state.proofs.failures:
         draft.event("ProofFailed", runs.problem, warning=True)
-        # The proof has marked any damaged copies. They can be replaced only while the first store still has those layers.
+        # The verification has marked any damaged copies. They can be replaced only while the first store still has those layers.
         state = state.but(backups=state.backups.but(is_requested=True))
     if report is None:
         return state.but(proofs=runs)
-    proof = LastProof(number=report.number, at_ms=runs.ended_ms, part=run.part, parts=run.parts)
-    proof = proof.but(**report.facts(), warning=report.warning[:REASON_CHARACTERS])
+    verification = LastVerification(number=report.number, at_ms=runs.ended_ms, part=run.part, parts=run.parts)
+    verification = verification.but(**report.facts(), warning=report.warning[:REASON_CHARACTERS])
     draft.event(
-        "BackupProven", f"backup {proof.number}: {proof.layers} layers and {proof.relations} relations are sound"
+        "BackupProven",
+        f"backup {verification.number}: {verification.layers} layers and {verification.relations} relations are sound",
     )
-    if proof.warning:
-        draft.event("BackupWarning", proof.warning, warning=True)
-    return state.but(proofs=runs, last_proven=proof)
+    if verification.warning:
+        draft.event("BackupWarning", verification.warning, warning=True)
+    return state.but(proofs=runs, last_proven=verification)
 
 
 def _follow(
@@ -324,7 +332,7 @@ def _follow(
 ) -> tuple[Runs, _R | None]:
     """Starts the run's job, or notes how far it is. Returns the job's report, too, if it has just succeeded."""
     now_ms = draft.observed.now_ms
-    job = draft.observed.jobs.get(BACKUP_JOB if isinstance(step, BackupJob) else PROOF_JOB)
+    job = draft.observed.jobs.get(BACKUP_JOB if isinstance(step, BackupJob) else VERIFICATION_JOB)
     age_ms = abs(now_ms - runs.started_ms)
     if job is None:
         failed = [outcome for outcome in draft.outcomes_of(step) if outcome.result is not Result.DONE]
@@ -363,8 +371,10 @@ def _follow(
 def _why_failed(draft: Draft, declared: Backup, job: ObservedJob) -> str:
     message, to = job.message or "the job failed without a message", declared.to
     lacks_role = to.credentials and not to.service_account_name and draft.spec.object_storage.service_account_name
-    if job.name == PROOF_JOB and lacks_role and (job.is_denied or to.url in message):
-        advice = ". If the Secret of backup.to has no keys, set backup.to.serviceAccountName, or proofs have no role"
+    if job.name == VERIFICATION_JOB and lacks_role and (job.is_denied or to.url in message):
+        advice = (
+            ". If the Secret of backup.to has no keys, set backup.to.serviceAccountName, or verifications have no role"
+        )
         return message[: REASON_CHARACTERS - len(advice)] + advice
     return message
 

@@ -1,6 +1,6 @@
 """The conditions `BackedUp` and `BackupProven`. They do not affect `Ready` or the phase: clients are served without backups."""
 
-from lakebase_operator.api.backup import Prove
+from lakebase_operator.api.backup import VerificationInterval
 from lakebase_operator.api.backup_status import BackupStatus, Runs
 from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import Condition
@@ -9,7 +9,7 @@ from lakebase_operator.plan.core.quorum import Log
 from lakebase_operator.plan.core.reporter import Reporter
 from lakebase_operator.plan.model import JobState
 from lakebase_operator.plan.operations.backup.runs import backup_obstacle
-from lakebase_operator.resources.backup import BACKUP_JOB, PROOF_JOB
+from lakebase_operator.resources.backup import BACKUP_JOB, VERIFICATION_JOB
 
 
 def _conditions(draft: Draft, _log: Log) -> list[Condition]:
@@ -19,8 +19,8 @@ def _conditions(draft: Draft, _log: Log) -> list[Condition]:
         return []
     state = draft.status.backup or BackupStatus(url=declared.to.url)
     found = {"BackedUp": _backed_up(draft, state)}
-    if declared.prove is not Prove.NEVER:
-        found["BackupProven"] = _proven(draft, state)
+    if declared.prove is not VerificationInterval.NEVER:
+        found["BackupProven"] = _verified(draft, state)
     return [
         Condition(type=kind, status=str(is_true), reason=reason, message=message[:REASON_CHARACTERS])
         for kind, (is_true, reason, message) in found.items()
@@ -43,15 +43,15 @@ def _backed_up(draft: Draft, state: BackupStatus) -> tuple[bool, str, str]:
     return True, "BackupIsRecent", state.last.warning
 
 
-def _proven(draft: Draft, state: BackupStatus) -> tuple[bool, str, str]:
+def _verified(draft: Draft, state: BackupStatus) -> tuple[bool, str, str]:
     if state.proofs.failures:
         return False, "ProofFailed", state.proofs.problem
     if state.last_proven is None:
-        doing = _doing(draft, PROOF_JOB) if state.last else "waits for a backup"
-        return False, "NoProofYet", f"the first proof {doing}"
+        doing = _doing(draft, VERIFICATION_JOB) if state.last else "waits for a backup"
+        return False, "NoProofYet", f"the first verification {doing}"
     if _is_old(draft, state.proofs):
         since = format_time(state.last_proven.at_ms)
-        return False, "ProofOld", f"no backup was proven since {since}: look at the proof job"
+        return False, "ProofOld", f"no backup was verified since {since}: look at the verification job"
     return True, "ProofIsRecent", state.last_proven.warning
 
 

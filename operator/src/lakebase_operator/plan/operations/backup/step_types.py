@@ -1,4 +1,4 @@
-"""The steps of backups and their proofs."""
+"""The steps of backups and their verifications."""
 
 from dataclasses import dataclass
 
@@ -31,7 +31,10 @@ class LookupJob:
 
 @dataclass(frozen=True)
 class ProofJob:
-    """Starts `lakebase backup prove` as the job `proof`, unless that job exists. Each run ends with a RemoveJob."""
+    """Starts `lakebase backup prove` as the job `proof`, unless that job exists. Each run ends with a RemoveJob.
+
+    The name of a step is a label of the operator's metrics, so this one keeps its released spelling.
+    """
 
     backup: Backup
     cluster: str

@@ -32,7 +32,7 @@ def engine(*arguments: str) -> None:
 
 @dataclass(frozen=True)
 class Site:
-    """A lakebase's object storage, and a directory for its backups and their proofs."""
+    """A lakebase's object storage, and a directory for its backups and their verifications."""
 
     directory: Path
     object_storage: str
@@ -62,8 +62,8 @@ class Site:
         copy.write_bytes(copy.read_bytes().replace(piece, bytes([piece[0] ^ 1]) + piece[1:], 1))
         return copy
 
-    def proof(self, *arguments: str, sql: str = "", is_privileged: bool = is_root()) -> Process:
-        """Starts a proof."""
+    def verification(self, *arguments: str, sql: str = "", is_privileged: bool = is_root()) -> Process:
+        """Starts a verification."""
         (self.directory / "verify.sql").write_text(sql, encoding="utf-8-sig")
         for name in ("report", "log"):
             (self.directory / name).unlink(missing_ok=True)
@@ -76,23 +76,23 @@ class Site:
         ]  # fmt: skip
         keys = {"BACKUP_AWS_SECRET_ACCESS_KEY": "unused-by-a-directory"}
         wrapper = [] if is_privileged else as_ordinary_user()
-        process = Process("proof", command, self.directory / "log", environment=keys, wrapper=wrapper)
+        process = Process("verification", command, self.directory / "log", environment=keys, wrapper=wrapper)
         process.start()
         return process
 
-    def report(self, proof: Process) -> dict[str, object]:
-        """Returns the report of a proof that has to succeed."""
-        assert self._end(proof) == 0, proof.log_text()
+    def report(self, verification: Process) -> dict[str, object]:
+        """Returns the report of a verification that has to succeed."""
+        assert self._end(verification) == 0, verification.log_text()
         return json.loads((self.directory / "report").read_text())
 
-    def failure(self, proof: Process, status: int = 1) -> str:
-        """Returns the last line of a proof that has to fail."""
-        assert self._end(proof) == status, proof.log_text()
+    def failure(self, verification: Process, status: int = 1) -> str:
+        """Returns the last line of a verification that has to fail."""
+        assert self._end(verification) == status, verification.log_text()
         assert not (self.directory / "report").exists()
-        return proof.log_text().splitlines()[-1]
+        return verification.log_text().splitlines()[-1]
 
-    def _end(self, proof: Process) -> int:
-        status = proof.wait_end()
+    def _end(self, verification: Process) -> int:
+        status = verification.wait_end()
         assert not procfs.users_of(self.directory, _PROGRAMS)
         assert not [*self.directory.glob("lakebase-*"), *self.directory.glob("backups/*/holds/*")]
         return status
@@ -101,7 +101,7 @@ class Site:
 @pytest.fixture(scope="module")
 def imported() -> Iterator[Site]:
     """A lakebase that has neither the role nor the database `postgres`, and settings that keep ordinary sessions out."""
-    directory = scratch("proof-source")
+    directory = scratch("verification-source")
     server = StockServer.create(directory, base_backup())
     server.start()
     try:
@@ -158,8 +158,8 @@ def site(imported: Site, directory: Path) -> Site:
 
 
 @pytest.mark.promise("A backup is verified by a restore into a PostgreSQL that no client can reach")
-def test_sound_backup_is_proven_by_a_secluded_postgres(imported: Site, directory: Path) -> None:
-    """An ordinary user runs the proof, in a directory whose path is too long for a socket."""
+def test_sound_backup_is_verified_by_a_secluded_postgres(imported: Site, directory: Path) -> None:
+    """An ordinary user runs the verification, in a directory whose path is too long for a socket."""
     site = replace(imported, directory=directory / ("long, " * 20))
     site.back_up()
     for path in directory.rglob("*"):
@@ -175,10 +175,10 @@ def test_sound_backup_is_proven_by_a_secluded_postgres(imported: Site, directory
     """
     parameters = ['--parameter=shop.mode=a "b" = c', "--parameter=MAX_WORKER_PROCESSES=8"]
 
-    report = site.report(site.proof(*parameters, sql=sql, is_privileged=False))
+    report = site.report(site.verification(*parameters, sql=sql, is_privileged=False))
 
     assert set(report) == {"number", "newest_commit", "relations", "layers", "took_ms", "warning"}
-    # Regression: this index failed every proof, since amcheck runs its function without the search path.
+    # Regression: this index failed every verification, since amcheck runs its function without the search path.
     assert "(people_key_idx) was not compared with its table" in str(report["warning"])
     assert "function norm(text) does not exist" in str(report["warning"])
     assert (report["number"], report["layers"]) == (1, len(site.copies()))
@@ -190,10 +190,12 @@ def test_flipped_bit_is_named_with_its_table_and_repaired_by_the_next_backup(sit
     """The bit is in a TOAST table, whose own name would tell the user nothing."""
     copy = site.flip_marker_bit()
 
-    assert f"backup 1: file://{copy} is damaged in shop.public.orders: " in site.failure(site.proof("--part=1/1000"))
+    assert f"backup 1: file://{copy} is damaged in shop.public.orders: " in site.failure(
+        site.verification("--part=1/1000")
+    )
 
     site.back_up()
-    site.report(site.proof())
+    site.report(site.verification())
 
 
 def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> None:
@@ -201,7 +203,7 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
     copy = max(site.copies(), key=lambda copy: copy.stat().st_size)
     copy.unlink()
 
-    assert site.failure(site.proof()) == f"lakebase: backup 1: file://{copy} is damaged: it is missing"
+    assert site.failure(site.verification()) == f"lakebase: backup 1: file://{copy} is damaged: it is missing"
 
 
 @pytest.mark.promise("Verification fails if your own SQL fails, or returns false or null")
@@ -217,32 +219,35 @@ def test_missing_layer_is_named_although_postgres_cannot_start(site: Site) -> No
     ],
     ids=["false", "null", "error"],
 )
-def test_users_sql_fails_the_proof(site: Site, sql: str, message: str) -> None:
+def test_users_sql_fails_the_verification(site: Site, sql: str, message: str) -> None:
     """Null fails, too: a comparison with an aggregate is null if the table has lost all rows."""
-    assert site.failure(site.proof(sql=sql)) == f"lakebase: backup 1: your SQL: {message} (database shop)"
+    assert site.failure(site.verification(sql=sql)) == f"lakebase: backup 1: your SQL: {message} (database shop)"
 
 
 def test_mistakes_are_named(site: Site) -> None:
     """The status shows only the last line, so that line must have the cause."""
-    assert "has no backup 7" in site.failure(site.proof("--number=7"), status=66)
-    assert "--sql: /nonexistent" in site.failure(site.proof("--sql=/nonexistent"))
-    assert "no_such_library" in site.failure(site.proof("--parameter=shared_preload_libraries=no_such_library"))
+    assert "has no backup 7" in site.failure(site.verification("--number=7"), status=66)
+    assert "--sql: /nonexistent" in site.failure(site.verification("--sql=/nonexistent"))
+    assert "no_such_library" in site.failure(site.verification("--parameter=shared_preload_libraries=no_such_library"))
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["SIGTERM", "SIGKILL"])
-def test_all_processes_end_with_the_proof(site: Site, number: signal.Signals) -> None:
-    """Regression: an agent that ran as root lost its parent-death signal, and outlived the proof with its PostgreSQL."""
-    proof = site.proof(sql="select pg_sleep(600)")
-    wait_for("a session of the proof", lambda: any("the chief" in procfs.command_line(pid) for pid in proof.tree()))
-    processes = proof.tree()
+def test_all_processes_end_with_the_verification(site: Site, number: signal.Signals) -> None:
+    """Regression: an agent that ran as root lost its parent-death signal, and outlived the verification with its PostgreSQL."""
+    verification = site.verification(sql="select pg_sleep(600)")
+    wait_for(
+        "a session of the verification",
+        lambda: any("the chief" in procfs.command_line(pid) for pid in verification.tree()),
+    )
+    processes = verification.tree()
 
-    procfs.send_signal(proof.pid, number)
+    procfs.send_signal(verification.pid, number)
 
     wait_for("all processes to end", lambda: all(procfs.state(pid) in (None, "Z") for pid in processes))
     if number == signal.SIGTERM:
-        assert site.failure(proof) == "lakebase: interrupted"
+        assert site.failure(verification) == "lakebase: interrupted"
     else:
-        proof.wait_end()
+        verification.wait_end()
 
 
 def test_damage_in_an_older_backup_is_found(site: Site) -> None:
@@ -250,7 +255,7 @@ def test_damage_in_an_older_backup_is_found(site: Site) -> None:
     site.back_up("--renew-after-days=0")
     copy = site.flip_marker_bit()
 
-    line = site.failure(site.proof())
+    line = site.failure(site.verification())
 
     assert f"backup 2 is sound, but not backup 1: file://{copy} is damaged in shop.public.orders" in line
 
@@ -283,9 +288,9 @@ def test_each_corrupt_table_is_found_in_exactly_one_part(directory: Path) -> Non
 
     found: list[str] = []
     for part in ("1/2", "2/2"):
-        proof = site.proof(f"--part={part}")
-        assert "postgres.public.t" in site.failure(proof)
-        found += [line for line in proof.log_text().splitlines() if line.startswith("found: ")]
+        verification = site.verification(f"--part={part}")
+        assert "postgres.public.t" in site.failure(verification)
+        found += [line for line in verification.log_text().splitlines() if line.startswith("found: ")]
 
     assert sorted(line.split()[1].rstrip(":") for line in found) == [f"postgres.public.{table}" for table in tables]
     assert sum("lacks matching index tuple" in line for line in found) == len(tables) - 1
