@@ -33,7 +33,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("huge_pages", "off"),
     ("max_wal_size", "1GB"),
     ("wal_keep_size", "0"),
-    // Lines of the log are shown if the proof fails, and the user's SQL may contain secrets.
+    // Lines of the log are shown if the verification fails, and the user's SQL may contain secrets.
     ("log_min_error_statement", "panic"),
 ];
 

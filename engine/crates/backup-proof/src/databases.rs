@@ -1,4 +1,4 @@
-//! What a proof asks of the restored PostgreSQL: amcheck, the user's SQL, and the names of damaged tables.
+//! What a verification asks of the restored PostgreSQL: amcheck, the user's SQL, and the names of damaged tables.
 //!
 //! The checks are those of `pg_amcheck --heapallindexed --checkunique`. That program selects tables only by patterns on its
 //! command line, and reports in prose, so the functions are called from here.
@@ -39,7 +39,7 @@ const SETTINGS: &[(&str, &str)] = &[
     ("log_statement", "none"),
     ("log_min_duration_statement", "-1"),
 ];
-/// For the proof's own statements. With `SQL_ASCII`, names are not converted, and so can be sent back as they came.
+/// For the verification's own statements. With `SQL_ASCII`, names are not converted, and so can be sent back as they came.
 const OWN_SETTINGS: &[(&str, &str)] =
     &[("search_path", "pg_catalog, pg_temp"), ("client_encoding", "SQL_ASCII"), ("statement_timeout", "0")];
 /// For the user's SQL, which may change them.

@@ -1,4 +1,4 @@
-//! Words what a proof has found. Pure.
+//! Words what a verification has found. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use backup_store::Damage;
 use layers::{Key, KeyKind};
 use wal::RelFileLocator;
 
-/// The error of a proof is cut here, so that it fits into a condition of the status.
+/// The error of a verification is cut here, so that it fits into a condition of the status.
 const LINE_CHARS_MAX: usize = 440;
 /// A list names this many, and counts the rest.
 const NAMES_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! Proves a backup: reads all of it, restores it into a temporary lakebase, and has that PostgreSQL check its tables.
+//! Verifies a backup: reads all of it, restores it into a temporary lakebase, and has that PostgreSQL check its tables.
 //!
 //! It promises that the restore is the one that users run, and that every process it starts ends with it. It may not talk to the
 //! lakebase that was backed up or to its store, and writes to the backup's store only a hold and marks of damage. All calls block.
@@ -25,13 +25,13 @@ use crate::{copies::Copies, databases::Databases, temporary::Temporary};
 
 /// How often to look whether a process is ready or has ended, and whether the user has interrupted.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How often the newest backup may be replaced and forgotten before it is held. Then the proof fails.
+/// How often the newest backup may be replaced and forgotten before it is held. Then the verification fails.
 const HOLD_ATTEMPTS_MAX: u32 = 3;
 
-/// Why a backup is not proven. Errors of its store keep their type, which decides the exit status.
+/// Why a backup is not verified. Errors of its store keep their type, which decides the exit status.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
-/// What to prove, and how. All paths are absolute.
+/// What to verify, and how. All paths are absolute.
 pub struct Proof {
     /// URL of the backup's store.
     pub from: String,
@@ -66,10 +66,10 @@ pub struct Proven {
     pub warning: String,
 }
 
-/// Proves a backup. Every finding is written to standard error.
+/// Verifies a backup. Every finding is written to standard error.
 ///
 /// # Errors
-/// The first finding, or why the proof could not be made, as one line of bounded length.
+/// The first finding, or why the verification could not be made, as one line of bounded length.
 pub fn prove(proof: &Proof, progress: &dyn Progress) -> Result<Proven, Failure> {
     let backups = Backups::open(&proof.from, proof.of)?;
     let (record, _hold) = hold(&backups, proof.number)?;

@@ -12,7 +12,7 @@ use wire::page::NEWEST;
 
 use crate::Failure;
 
-/// A page server that takes longer for all reads together fails the proof.
+/// A page server that takes longer for all reads together fails the verification.
 const READ_TIME_MAX: Duration = Duration::from_secs(300);
 const GLOBAL_TABLESPACE: u32 = 1664;
 const PG_AUTHID: u32 = 1260;

@@ -1,4 +1,4 @@
-//! Divides tables and layers among proofs, so that each has its turn. Pure.
+//! Divides tables and layers among verifications, so that each has its turn. Pure.
 
 use std::str::FromStr;
 

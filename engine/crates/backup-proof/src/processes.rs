@@ -1,4 +1,4 @@
-//! Child processes of a proof: runs of this same program, which end when the proof does.
+//! Child processes of a verification: runs of this same program, which end when the verification does.
 
 use std::{
     ffi::OsStr,

@@ -1,4 +1,4 @@
-//! The temporary lakebase of a proof: a real restore into a scratch directory, with one safekeeper, one page server and one
+//! The temporary lakebase of a verification: a real restore into a scratch directory, with one safekeeper, one page server and one
 //! compute. The steps are those of `docs/internals/by-hand.md`. Knows nothing about what is checked.
 
 use std::{
@@ -31,7 +31,7 @@ use crate::{
     processes::{Keys, Process},
 };
 
-/// A step of the start that takes longer fails the proof. The page server reads the index of every layer first.
+/// A step of the start that takes longer fails the verification. The page server reads the index of every layer first.
 const STEP_TIME_MAX: Duration = Duration::from_secs(15 * 60);
 const SOCKET: &str = ".s.PGSQL.5432";
 /// `sun_path` without its zero byte. If the path in the scratch directory is longer, the socket is put below `/tmp`.
@@ -47,7 +47,7 @@ pub(crate) struct Temporary<'a> {
     cluster: ClusterId,
     /// PostgreSQL's user can pass through this directory.
     scratch: Scratch,
-    /// Keys, layers and WAL: only the proof's user can enter.
+    /// Keys, layers and WAL: only the verification's user can enter.
     private: PathBuf,
     socket_directory: PathBuf,
     _socket_scratch: Option<Scratch>,
@@ -93,7 +93,7 @@ impl<'a> Temporary<'a> {
         })
     }
 
-    /// A directory for other files of the proof, which no other user can enter.
+    /// A directory for other files of the verification, which no other user can enter.
     pub(crate) fn private_directory(&self) -> &Path {
         &self.private
     }
@@ -169,7 +169,7 @@ impl<'a> Temporary<'a> {
         Ok(block_on(BranchLists::new(RemoteStorage::open(store)?, self.cluster).description(None))?)
     }
 
-    /// Returns the proof's own certificate. Members use TLS, since other users of this machine can reach their ports.
+    /// Returns the verification's own certificate. Members use TLS, since other users of this machine can reach their ports.
     fn issue_certificates(&self) -> Result<Tls, Failure> {
         identity::ca::init(&self.private, self.cluster)?;
         for role in [Role::Safekeeper, Role::PageServer, Role::Compute] {

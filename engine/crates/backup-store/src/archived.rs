@@ -33,7 +33,7 @@ impl Backups {
     }
 
     /// The archived ones of `copies`, if a sample has any. It has the oldest large copy, which a rule by age takes first, a random
-    /// one for other rules, and those that a proof has marked.
+    /// one for other rules, and those that a verification has marked.
     pub(crate) fn archived_by_sample(
         &self,
         copies: &[StoredCopy],

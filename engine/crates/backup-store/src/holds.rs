@@ -10,7 +10,7 @@ use crate::{
     record::{Record, Time},
 };
 
-/// How long the hold of a proof or an export outlives a process that was killed. A reader that takes longer may fail.
+/// How long the hold of a verification or an export outlives a process that was killed. A reader that takes longer may fail.
 const READING_SECONDS: i64 = 2 * 86_400;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -254,7 +254,7 @@ pub struct Start<'a> {
     pub port: u16,
     /// `unix_socket_directories`.
     pub socket_dir: &'a str,
-    /// Directory of the second socket, on which a forwarder hands connections over.
+    /// Directory of the second socket, on which a proxy hands connections over.
     pub handover_dir: Option<&'a str>,
     /// `hba_file`; `None` for that of PGDATA.
     pub hba_file: Option<&'a str>,

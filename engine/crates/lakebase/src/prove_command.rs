@@ -37,7 +37,7 @@ pub(crate) struct Arguments {
     /// Check only the Kth of N parts of the tables, and of the layers that only older backups have
     #[arg(long, value_name = "K/N", default_value = "1/1")]
     part: Part,
-    /// File with your own statements. An error fails the proof, and so does a boolean that is false or null
+    /// File with your own statements. An error fails the verification, and so does a boolean that is false or null
     #[arg(long, value_name = "FILE")]
     sql: Option<PathBuf>,
     /// Database that --sql runs in
@@ -81,7 +81,7 @@ pub(crate) fn run(arguments: &Arguments) -> CommandResult {
             .map_err(|failure| -> Box<dyn std::error::Error> { failure })?;
     let took = began.elapsed();
     println!(
-        "backup {} is proven: {layers} layers and {relations} relations in {:.1} s",
+        "backup {} is verified: {layers} layers and {relations} relations in {:.1} s",
         backup.number,
         took.as_secs_f64()
     );

@@ -44,7 +44,7 @@ pub(crate) struct Arguments {
     /// Copy all layers now. Without it page servers copy them while the database runs, and need the backup's keys until then
     #[arg(long)]
     copy_first: bool,
-    /// For a proof, which holds the backup itself and throws the lakebase away: copy nothing
+    /// For a verification, which holds the backup itself and throws the lakebase away: copy nothing
     #[arg(long, hide = true, conflicts_with = "copy_first")]
     temporary: bool,
     /// Directory for layers on their way, up to 2 GiB

@@ -180,7 +180,7 @@ mod tests {
         assert_eq!("import: 0.00 of 0.00 GiB (100 %)", describe("import", 0, 0, Duration::ZERO));
     }
 
-    /// Regression: a proof that began with an empty table said `6979584 s left`.
+    /// Regression: a verification that began with an empty table said `6979584 s left`.
     #[test]
     fn time_left_is_shown_only_when_it_can_be_estimated() {
         for (done, ms, end) in [

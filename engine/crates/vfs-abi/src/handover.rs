@@ -1,9 +1,9 @@
-//! Messages between a forwarder and the library that hand over a client's connection (`docs/formats/handover.md`).
+//! Messages between a proxy and the library that hand over a client's connection (`docs/formats/handover.md`).
 
-/// Start of the abstract name of the forwarder's socket. The client's address follows, then a slash and a unique part.
+/// Start of the abstract name of the proxy's socket. The client's address follows, then a slash and a unique part.
 pub const CLIENT_NAME: &[u8] = b"\0lakebase/";
 
-/// From the forwarder, with the client's descriptor: no server has read from this connection yet.
+/// From the proxy, with the client's descriptor: no server has read from this connection yet.
 pub const FIRST: u8 = b'F';
 /// As [`FIRST`], but a server that has ended had read from the connection: the bytes that it read follow.
 pub const AGAIN: u8 = b'A';

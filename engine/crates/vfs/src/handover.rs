@@ -1,11 +1,11 @@
-//! Takes client connections that a forwarder hands over: clients talk to PostgreSQL directly, and no process copies their bytes.
+//! Takes client connections that a proxy hands over: clients talk to PostgreSQL directly, and no process copies their bytes.
 //!
-//! PostgreSQL listens on a second Unix socket for this. The forwarder connects there from a socket whose name contains the
+//! PostgreSQL listens on a second Unix socket for this. The proxy connects there from a socket whose name contains the
 //! client's address, and sends the client's descriptor. The library puts that descriptor in the place of the connection that
 //! PostgreSQL has accepted. The accepted one, the *control connection*, stays open as long as the process: its end tells the
-//! forwarder that the session is over. Messages: `docs/formats/handover.md`.
+//! proxy that the session is over. Messages: `docs/formats/handover.md`.
 //!
-//! The postmaster only reads socket names. The process that it forks waits for the descriptor, so a forwarder that is slow or
+//! The postmaster only reads socket names. The process that it forks waits for the descriptor, so a proxy that is slow or
 //! stopped delays no other connection.
 #![allow(unsafe_code, reason = "passes descriptors and addresses through raw socket calls")]
 
@@ -21,7 +21,7 @@ use core::{
 use libc::{sa_family_t, size_t, sockaddr, sockaddr_in, sockaddr_in6, sockaddr_un, socklen_t, ssize_t};
 use vfs_abi::handover::{AGAIN, CLIENT_NAME, FIRST, READ, READ_BYTES_MAX, TAKEN, WAIT};
 
-/// How long a new process waits for the descriptor, which the forwarder sends right after it has connected.
+/// How long a new process waits for the descriptor, which the proxy sends right after it has connected.
 const DESCRIPTOR_MS: c_int = 2_000;
 /// Line of `postmaster.pid` with the server's state (`LOCK_FILE_LINE_PM_STATUS`, pidfile.h).
 const STATUS_LINE: usize = 8;
@@ -58,7 +58,7 @@ fn is_in(directory: &[u8], name: &[u8]) -> bool {
     name.strip_prefix(directory).is_some_and(|rest| rest.first() == Some(&b'/'))
 }
 
-/// The client's address, from the name of a forwarder's socket.
+/// The client's address, from the name of a proxy's socket.
 fn client(name: &[u8]) -> Option<SocketAddr> {
     let address = name.strip_prefix(CLIENT_NAME)?.split(|byte| *byte == b'/').next()?;
     str::from_utf8(address).ok()?.parse().ok()
@@ -111,7 +111,7 @@ fn is_ready() -> bool {
     text.split(|byte| *byte == b'\n').nth(STATUS_LINE - 1).is_some_and(|status| status.starts_with(READY))
 }
 
-/// `accept(2)` of the postmaster. For a connection that a forwarder hands over it returns the client's address.
+/// `accept(2)` of the postmaster. For a connection that a proxy hands over it returns the client's address.
 ///
 /// # Safety
 /// As `accept`.
@@ -151,8 +151,8 @@ fn is_of(directory: &[u8], socket: c_int) -> bool {
     }
 }
 
-/// Whether the peer of a connection is a forwarder.
-fn is_forwarders(connection: c_int) -> bool {
+/// Whether the peer of a connection is a proxy.
+fn is_from_proxy(connection: c_int) -> bool {
     let (mut address, mut length) = (AnyAddress::uninit(), ANY_ADDRESS_BYTES);
     // SAFETY: as above.
     unsafe {
@@ -161,7 +161,7 @@ fn is_forwarders(connection: c_int) -> bool {
     }
 }
 
-/// `getsockname(2)`: the first call that a new PostgreSQL process makes on its connection (`pq_init`, pqcomm.c). If a forwarder
+/// `getsockname(2)`: the first call that a new PostgreSQL process makes on its connection (`pq_init`, pqcomm.c). If a proxy
 /// made the connection, the client's takes its place first.
 ///
 /// # Safety
@@ -170,7 +170,7 @@ pub unsafe fn getsockname(server: &Server, socket: c_int, address: *mut sockaddr
     if let Some(directory) = server.handover
         && std::process::id() != server.postmaster
         && is_of(directory, socket)
-        && is_forwarders(socket)
+        && is_from_proxy(socket)
     {
         take(socket);
     }
@@ -185,7 +185,7 @@ fn leave() -> ! {
     unsafe { libc::_exit(1) }
 }
 
-/// Sends a message to the forwarder; false if it has closed the control connection.
+/// Sends a message to the proxy; false if it has closed the control connection.
 fn tell(control: c_int, parts: &[&[u8]]) -> bool {
     let mut vectors = [const { libc::iovec { iov_base: null_mut(), iov_len: 0 } }; 2];
     for (vector, part) in vectors.iter_mut().zip(parts) {
@@ -202,13 +202,13 @@ fn tell(control: c_int, parts: &[&[u8]]) -> bool {
 /// Puts the client's descriptor in the place of `connection`, or ends this process.
 fn take(connection: c_int) {
     if !IS_READY.load(Relaxed) {
-        // The server takes no connections now. Tell the forwarder to wait for another server, instead of letting PostgreSQL send
+        // The server takes no connections now. Tell the proxy to wait for another server, instead of letting PostgreSQL send
         // the client an error.
         tell(connection, &[&[WAIT]]);
         leave();
     }
     let Some((client, kind)) = descriptor(connection) else { leave() };
-    // Confirm the handover before reading from the client. That fails if the forwarder has taken the connection back for another
+    // Confirm the handover before reading from the client. That fails if the proxy has taken the connection back for another
     // server.
     if !tell(connection, &[&[TAKEN]]) {
         leave();
@@ -261,7 +261,7 @@ pub fn is_beginning() -> bool {
 }
 
 /// `recv(2)` while the client's first packets are read. Bytes that an earlier server had read come first. Newly read bytes are
-/// also sent to the forwarder: if this server ends before it has answered, the forwarder passes them to the next one.
+/// also sent to the proxy: if this server ends before it has answered, the proxy passes them to the next one.
 ///
 /// # Safety
 /// As `recv`.
@@ -282,7 +282,7 @@ pub unsafe fn receive(socket: c_int, buffer: *mut c_void, count: size_t, flags: 
         let bytes = unsafe { from_raw_parts(buffer.cast::<u8>(), received as usize) };
         if earlier <= 0 && bytes.len() <= READ_BYTES_MAX {
             let [high, low] = (bytes.len() as u16).to_be_bytes();
-            // The forwarder may have ended; sessions go on without it.
+            // The proxy may have ended; sessions go on without it.
             tell(control, &[&[READ, high, low], bytes]);
         }
         if !REQUESTS.contains(&bytes) {
@@ -297,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_address_is_read_from_the_forwarders_socket_name() {
+    fn client_address_is_read_from_the_name_of_the_proxy_socket() {
         let table: [(&[u8], Option<&str>); 6] = [
             (b"\0lakebase/127.0.0.1:5000/3f", Some("127.0.0.1:5000")),
             (b"\0lakebase/[::1]:5000/3f", Some("[::1]:5000")),

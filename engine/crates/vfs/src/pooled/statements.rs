@@ -7,7 +7,7 @@ use core::hash::Hasher;
 
 /// Begins the names of the parameters, which end with a number below [`PARTS`].
 const TYPES: &str = "pooler.types_";
-/// Two generations of entries, and [`ASKS`]. The number is also in the operator's `door/session_settings.py`.
+/// Two generations of entries, and [`ASKS`]. The number is also in the operator's `proxy/session_settings.py`.
 pub const PARTS: usize = 87;
 /// The parts of a generation hold 516 entries. The largest default cache of a driver, that of pgx, has 512.
 const GENERATION: usize = PARTS / 2;

@@ -11,7 +11,7 @@ pub const SEARCH_PATH: &CStr = c"search_path";
 pub const APPLICATION_NAME: &CStr = c"application_name";
 pub const SESSION_USER: &CStr = c"session_authorization";
 /// Settings that follow a client, and whose changes PostgreSQL reports itself. Both lists are also in the operator's
-/// `door/session_settings.py`.
+/// `proxy/session_settings.py`.
 pub const REPORTED: [&CStr; 8] = [
     APPLICATION_NAME,
     c"client_encoding",
