@@ -9,7 +9,7 @@ MAKEFLAGS += --no-print-directory
 PROFILE ?= dev
 SECONDS_OF_CHAOS ?= 120
 # Built in one cargo call. A different set of packages would get different features and rebuild everything.
-BUILT ?= -p lakebase -p vfs -p redo-load
+BUILT ?= -p lakebase -p vfs -p compare-pages
 
 # rustup installs cargo there, and set-up does not edit the shell's start-up files.
 export PATH := $(PATH):$(HOME)/.cargo/bin
@@ -140,8 +140,8 @@ fuzz: ## Fuzz every decoder: FUZZ_SECONDS for each target
 	@scripts/fuzz $(or $(FUZZ_SECONDS),30)
 
 bench: export LAKEBASE_SETUP_SUITES := bench $(if $(filter rig%,$(ONLY))$(LAKEBASE_BENCH_LARGE),bench-rig)
-bench: setup ## Benchmark against reference systems; prints a table and writes build/bench/ (ONLY="P2 P3" for some)
-	@$(MAKE) build PROFILE=release BUILT="$(BUILT) -p page-load"
+bench: setup ## Benchmark against reference systems; prints a table and writes build/bench/ (ONLY="J W" for some)
+	@$(MAKE) build PROFILE=release
 	@$(WITH_ENV) PYTHONPATH=tests python -m bench $(ONLY)
 
 soak: export LAKEBASE_SETUP_SUITES := integration $(or $(ONLY),wheel-postgres soak-arm64 soak-repetitions soak-migrations soak-stores soak-linearizable)

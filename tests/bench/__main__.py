@@ -1,4 +1,4 @@
-"""`python -m bench [J P2 ...]`: measures the rows named, or all but those of `LONG`; prints a table, writes build/bench/."""
+"""`python -m bench [J W ...]`: measures the rows named, or all but those of `LONG`; prints a table, writes build/bench/."""
 
 import os
 import subprocess
@@ -15,30 +15,21 @@ from bench import (
     branches,
     bulk_load,
     cold_start,
-    commits,
     deployed,
-    endpoint,
-    flames,
-    growth,
     history,
-    idle,
     lakehouse,
     majors,
     migration,
     operator_load,
     ordinary,
-    pages,
     pooler,
-    recovery,
     replicas,
     reshard,
     scale,
     sharded_ingest,
     sleep,
     sleeping_branches,
-    slots,
     upgrade,
-    virtual_disk,
     warm_again,
     writer_changes,
 )
@@ -51,17 +42,8 @@ from lakebase_testing.postgres import remove_templates
 # Which rows a part measures, or the prefixes of their ids. The rows of one part share servers, so a part always runs whole.
 PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "ordinary": (("J", "J-spare"), ordinary.measure),
-    "commits": (("P2", "P3-16", "P3-64", "C-16"), commits.measure),
-    "idle": (("M-1", "M-1000", "D-1000"), idle.measure),
-    "disk": (("P7", "P7-values"), pages.measure),
-    "redo": (("P9",), recovery.measure_redo),
-    "ingest": (("P10",), recovery.measure_ingest),
     "sharded_ingest": (("P10-shards",), sharded_ingest.measure),
-    "virtual_disk": (("P11", "P11-read", "P11-call"), virtual_disk.measure),
-    "cold_start": (
-        ("P12-200MB", "P12-1GB", "P12-disks", "P12-tables", "P12-relation", "scan-cold", "select-cold"),
-        cold_start.measure,
-    ),
+    "cold_start": (("P12-200MB", "P12-1GB", "P12-disks", "P12-tables", "P12-relation"), cold_start.measure),
     "cold_start_large": (("P12-5GB",), cold_start.measure_large),
     "replicas": (("R-start", "R-lag-p50", "R-lag-p99", "R-replay"), replicas.measure),
     "reshard": (("R-reshard-read", "R-reshard-commit", "R-reshard-500MB"), reshard.measure),
@@ -83,11 +65,9 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
     "backups": (("K-first", "K-incremental", "K-commits"), backups.measure),
     "slow_backups": (("K-commits-slow",), backups.measure_slow),
     "backup_restores": (("K-restore",), backups.measure_restores),
-    "endpoint_pooled": (("dsn-pgbouncer",), endpoint.measure),
     "pooler": (("W-pooler-planned", "W-pooler-kill", "W-pooler-tpcb"), pooler.measure),
     "pooler_in_pod": (("W-pooler-reads",), pooler.measure_in_pod),
     "sleep": (("W-wake",), sleep.measure),
-    "slots": (("L-failover", "L-decode"), slots.measure),
     "warm_again": (("warm-failover", "warm-wake"), warm_again.measure),
     "bulk_load": (("B-tpcb", "B-during", "B-after", "B-later"), bulk_load.measure),
     "scale": (("scale",), scale.measure),
@@ -97,12 +77,10 @@ PARTS: dict[str, tuple[Sequence[str], Callable[[], Iterable[Row]]]] = {
         ("P15", "P15-round", "P15-memory", "P15-start", "P15-converge", "P15-writes"),
         operator_load.measure,
     ),
-    "growth": (("P14-data", "P14-history", "P14-settled", "S-amplification", "S-memory", "S-index"), growth.measure),
     "rig_check": (("rig-check",), check.measure),
     **{name: ((name,), partial(deployed.measure, name)) for name in deployed.RUNS},
 }
-# These parts prepare for minutes to measure for seconds, and a whole run has to end within an hour on two cores. The documents
-# show their figures from the last run that named them, with its date.
+# These parts prepare for minutes to measure for seconds, and a whole run has to end within an hour on two cores.
 LONG: Sequence[str] = (
     ()
     if os.environ.get("LAKEBASE_BENCH_LARGE")
@@ -124,7 +102,6 @@ LONG: Sequence[str] = (
         "backups",
         "slow_backups",
         "backup_restores",
-        "slots",
         "bulk_load",
         "scale",
         "rig_check",
@@ -174,8 +151,6 @@ def main(wanted: Sequence[str]) -> int:
     if unknown:
         print(f"no such row: {', '.join(unknown)}; there are {', '.join(known)}", file=sys.stderr)
         return 2
-    if flames.WANTED:
-        flames.prepare()
     print(f"load average {os.getloadavg()[0]:.2f} on {os.cpu_count()} cores", flush=True)
     rows: list[Row] = []
     left_out: list[str] = []
@@ -189,8 +164,7 @@ def main(wanted: Sequence[str]) -> int:
 
     chosen = {name: [row for row in ids if is_wanted(name, row)] for name, (ids, _) in PARTS.items()}
     parts = [name for name, some in chosen.items() if some]
-    if not flames.WANTED:
-        forget(lambda row: _part_of(row) in parts)
+    forget(lambda row: _part_of(row) in parts)
     estimate = Estimate(parts, TIMES / "bench.json")
     started = time.monotonic()
     for name in parts:
@@ -199,9 +173,7 @@ def main(wanted: Sequence[str]) -> int:
         begun, stolen_before = time.monotonic(), _stolen_seconds()
         try:
             for row in measure():
-                # perf slows down the servers that it records, so these figures are no result.
-                if not flames.WANTED:
-                    row.save()
+                row.save()
                 rows.append(row)
         except Unavailable as why:
             left_out.append(f"not measured: {missing(name)}: {why}")
@@ -226,8 +198,7 @@ def main(wanted: Sequence[str]) -> int:
     if not wanted and LONG:
         long = " ".join(row for part in LONG for row in PARTS[part][0])
         print(f'left out, since it takes long: make bench ONLY="{long}"')
-    pictures = f"flame graphs: {flames.PICTURES}" if flames.WANTED else f"as a picture: {draw()}"
-    print(f"{len(rows)} rows in {(time.monotonic() - started) / 60:.0f} minutes; {pictures}")
+    print(f"{len(rows)} rows in {(time.monotonic() - started) / 60:.0f} minutes; as a picture: {draw()}")
     return 1 if left_out else 0
 
 

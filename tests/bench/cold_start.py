@@ -1,4 +1,4 @@
-"""P12: from an empty disk to the first row, and how fast a compute reads a database that is not on its disk yet."""
+"""P12: from an empty disk to the first row."""
 
 import os
 import shutil
@@ -9,10 +9,8 @@ from contextlib import contextmanager
 import psycopg
 
 from bench.databases import Database, pgbench_database
-from bench.pages import Toy
 from bench.report import Row, compare, fact
-from bench.servers import ending, pgbench, warm_up
-from bench.toy import compiled
+from bench.servers import ending
 from lakebase_testing.cluster import LocalCluster, Writer
 from lakebase_testing.environment import scratch
 from lakebase_testing.page_service import PageServiceSettings
@@ -25,7 +23,6 @@ SIZES = {"P12-200MB": 12, "P12-1GB": 66}
 LARGE_SCALE = 330
 FIRST_ROW = "select abalance from pgbench_accounts where aid = 4711"
 TABLES = 10_000
-SCAN_SIZE = "P12-1GB"
 # The pause between two connection attempts to a server that starts.
 INTERVAL_SECONDS = 0.002
 LIMIT_SECONDS = 60
@@ -64,7 +61,7 @@ def _start_stock(server: StockServer) -> float:
     return seconds
 
 
-def start_ours(cluster: LocalCluster, statement: str, parameters: dict[str, str]) -> tuple[Writer, float, float]:
+def _start_ours(cluster: LocalCluster, statement: str, parameters: dict[str, str]) -> tuple[Writer, float, float]:
     """Starts a compute on an empty disk; returns it with the seconds to the first row since its start, and since its grant."""
     writer = cluster.new_writer(parameters)
     begun = time.perf_counter()
@@ -120,7 +117,7 @@ def _starts(
         hold(LEASE_SECONDS)
         if lose_disks:
             _lose_disks(cluster)
-        writer, ours, granted = start_ours(cluster, statement, {"autovacuum": "off"})
+        writer, ours, granted = _start_ours(cluster, statement, {"autovacuum": "off"})
         writer.process.kill()
         pairs.append((ours, reference))
         since_grant.append((granted, reference))
@@ -132,52 +129,6 @@ def _starts(
     return [
         compare(name, f"cold start to first row, {what} ÷ PostgreSQL with an empty cluster", "s", pairs, 5.0, "lower"),
         compare(f"{name}-grant", "of that from the grant on", "s", since_grant, None, "lower"),
-    ]
-
-
-def _discard(writer: Writer) -> None:
-    """Ends a compute and deletes its cache, which the kernel would otherwise keep in memory and write out during the next run."""
-    writer.process.kill()
-    shutil.rmtree(writer.data)
-
-
-def _select_rate(port: int) -> float:
-    return pgbench(
-        port, "--select-only", "--no-vacuum", "--protocol=prepared", "--client=8", "--jobs=2", "--time=5"
-    ).tps
-
-
-def _cold_reads(cluster: LocalCluster, database: Database) -> list[Row]:
-    """Measures a scan of a table, and random reads, each by a compute with an empty disk."""
-    parameters = {"autovacuum": "off", "jit": "off", "max_parallel_workers_per_gather": "0", "shared_buffers": "128MB"}
-    toy = Toy(compiled())
-    scans: list[tuple[float, float]] = []
-    selects: list[tuple[float, float]] = []
-    try:
-        with toy.serve(32_768, on_disk=False) as server:
-            for number in range(3):
-                limit = toy.run(server, 32_768, 32, seconds=1).pages_per_second * 8192 / 1e6
-                writer, _, _ = start_ours(cluster, "select 1", parameters)
-                begun = time.perf_counter()
-                with writer.connect() as connection:
-                    connection.execute("select sum(abalance) from pgbench_accounts")
-                scans.append((database.accounts.blocks * 8192 / 1e6 / (time.perf_counter() - begun), limit))
-                _discard(writer)
-                writer, _, _ = start_ours(cluster, "select 1", parameters)
-                cold = _select_rate(writer.port)
-                warm_up(writer.port)
-                selects.append((cold, _select_rate(writer.port)))
-                _discard(writer)
-                print(
-                    f"  round {number + 1}: scan {scans[-1][0]:.0f} / {scans[-1][1]:.0f} MB/s, "
-                    f"random {selects[-1][0]:.0f} / {selects[-1][1]:.0f} tps",
-                    flush=True,
-                )
-    finally:
-        shutil.rmtree(toy.directory)
-    return [
-        compare("scan-cold", "sequential scan of a cold table ÷ limit of `toy_pages`", "MB/s", scans, 0.4, "higher"),
-        compare("select-cold", "pgbench -S, first 5 s of a cold compute ÷ when warm", "tps", selects, 0.4, "higher"),
     ]
 
 
@@ -204,8 +155,7 @@ def measure() -> Generator[Row]:
                 rows = _starts(name, f"{database.bytes / 1e9:.1f} GB", cluster, stock, FIRST_ROW)
                 yield from rows
                 starts[name] = rows[0].ours
-                if name == SCAN_SIZE:
-                    yield from _cold_reads(cluster, database)
+                if name == "P12-1GB":
                     what = f"{database.bytes / 1e9:.1f} GB, right after all page servers lost their disks"
                     yield from _starts("P12-disks", what, cluster, stock, FIRST_ROW, lose_disks=True)
         with pgbench_database(1, (MAKE_TABLES,)) as database, _cluster(database) as cluster:

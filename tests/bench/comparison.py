@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from bench import usage
-from bench.flames import recorded
 from bench.jobs import ORDINARY, TABLES, Job, Size, make_tables
 from bench.report import RESULTS, Row, compare
 from bench.systems import RIG, System
@@ -132,11 +131,10 @@ class Comparison:
                 job.run(system, replace(size, seconds=max(2, size.seconds // 2)))
                 system.wait_replayed()
             start, before = system.flush(), system.usage()
-            with recorded(f"{self._prefix}-{name}" if contender == OURS else None):
-                begun, idle_before = time.monotonic(), _idle_seconds()
-                done = job.run(system, size)
-                busy = 1 - (_idle_seconds() - idle_before) / (time.monotonic() - begun)
-                late = system.catch_up()
+            begun, idle_before = time.monotonic(), _idle_seconds()
+            done = job.run(system, size)
+            busy = 1 - (_idle_seconds() - idle_before) / (time.monotonic() - begun)
+            late = system.catch_up()
             system.settle()
             members = {member: used - before[member] for member, used in system.usage().items()}
             rate = done.amount / (done.seconds + late)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from bench.servers import ending, initialise
 from lakebase_testing.environment import scratch
-from lakebase_testing.postgres import Connection, StockServer, base_backup, number
+from lakebase_testing.postgres import StockServer, base_backup, number
 
 # Only the load writes: no checkpoint, background writer or vacuum interferes.
 QUIET = {
@@ -22,35 +22,12 @@ QUIET = {
 
 
 @dataclass(frozen=True)
-class Relation:
-    """A relation as the page protocol names it."""
-
-    tablespace: int
-    database: int
-    number: int
-    blocks: int
-
-    def __str__(self) -> str:
-        return f"{self.tablespace}/{self.database}/{self.number}"
-
-
-@dataclass(frozen=True)
 class Database:
     """A PGDATA that was shut down cleanly, with pgbench's tables."""
 
     data: Path
-    accounts: Relation
-    scale: int
     # The size of all databases together.
     bytes: int
-
-
-def relation(connection: Connection, name: str) -> Relation:
-    """Looks up a relation of the default tablespace."""
-    database = number(connection, "select oid from pg_database where datname = current_database()")
-    file = number(connection, f"select pg_relation_filenode('{name}')")
-    blocks = number(connection, f"select pg_relation_size('{name}') / 8192")
-    return Relation(1663, database, file, blocks)
 
 
 @contextmanager
@@ -61,13 +38,12 @@ def pgbench_database(scale: int, statements: tuple[str, ...] = ()) -> Generator[
     try:
         with ending(server):
             server.start()
-            initialise([server.port], scale)
+            initialise(server.port, scale)
             with server.connect() as connection:
                 for statement in statements:
                     connection.execute(statement.encode())
-                accounts = relation(connection, "pgbench_accounts")
                 size = number(connection, "select sum(pg_database_size(oid)) from pg_database")
             server.stop()
-        yield Database(server.data, accounts, scale, size)
+        yield Database(server.data, size)
     finally:
         shutil.rmtree(directory)

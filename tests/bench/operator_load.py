@@ -7,9 +7,8 @@ import os
 import subprocess
 from time import perf_counter
 
-from bench.idle import resident_kib
 from bench.report import Row, fact
-from bench.usage import cpu_seconds
+from bench.usage import cpu_seconds, resident_kib
 from lakebase_testing.kubernetes import Namespace, kubectl, wait_for
 from lakebase_testing.metrics import buckets, quantile, samples, total, writes
 from lakebase_testing.waiting import hold

@@ -10,7 +10,6 @@ from contextlib import ExitStack
 import psycopg
 
 from bench.databases import QUIET, Database, pgbench_database
-from bench.flames import recorded
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
@@ -56,11 +55,10 @@ def _percentile(lags: list[float], percent: int) -> float:
     return statistics.quantiles(lags, n=100)[percent - 1]
 
 
-def _replay(primary: int, replica: int, row_id: str | None = None) -> float:
+def _replay(primary: int, replica: int) -> float:
     """Transactions of TPC-B that a replica replays per second, from WAL that it has already received.
 
     primary, replica: their ports.
-    row_id: the row whose flame graph gets the recording.
     """
     with (
         psycopg.connect(_dsn(primary), autocommit=True) as writer,
@@ -79,13 +77,12 @@ def _replay(primary: int, replica: int, row_id: str | None = None) -> float:
             lambda: reader.execute("select pg_last_wal_receive_lsn() >= %s::pg_lsn", end).fetchone() == (True,),
             LIMIT_SECONDS,
         )
-        with recorded(row_id):
-            begun = time.perf_counter()
-            reader.execute("select pg_wal_replay_resume()")
-            while reader.execute("select pg_last_wal_replay_lsn() >= %s::pg_lsn", end).fetchone() != (True,):
-                assert time.perf_counter() - begun < LIMIT_SECONDS, "the replica does not catch up"
-                time.sleep(INTERVAL_SECONDS)
-            seconds = time.perf_counter() - begun
+        begun = time.perf_counter()
+        reader.execute("select pg_wal_replay_resume()")
+        while reader.execute("select pg_last_wal_replay_lsn() >= %s::pg_lsn", end).fetchone() != (True,):
+            assert time.perf_counter() - begun < LIMIT_SECONDS, "the replica does not catch up"
+            time.sleep(INTERVAL_SECONDS)
+        seconds = time.perf_counter() - begun
         return CLIENTS * TRANSACTIONS / seconds
 
 
@@ -155,7 +152,7 @@ def _compared(cluster: LocalCluster, writer: Writer, primary: StockServer, stand
         if number > 0:
             replica.process.kill()
             replica = _new_replica(cluster, writer)
-        replays.append((_replay(writer.port, replica.port, "R-replay"), _replay(primary.port, standby.port)))
+        replays.append((_replay(writer.port, replica.port), _replay(primary.port, standby.port)))
         print(f"  round {number + 1}: replay of {replays[-1][0]:.0f} / {replays[-1][1]:.0f} transactions/s", flush=True)
     with ExitStack() as stack:
         ours, reader, theirs, stock_reader = (

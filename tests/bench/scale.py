@@ -14,10 +14,10 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from bench.idle import resident_kib
 from bench.report import Row, compare, fact
 from bench.servers import pgbench
 from bench.settling import wait_idle_page_server
+from bench.usage import resident_kib
 from lakebase_operator import naming
 from lakebase_testing import metrics
 from lakebase_testing.environment import Unavailable

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from bench.databases import Database, pgbench_database
 from bench.report import Row, compare, fact
 from bench.servers import pgbench, warm_up
-from bench.toy import SERVER_CORE, pin
 from lakebase_testing import procfs
 from lakebase_testing.cluster import LocalCluster, Writer, lsn_of
 from lakebase_testing.page_service import PageServer, PageServiceSettings
@@ -17,7 +16,7 @@ from lakebase_testing.waiting import wait_for
 ROUNDS = 3
 SHARDS = 4
 SCALE = 10
-# 18 MB of WAL, as in P10.
+# These write 18 MB of WAL.
 TRANSACTIONS = 40_000
 
 
@@ -103,7 +102,7 @@ def _start(stack: ExitStack, database: Database, shards: int) -> tuple[LocalClus
     # Frozen page servers cause warnings.
     cluster.expect_log("WARN")
     for page_server in cluster.page_servers:
-        page_server.process.wrapper = pin(SERVER_CORE)
+        page_server.process.wrapper = ["taskset", "-c", "0"]
     stack.enter_context(cluster)
     writer = cluster.start_writer({"shared_buffers": "1GB", "autovacuum": "off", "jit": "off"})
     warm_up(writer.port)

@@ -1,4 +1,4 @@
-"""What each member of a system has used: processor time and bytes. Knows nothing about what the members are."""
+"""What each member of a system has used: processor time, memory and bytes. Knows nothing about what the members are."""
 
 import os
 from collections.abc import Iterable, Mapping
@@ -52,6 +52,14 @@ def cpu_seconds(pid: int) -> float:
     """User and system time of a process in seconds, ended threads included."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def resident_kib(pid: int, *, peak: bool = False) -> float:
+    """Memory of a process that is in RAM, in KiB: now, or at its peak."""
+    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
+        if line.startswith("VmHWM:" if peak else "VmRSS:"):
+            return float(line.split()[1])
+    raise AssertionError("no VmRSS in /proc")
 
 
 def table(members: Mapping[str, Usage]) -> list[str]:

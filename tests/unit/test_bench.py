@@ -8,7 +8,7 @@ from types import ModuleType
 
 import pytest
 
-from bench import flames, report, reshard, scale
+from bench import report, reshard, scale
 from bench.report import Row, fact
 from bench.servers import ending
 from lakebase_testing.environment import Unavailable
@@ -145,18 +145,6 @@ def test_long_part_runs_when_it_is_named(bench: ModuleType, tmp_path: Path, name
     assert bench.main(named) == 0
 
     assert measured(tmp_path) == rows
-
-
-def test_figures_of_a_run_that_draws_flame_graphs_are_not_kept(
-    bench: ModuleType, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Profiling slows the run down, and the next `scripts/figures build/bench` would publish those results."""
-    monkeypatch.setattr(flames, "WANTED", True)
-    monkeypatch.setattr(flames, "prepare", lambda: None)
-
-    assert bench.main(["P12-1GB"]) == 0
-
-    assert measured(tmp_path) == set()
 
 
 def test_benchmarks_avoid_a_temporary_directory_in_memory(bench: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:

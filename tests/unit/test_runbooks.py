@@ -15,7 +15,7 @@ OPERATOR = TOP / "operator" / "src" / "lakebase_operator"
 PLAN = OPERATOR / "plan"
 CRATES = TOP / "engine" / "crates"
 # Crates that only developers run.
-TOOLS = {"page-load", "redo-load", "sim", "xtask"}
+TOOLS = {"compare-pages", "sim", "xtask"}
 
 # `report::…` is how the preloaded library writes to `postgres.log`.
 LOGS = re.compile(r"\b(?:(?:warn|error)!|note|report::(?:line|refuse|end))\(")

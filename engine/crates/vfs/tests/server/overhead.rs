@@ -55,8 +55,7 @@ fn warm_read_costs_little_more_than_the_system_call() {
     let [hooked, plain, least] = times[..] else { panic!("{log}") };
     println!("pread of a present block: {hooked:.1} ns, the system call alone: {plain:.1} ns");
     // Compares the fastest of many rounds with and without the library. The difference is some 20 ns in release builds and 50 in
-    // debug builds. It must not include another system call: even one that reads nothing costs 100 ns and more on any machine
-    // (figures: `make bench ONLY=P11`).
+    // debug builds. It must not include another system call: even one that reads nothing costs 100 ns and more on any machine.
     println!("a system call that reads nothing: {least:.1} ns");
     assert!(hooked - plain < least.max(100.0), "{hooked} ns instead of {plain} ns, a system call costs {least} ns");
     assert!(map.counters().hits > 100_000);
