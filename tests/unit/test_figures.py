@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -11,12 +12,11 @@ from pathlib import Path
 
 import pytest
 
-from bench.report import compare, fact
+from bench.report import Row, compare, fact
 
 TOP = Path(__file__).parents[2]
 PAGE = "docs/reference/benchmarks.md"
 FILES = ("scripts/figures", "docs/benchmarks.json", PAGE)
-FLAMES = "docs/pictures/flames"
 
 
 @pytest.fixture
@@ -25,8 +25,6 @@ def copy(tmp_path: Path) -> Path:
     for file in FILES:
         (tmp_path / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(TOP / file, tmp_path / file)
-    if (TOP / FLAMES).exists():
-        shutil.copytree(TOP / FLAMES, tmp_path / FLAMES)
     return tmp_path
 
 
@@ -41,14 +39,37 @@ def test_the_committed_tables_have_the_committed_figures(copy: Path) -> None:
     assert {file: (TOP / file).read_text() for file in FILES} == write_tables(copy), "run `make generate`"
 
 
-def test_every_figure_is_shown() -> None:
-    """A result that no table shows could regress unnoticed."""
-    rows = json.loads((TOP / "docs/benchmarks.json").read_text())
+def stored() -> dict[str, dict[str, object]]:
+    """Returns the committed figures by row."""
+    return {row["id"]: row for row in json.loads((TOP / "docs/benchmarks.json").read_text())}
+
+
+def results(directory: Path, *rows: Row, at: float = datetime(2099, 1, 2, 12).timestamp()) -> Path:
+    """Writes rows as `make bench` would have at the time `at`; returns their directory."""
+    (measured := directory / "measured").mkdir()
+    for row in rows:
+        file = measured / f"{row.id}.json"
+        file.write_text(json.dumps(asdict(row)))
+        os.utime(file, times=(at, at))
+    return measured
+
+
+def test_every_goal_against_the_peer_is_shown() -> None:
+    """No loss may be left out. The two exceptions are a count of bytes and a win of an earlier engine."""
+    goals = {name for name, row in stored().items() if name.startswith(("J-", "rig-")) and row["goal"]}
 
     shown = (TOP / PAGE).read_text()
 
-    assert len(rows) > 20
-    assert [row["id"] for row in rows if f"| {row['id']} |" not in shown] == []
+    assert {name for name in goals if f"| {name} |" not in shown} == {"J-safekeeper", "rig-half-beside-p99"}
+
+
+def test_the_page_names_the_slowdown_of_the_rig() -> None:
+    """The page says in words that only the rows with three times the memory are slowed by four, the default."""
+    shown = re.findall(r"^\| (rig-\S+) \|", (TOP / PAGE).read_text(), re.MULTILINE)
+
+    others = {name.split("-")[1] for name in shown if not str(stored()[name]["what"]).endswith("slowed by 8")}
+
+    assert others == {"triple", "shards"}
 
 
 @pytest.mark.parametrize(
@@ -67,89 +88,55 @@ def test_every_figure_is_shown() -> None:
 )
 def test_the_readme_has_the_figures_of_whole_lakebases(row: str, words: str) -> None:
     """These rows have an operator and page servers. Regression: the README quoted a commit rate without a page server."""
-    (found,) = (one for one in json.loads((TOP / "docs/benchmarks.json").read_text()) if one["id"] == row)
-
-    assert words.format(**found) in (TOP / "README.md").read_text()
+    assert words.format(**stored()[row]) in (TOP / "README.md").read_text()
 
 
-def test_new_results_replace_earlier_figures(copy: Path, tmp_path: Path) -> None:
-    """The row is updated, other rows are kept, and a row measured for the first time is added."""
-    measured = tmp_path / "measured"
-    measured.mkdir()
-    noon = datetime(2099, 1, 2, 12).timestamp()
-    for row in (
-        compare("P2", "one-statement commit ÷ stock", "ms", [(0.2, 0.5), (0.25, 0.5), (0.3, 0.5)], 0.6, "lower"),
-        compare("P13-new", "failover ÷ nobody", "s", [(3.0, 6.0)], None, "lower"),
-    ):
-        file = measured / f"{row.id}.json"
-        file.write_text(json.dumps(asdict(row)))
-        os.utime(file, times=(noon, noon))
-
-    files = write_tables(copy, measured)
-
-    assert "| P2 | one-statement commit ÷ stock | 0.25 ms | 0.5 ms | 0.5 | 40 % | ≤ 0.6 |" in files[PAGE]
-    assert "| P13-new | failover ÷ nobody | 3 s | 6 s | 0.5 | | |" in files[PAGE]
-    before = (TOP / PAGE).read_text().splitlines()
-    assert next(line for line in before if line.startswith("| P9 |")) in files[PAGE]
-    assert "\nMeasured on 2099-01-02: P2; on 20" in files[PAGE]
+def test_the_guide_has_the_wait_for_the_fixture() -> None:
+    """It is the figure by which a reader chooses between the fixture and a template database."""
+    assert f"{stored()['R-fixture-at-once']['ours']:.1f} s" in (TOP / "docs/guides/python.md").read_text()
 
 
-def test_stale_results_do_not_replace_newer_figures(copy: Path, tmp_path: Path) -> None:
+def test_tables_show_new_results_with_missed_goals_and_single_rounds(copy: Path) -> None:
+    """A shorter time reaches its goal, as a higher rate does. Other tables stay as they are."""
+    head = ["| row | what | Lakebase | peer | ratio | goal | spread |", "|---|---|---|---|---|---|---|"]
+    other = ["", "| to | run |", "|---|---|", "| J-load | `make bench` |"]
+    rows = ["| J-load | loading | 1 MB/s |", "| J-new | p99 |", "| J-fact | bytes |"]
+    (copy / PAGE).write_text("\n".join([*head, *rows, *other, ""]))
+    measured = results(
+        copy,
+        compare("J-load", "load", "MB/s", [(20, 50), (25, 50), (30, 50)], 0.8, "higher"),
+        compare("J-new", "latency", "ms", [(5, 10)], 1, "lower"),
+        fact("J-fact", "amount", "B", 1.6, 1.5),
+    )
+
+    assert write_tables(copy, measured)[PAGE].splitlines() == [
+        *head,
+        "| J-load | loading | 25 MB/s | 50 MB/s | 0.5 | ≥ 0.8, missed | 40 % |",
+        "| J-new | p99 | 5 ms | 10 ms | 0.5 | ≤ 1 | one round |",
+        "| J-fact | bytes | 1.6 B | | | ≤ 1.5, missed | |",
+        *other,
+    ]
+
+
+def test_stale_results_do_not_replace_newer_figures(copy: Path) -> None:
     """`build/bench` keeps old rows. Regression: publishing one new result reverted all other figures by weeks."""
-    measured = tmp_path / "measured"
-    measured.mkdir()
-    (measured / "P2.json").write_text(json.dumps(asdict(compare("P2", "commit", "ms", [(9.0, 9.0)], 0.6, "lower"))))
-    os.utime(measured / "P2.json", times=(0, 0))
+    measured = results(copy, fact("P13", "failover", "s", 9.0), at=0)
 
     assert write_tables(copy, measured) == {file: (TOP / file).read_text() for file in FILES}
 
 
-def test_flame_graphs_take_the_places_of_earlier_ones(copy: Path, tmp_path: Path) -> None:
-    """Graphs of rows that were not measured again are kept. The page links to every graph."""
-    kept, drawn = copy / FLAMES, tmp_path / "measured/flames"
-    for directory, row, picture in (
-        (kept, "P3-16", "old"),
-        (kept, "P9", "old"),
-        (drawn, "P9", "new"),
-        (drawn, "P11", "new"),
-    ):
-        directory.mkdir(parents=True, exist_ok=True)
-        (directory / f"{row}.svg").write_text(picture)
+def test_comparisons_with_earlier_commits_are_not_published(copy: Path) -> None:
+    """The manual describes today's product."""
+    measured = results(copy, compare("J-released-load", "load", "MB/s", [(50, 40)], None, "higher"))
 
-    files = write_tables(copy, tmp_path / "measured")
-
-    for row, picture in {"P3-16": "old", "P9": "new", "P11": "new"}.items():
-        assert (kept / f"{row}.svg").read_text() == picture
-        assert f"[{row}](../pictures/flames/{row}.svg)" in files[PAGE]
+    assert write_tables(copy, measured) == {file: (TOP / file).read_text() for file in FILES}
 
 
-def test_the_summary_says_wins_and_losses_in_words(copy: Path, tmp_path: Path) -> None:
-    """A shorter time is a win, as a higher rate is. A row that is missing is named."""
-    (copy / PAGE).write_text("<!-- summary: J-a J-b J-c J-d J-e -->\n<!-- end of figures -->\n")
-    (measured := tmp_path / "measured").mkdir()
-    for row in (
-        compare("J-a", "load", "MB/s", [(40, 50)], None, "higher"),
-        compare("J-a-p99", "not listed", "ms", [(1, 1)], None, "lower"),
-        compare("J-b", "p99", "ms", [(5, 10)], None, "lower"),
-        compare("J-c", "reads", "tps", [(98, 100)], None, "higher"),
-        fact("J-d", "bytes", "B", 1.4, 1.5),
-    ):
-        (measured / f"{row.id}.json").write_text(json.dumps(asdict(row)))
+def test_a_row_that_was_never_measured_is_refused(copy: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    """Its line would keep whatever figure a person has typed."""
+    (copy / PAGE).write_text("| row | what | measured |\n|---|---|---|\n| P99 | a guess | 1 s |\n")
 
-    assert write_tables(copy, measured)[PAGE].splitlines()[3:-1] == [
-        "| load | 40 MB/s | 50 MB/s | 20 % slower |",
-        "| p99 | 5 ms | 10 ms | 2.0 times as fast |",
-        "| reads | 98 tps | 100 tps | about as fast |",
-        "| bytes | 1.4 B | | |",
-        "",
-        "Not measured yet: J-e.",
-    ]
+    with pytest.raises(subprocess.CalledProcessError):
+        write_tables(copy)
 
-
-def test_table_without_results_says_so(copy: Path) -> None:
-    """An empty table would look like a mistake."""
-    (copy / PAGE).write_text("<!-- figures: P99 -->\n<!-- end of figures -->\n")
-
-    files = write_tables(copy)
-
-    assert files[PAGE] == "<!-- figures: P99 -->\nNot measured yet.\n<!-- end of figures -->\n"
+    assert "has no row P99" in capfd.readouterr().err

@@ -40,7 +40,7 @@ from lakebase_operator.plan.reports import ComputeRole
 
 _REPLAYED_SOON_BYTES = 2 << 20
 """The limit for other targets. Replaying this much with a cold cache takes a quarter of the second that a switchover may take
-(`docs/reference/benchmarks.md`, R-replay).
+(`make bench ONLY=R-replay`).
 """
 _REPLAYED_SOON_MS = 250
 """A replica whose replay lags by no more than this keeps up with the log, although a busy log is always some bytes ahead."""
