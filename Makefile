@@ -8,6 +8,8 @@ MAKEFLAGS += --no-print-directory
 # The cargo profile: dev for building and testing (lightly optimised, fast to build), release for measuring.
 PROFILE ?= dev
 SECONDS_OF_CHAOS ?= 120
+# Not `?=`: other tools leave a PREFIX in the environment.
+PREFIX = /usr/local
 # Built in one cargo call. A different set of packages would get different features and rebuild everything.
 BUILT ?= -p lakebase -p vfs -p compare-pages
 
@@ -21,7 +23,7 @@ COMPILE = $(CARGO) build --profile $(PROFILE) $(BUILT)
 # Set-up leaves a processor idle, so the engine is compiled meanwhile where the next step needs it.
 SETUP = scripts/setup $(if $(filter build demo test lint check,$(MAKECMDGOALS)),$(COMPILE))
 
-.PHONY: help setup build build-tests generate docs fmt lint quick check demo test test-all images images-twice wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
+.PHONY: help setup build build-tests generate docs fmt lint quick check demo test test-all images images-twice install wheel wheel-postgres release rehearsal api-server e2e e2e-ci sim fuzz bench soak soak-failover clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -96,6 +98,9 @@ images: build ## Build the images lakebase/engine:dev, engine-postgis:dev, opera
 
 images-twice: build ## Check that the images are reproducible (docker; minutes)
 	@tests/images.sh
+
+install: wheel ## Install Lakebase with PostgreSQL and PgBouncer below PREFIX (/usr/local; uses sudo); EXTRAS=lakehouse adds the lakehouse
+	@scripts/install "$(PREFIX)" build/wheel/lakebase-*.whl "$(EXTRAS)"
 
 wheel: ## Build one wheel with operator, engine and library in build/wheel/ (docs/start/install.md)
 	@$(MAKE) build PROFILE=release

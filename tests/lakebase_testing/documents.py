@@ -11,6 +11,7 @@ TOP = Path(__file__).parents[2]
 NOT_TYPED: Mapping[str, str] = {
     r"^make ": "continuous integration begins with these targets; `scripts/e2e` builds the images",
     r"^pipx install ": "`installed.py` does what pipx does: a virtual environment, and a link to the command",
+    r"^python3 -m venv \.venv && \.venv/bin/pip install pytest ": "`test_make_install.py` does that faster with uv",
     r"^pipx inject ": "`tests/wheel_postgres` installs that wheel; compiling PostgreSQL is left to `make soak`",
     r"^kind (create|load) ": "`scripts/e2e` has made a cluster with more nodes, and brought the images to them",
     r"registry\.example\.org|LAKEBASE_REGISTRY": "needs a registry that takes our images",

@@ -104,6 +104,19 @@ def test_old_or_missing_pgbouncer_is_refused(tmp_path: Path, monkeypatch: pytest
         find_pgbouncer()
 
 
+def test_old_pgbouncer_on_path_is_passed_over(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Debian's package must not hide the one that `make install` has brought."""
+    for name, version in (("pgbouncer", "1.18.0"), ("installed", "1.26.1")):
+        (tmp_path / name).write_text(f"#!/bin/sh\necho PgBouncer {version}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.delenv(VARIABLE, raising=False)
+    monkeypatch.setenv("PATH", str(tmp_path))
+
+    found = find_pgbouncer([str(tmp_path / "missing"), str(tmp_path / "installed")])
+
+    assert found in (tmp_path / "installed", Path("/usr/sbin/pgbouncer"))
+
+
 def test_a_refused_line_is_quoted_without_its_options() -> None:
     """The message goes to the status and to the operator's log."""
     problem = check_behind_pooler("host all +staff all ldap ldapserver=ldap ldapbindpasswd=secret")

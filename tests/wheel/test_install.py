@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from lakebase_testing.documents import TOP, commands
+from lakebase_testing.documents import TOP
 from lakebase_testing.environment import environment, is_root, scratch
 from lakebase_testing.installed import Installation, check_getting_started
 
@@ -76,13 +76,7 @@ def test_help_lists_every_local_command(user: Installation) -> None:
 
 @pytest.mark.promise("The wheel alone gives an ordinary user a lakebase that survives its primary")
 def test_a_row_survives_the_primary_without_checkout_or_manifest(user: Installation) -> None:
-    """The commands of the README, then the first steps of the manual. They share one lakebase, because a start takes seconds."""
-    readme = "".join(commands("README.md", "Install, run, test"))
-    assert readme.endswith("\nlakebase down --delete-data\n"), "the manual's steps end with the same command"
-
-    seen = user.output(readme.removesuffix("lakebase down --delete-data\n"))
-
-    assert " PostgreSQL 17." in seen.partition("available: ")[2]
+    """The first steps of the manual."""
     check_getting_started(user)
 
 

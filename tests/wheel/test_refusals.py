@@ -52,13 +52,13 @@ def refusal(
     [("15.8", "PostgreSQL 17 or 18"), ("19rc1", "PostgreSQL 17 or 18"), ("18.1", "18.6"), ("17.5", "17.11")],
 )
 def test_up_refuses_another_postgres(user: Installation, place: Path, version: str, needed: str) -> None:
-    """The line names the version that was found, the one that is needed, and where to get it."""
+    """The line names the version that was found, the one that is needed, and the variable that led to it."""
     program(place / "postgres", f"echo 'postgres (PostgreSQL) {version}'")
 
     line = refusal(user, "lakebase up", {"LAKEBASE_TEST_PG": str(place)})
 
     assert f"{version}, but {needed}" in line
-    assert "lakebase-postgres" in line
+    assert "correct or unset LAKEBASE_TEST_PG" in line
 
 
 def test_up_refuses_another_architecture(user: Installation) -> None:

@@ -30,15 +30,15 @@ def test_a_postgres_of_another_version_is_passed_over(tmp_path: Path, monkeypatc
         monkeypatch.delenv(name, raising=False)
 
     assert find_engine().describe_postgres() == f"PostgreSQL 17.12 from {tmp_path}/extra"
-    with pytest.raises(NotReady, match="but PostgreSQL 18 is needed: install PostgreSQL 18"):
+    with pytest.raises(NotReady, match=r"but PostgreSQL 18 is needed: run `make install`.* install PostgreSQL 18"):
         find_engine(18)
 
     shutil.rmtree(directories.pop())
-    with pytest.raises(NotReady, match=r"15\.8, but PostgreSQL 17 or 18 is needed: install"):
+    with pytest.raises(NotReady, match=r"15\.8, but PostgreSQL 17 or 18 is needed: run `make install`"):
         find_engine()
 
     directories.clear()
-    with pytest.raises(NotReady, match="postgres is not on PATH: install PostgreSQL 17"):
+    with pytest.raises(NotReady, match=r"postgres is not on PATH: run `make install`.* install PostgreSQL 17"):
         find_engine()
 
 

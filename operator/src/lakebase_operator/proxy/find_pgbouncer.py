@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 import subprocess
+from collections.abc import Sequence
 from pathlib import Path
 
 VARIABLE = "LAKEBASE_PGBOUNCER"
@@ -16,17 +17,25 @@ class PgBouncerMissing(Exception):
     """There is no usable PgBouncer; the text says what to do."""
 
 
-def find_pgbouncer() -> Path:
-    """Returns the program that $LAKEBASE_PGBOUNCER names, or else the system's. Raises: PgBouncerMissing."""
+def find_pgbouncer(others: Sequence[str] = ()) -> Path:
+    """Returns the program that $LAKEBASE_PGBOUNCER names, or else the first usable one of the system's and `others`.
+
+    Raises: PgBouncerMissing, with the fault of the first one.
+    """
+    named = os.environ.get(VARIABLE)
     # Debian installs the program in a directory that is only on root's PATH.
-    program = os.environ.get(VARIABLE) or shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
-    problem = _check(program) if program else "none is installed"
-    if problem or not program:
-        raise PgBouncerMissing(
-            f"spec.pooler needs PgBouncer {'.'.join(map(str, _VERSION_MIN))} or later, but {problem}: "
-            f"install it, and put it on PATH or set {VARIABLE} to it (docs/start/install.md)"
-        )
-    return Path(shutil.which(program) or program).absolute()
+    programs = [named] if named else filter(shutil.which, ("pgbouncer", "/usr/sbin/pgbouncer", *others))
+    problems: list[str] = []
+    for program in programs:
+        path = shutil.which(program) or program
+        if not (problem := _check(path)):
+            return Path(path).absolute()
+        problems.append(problem)
+    how = f"and set {VARIABLE} to it" if named else f"with `make install` in a clone, or name it in {VARIABLE}"
+    raise PgBouncerMissing(
+        f"spec.pooler needs PgBouncer {'.'.join(map(str, _VERSION_MIN))} or later, "
+        f"but {problems[0] if problems else 'none is installed'}: install it {how} (docs/start/install.md)"
+    )
 
 
 def _check(program: str) -> str:

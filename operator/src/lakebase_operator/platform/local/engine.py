@@ -93,13 +93,16 @@ def find_postgres(major: int | None) -> str:
 
     Raises: NotReady, with the fault of the first one.
     """
-    named = os.environ.get("LAKEBASE_TEST_PG")
+    named = os.environ.get(variable := "LAKEBASE_TEST_PG")
     if major is not None and (named is None or _major_in(named) in set(_OLDEST_MINORS) - {major}):
-        named = os.environ.get(f"LAKEBASE_PG{major}")
+        named = os.environ.get(variable := f"LAKEBASE_PG{major}")
     wanted = major or POSTGRES_MAJOR
     advice = (
-        f"install PostgreSQL {wanted} (the system's package, or a file of the wheel `lakebase-postgres`: "
+        "run `make install` in a clone of Lakebase, which brings PostgreSQL along. "
+        f"Or install PostgreSQL {wanted} (the system's package, or a file of the wheel `lakebase-postgres`: "
         f"docs/start/install.md), or name the directory of its programs in LAKEBASE_PG{wanted}"
+        if named is None
+        else f"correct or unset {variable}, which names that directory"
     )
     if named is None and major is None:
         # The oldest major first: a script that ran `up` without a manifest keeps the major that it got.

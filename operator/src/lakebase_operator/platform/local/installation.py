@@ -1,10 +1,11 @@
-"""The places where an installation keeps its programs: a wheel, a checkout, or the system's packages.
+"""The places where an installation keeps its programs: a wheel, `make install`, a checkout, or the system's packages.
 
 Only lists candidates. `engine.py` chooses among them and checks that they run.
 """
 
 import importlib
 import importlib.util
+import os
 import shutil
 import sys
 from pathlib import Path
@@ -40,7 +41,8 @@ def postgres_directories(major: int) -> list[str]:
     """Returns the directories that have a program `postgres` of any version, the preferred one first.
 
     The wheel `lakebase-postgres` comes first, because the user installed it for this purpose. Then come PATH, and the directories
-    of Debian's and Red Hat's packages, which are not on PATH. Other major versions come last, so that an error can name them.
+    of Debian's and Red Hat's packages, which are not on PATH. The copy of `make install` follows them, because they get the
+    system's updates and extensions. Other major versions come last, so that an error can name them.
     """
     directories: list[Path] = []
     if importlib.util.find_spec(_POSTGRES_PACKAGE) is not None:
@@ -49,7 +51,26 @@ def postgres_directories(major: int) -> list[str]:
         directories += [first.parent / str(major) / "bin", first]
     if on_path := shutil.which("postgres"):
         directories.append(Path(on_path).parent)
-    for version in (major, "*"):
-        for pattern in (f"lib/postgresql/{version}/bin", f"pgsql-{version}/bin"):
-            directories += sorted(Path("/usr").glob(pattern))
+    directories += _packaged_postgres(str(major))
+    directories += [home / "postgresql" / str(major) / "bin" for home in _installations()]
+    directories += _packaged_postgres("*")
     return [str(directory) for directory in dict.fromkeys(directories) if shutil.which("postgres", path=directory)]
+
+
+def installed_pgbouncers() -> list[str]:
+    """Returns the paths at which `make install` may have put PgBouncer."""
+    return [str(home / "pgbouncer" / "bin" / "pgbouncer") for home in _installations()]
+
+
+def _packaged_postgres(version: str) -> list[Path]:
+    patterns = (f"lib/postgresql/{version}/bin", f"pgsql-{version}/bin")
+    return [directory for pattern in patterns for directory in sorted(Path("/usr").glob(pattern))]
+
+
+def _installations() -> list[Path]:
+    """The directories that `scripts/install` may have filled: this program's own, and those of the two usual prefixes.
+
+    The usual ones serve a wheel that was installed elsewhere, such as in a project's virtual environment.
+    """
+    own_prefix = os.path.expanduser("~/.local")  # noqa: PTH111  # Path.expanduser fails for a user without a home.
+    return [Path(sys.prefix), *(Path(prefix, "lib", "lakebase") for prefix in (own_prefix, "/usr/local"))]

@@ -8,6 +8,7 @@ from lakebase_operator import naming
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
+from lakebase_operator.platform.local.installation import installed_pgbouncers
 from lakebase_operator.platform.local.members import WantedMember
 from lakebase_operator.platform.local.state_files import read_manifest
 from lakebase_operator.proxy.find_pgbouncer import VARIABLE, PgBouncerMissing, find_pgbouncer
@@ -22,7 +23,7 @@ def pgbouncer_for(directory: Directory, declared: LakebaseCluster) -> str:
     if directory.of_branch(name).home.exists():
         raise NotReady(f"spec.pooler: the compute of the branch {name} has the pooler's name: delete that branch first")
     try:
-        return os.fspath(find_pgbouncer())
+        return os.fspath(find_pgbouncer(installed_pgbouncers()))
     except PgBouncerMissing as error:
         raise NotReady(str(error)) from error
 
