@@ -2320,7 +2320,6 @@ spec:
     - name: Reason
       type: string
       jsonPath: .status.summary
-      priority: 1
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp

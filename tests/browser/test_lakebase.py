@@ -6,13 +6,14 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
+from lakebase_operator.platform.local.directory import READ_WRITE
 from lakebase_testing.clients import Inserters, create_table
 from lakebase_testing.local import LocalLakebase
 
 
 @pytest.mark.promise("The page for browsers follows a failover")
 def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
-    """Under load, the WAL positions on the page move. After the kill, it shows the new primary, the record and the event."""
+    """Under load, the primary's WAL position moves. After the kill, it shows the new primary, the record and the event."""
     with LocalLakebase(replicas=2, shards=2, up=False) as lakebase:
         lakebase.change(databases=[{"name": "app", "owner": "app", "extensions": [{"name": "pg_stat_statements"}]}])
         lakebase.up("--ui")
@@ -23,8 +24,13 @@ def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
             connection.execute('DROP TABLE "<b>"')
         dsn = lakebase.dsn()
         page.goto(lakebase.command("ui").stdout.strip())
-        news, committed = page.get_by_role("status"), page.locator("#commit")
-        expect(news).to_contain_text(f"{before.primary} is the primary")
+        summary, details = page.get_by_role("region", name="Summary"), page.get_by_text("Servers, failovers and events")
+        expect(summary).to_contain_text(f"{before.primary} (primary)")
+        expect(summary).to_contain_text(f"app@127.0.0.1:{lakebase.directory.endpoint(READ_WRITE)}/app")
+        expect(page.locator("#figures")).to_have_text(re.compile(r"PostgreSQL \d+\.\d+, \d+ MiB, \d+ connections?"))
+        lakebase.branch("pr-1")
+        details.click()
+        committed = page.locator("#compute .is-primary .lsn")
         expect(page.get_by_role("table", name="Safekeepers").get_by_role("row")).to_have_count(4)
         expect(page.get_by_role("table", name="Page servers").get_by_role("row")).to_have_count(3)
 
@@ -34,8 +40,8 @@ def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
             expect(committed).not_to_have_text(position)
             lakebase.command("kill", "primary")
             record = lakebase.wait_failover(before.term)
-            expect(news).to_contain_text(f"{record.to.primary} is the primary")
-            expect(page.locator("#phase")).to_have_text("Ready")
+            expect(summary).to_contain_text(f"{record.to.primary} (primary)")
+            lakebase.wait_ready()
 
             change = f"{before.primary} → {record.to.primary}, term {record.to.term}"
             expect(page.get_by_role("row", name=change)).to_contain_text(f"{record.milliseconds['total']:,} ms")
@@ -46,4 +52,10 @@ def test_the_page_follows_a_failover(page: Page, pictures: Path) -> None:
                 connection.execute('SELECT pg_sleep(0.2) AS "<i>"')
             page.get_by_role("button", name="Read the statements").click()
             expect(page.get_by_role("table", name="Statements")).to_contain_text('SELECT pg_sleep($1) AS "<i>"')
-            page.screenshot(path=pictures / "lakebase.png", full_page=True)
+
+        details.click()
+        expect(page.locator("#figures")).to_contain_text("MiB")
+        page.evaluate("scrollTo(0, 0)")
+        page.screenshot(path=pictures / "lakebase.png", clip={"x": 80, "y": 0, "width": 1120, "height": 660})
+        page.get_by_role("link", name="pr-1").click()
+        expect(summary).to_contain_text("pr-1-0 (primary)")

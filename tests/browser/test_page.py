@@ -1,5 +1,6 @@
 """The operator's page in a browser: with a healthy lakebase, during a failover, and after it."""
 
+import re
 import threading
 from collections.abc import Iterator
 from contextlib import closing
@@ -33,10 +34,15 @@ class Seen(Server):
     def __init__(self) -> None:
         self.looks: dict[str, Snapshot] = {}
         # The page is drawn 100 ms after the observation, in the time of the scene.
-        super().__init__(0, {"state": lambda chosen: document(self.looks, chosen, observations.NOW_MS + 100)})
+        super().__init__(0, {"state": self._document})
         self.address = f"http://127.0.0.1:{self.port}{PATH}"
         self._thread = threading.Thread(target=self.serve_forever)
         self._thread.start()
+
+    def _document(self, chosen: str) -> str:
+        return document(
+            self.looks, chosen, observations.NOW_MS + 100, lambda _, it: observations.situation(it.observed)
+        )
 
     def show(self, observed: Observed, events: tuple[TimedEvent, ...] = EVENTS) -> None:
         """Replaces what the operator observes."""
@@ -64,81 +70,63 @@ def row(page: Page, table: str, name: str) -> Locator:
     return page.get_by_role("table", name=table).get_by_role("row", name=name)
 
 
-def top(locator: Locator) -> float:
-    """The distance between an element and the upper edge of the window, in pixels."""
-    box = locator.bounding_box()
-    assert box is not None, "it is not there"
-    return box["y"]
-
-
-def test_rows_do_not_move_during_a_failover(page: Page, seen: Seen, pictures: Path) -> None:
-    """The row of a member shows what happens to it, and stays where it is: a reader does not lose it."""
+def test_the_first_screen_is_the_summary(page: Page, seen: Seen, pictures: Path) -> None:
+    """It has the address, and neither terms nor conditions. The servers' rows keep their order in a failover."""
     page.goto(seen.address)
+    health, summary = page.get_by_role("status"), page.get_by_role("region", name="Summary")
+    expect(health).to_have_text("is healthy")
+    expect(summary).to_contain_text("postgresql://app@127.0.0.1:26217/app")
+    assert not re.search("term|Degraded|afekeeper", page.locator("body").inner_text())
+    page.get_by_text("Servers, failovers and events").click()
     old, new = row(page, "Computes", "demo-0"), row(page, "Computes", "demo-1")
-    news = page.get_by_role("status")
-    expect(news).to_contain_text("demo-0 is the primary")
     expect(old).to_contain_text("read-write")
-    before = top(old), top(new)
 
     seen.show(observations.changing())
+    expect(health).to_have_text("is failing over")
+    expect(summary.get_by_role("listitem")).to_contain_text("demo-1 is becoming the primary")
     expect(old).to_contain_text("killed by SIGKILL")
     expect(new).to_contain_text("new primary")
-    expect(news).to_have_text("demo-1 takes over from demo-0, in term 2.")
-    during = top(old), top(new)
     page.screenshot(path=pictures / "failing-over.png", full_page=True)
 
     seen.show(observations.changed(observations.COMMIT + 4096))
-    expect(news).to_contain_text("demo-1 is the primary")
-    expect(new).to_contain_text("read-write")
-    expect(old).to_contain_text("read-only")
+    expect(summary).to_contain_text("from demo-0 to demo-1 in 1.9 s; no commit was lost")
     expect(page.get_by_role("row", name="demo-0 → demo-1, term 2")).to_contain_text("1,865 ms")
-    assert before == during == (top(old), top(new))
+    expect(page.locator("#compute tr")).to_contain_text(["read-only", "read-write", "read-only"])
 
 
-def test_branches_and_restores_are_shown_only_where_there_are_any(page: Page, seen: Seen, pictures: Path) -> None:
-    """A child is indented below its parent, and the members of other states are marked but not red."""
+def test_branches_are_a_tree_and_the_history_a_time_line(page: Page, seen: Seen, pictures: Path) -> None:
+    """Both appear only where there are any. The members of a restore's other states are marked, but not red."""
     page.goto(seen.address)
-    news, past = page.get_by_role("status"), page.get_by_role("region", name="History and restores")
-    expect(news).to_contain_text("demo-0 is the primary")
-    expect(past).to_have_count(0)
+    history = page.get_by_role("region", name="History", exact=True)
+    expect(page.get_by_role("status")).to_have_text("is healthy")
+    expect(history).to_have_count(0)
     expect(page.get_by_role("table", name="Branches")).to_have_count(0)
+    page.get_by_text("Servers, failovers and events").click()
 
     seen.show(observations.restoring())
 
-    expect(news).to_have_text("Restore to position 2/50 is under way: starting the members of the new state.")
-    expect(past).to_contain_text("takes 1.5 GiB in object storage")
-    expect(past).to_contain_text("Kept state 0a1b2c3d")
-    expect(row(page, "Branches", "12 MiB").get_by_role("rowheader")).to_have_css("padding-left", "0px")
-    expect(row(page, "Branches", "audit Made pr-1").get_by_role("rowheader")).to_have_css("padding-left", "20px")
+    expect(page.get_by_role("region", name="Summary")).to_contain_text("A restore is under way")
+    expect(history).to_contain_text("yesterday 12:00 UTC")
+    expect(history.get_by_role("listitem")).to_contain_text("branch pr-1 begins here")
+    tree = ["demo", "├─ orphan of the deleted pr-1", "└─ pr-1", "   └─ audit", "      └─ later"]
+    assert page.locator("#branches th").all_text_contents() == tree
     expect(row(page, "Computes", "demo-3")).to_contain_text("new state")
     expect(page.locator("#members .bad")).to_have_count(0)
     page.screenshot(path=pictures / "restoring.png", full_page=True)
-
-
-def test_the_last_backup_and_its_verification_are_shown(page: Page, seen: Seen, pictures: Path) -> None:
-    """They may be of different backups."""
-    seen.show(observations.backed_up())
-    page.goto(seen.address)
-
-    backups = page.get_by_role("region", name="Backups")
-    expect(backups).to_contain_text("has 1.5 GiB; 4 kept")
-    expect(backups).to_contain_text("Backup 6 was verified")
-    expect(page.locator("#notes")).to_contain_text("a backup is under way: 40 %")
-    page.screenshot(path=pictures / "backed-up.png", full_page=True)
 
 
 @pytest.mark.promise("The page for browsers shows names and messages as text, never as markup")
 def test_markup_in_names_and_messages_is_shown_as_text(page: Page, seen: Seen) -> None:
     """Names, conditions and events come from manifests, members and PostgreSQL's errors: the page must not run markup in them."""
     well = observations.well()
-    member = replace(well.members["demo-1"], start_problem=MARKUP)
+    member = replace(well.members["demo-1"], running=False, exit=f"ended: {MARKUP}")
     event = TimedEvent(observations.NOW_MS, "ComputeLost", MARKUP, is_warning=True)
     seen.show(replace(well, members={**well.members, "demo-1": member}), (event,))
     page.goto(seen.address)
 
     expect(page.get_by_text(MARKUP)).to_have_count(2)
     assert page.locator("img").count() == 0
-    assert page.title() == "demo: Ready"
+    assert page.title() == "demo works, but needs attention"
 
 
 def test_the_chosen_lakebase_stays_chosen(page: Page, seen: Seen) -> None:
@@ -156,33 +144,33 @@ def test_the_chosen_lakebase_stays_chosen(page: Page, seen: Seen) -> None:
     expect(page.get_by_role("heading", name="shop/b")).to_be_visible()
 
 
-def test_the_page_can_be_paused_with_the_keyboard(page: Page, seen: Seen) -> None:
-    """A paused page does not change while a person reads it."""
+def test_updates_can_be_stopped_with_the_keyboard(page: Page, seen: Seen) -> None:
+    """The page then does not change while a person reads it."""
     page.goto(seen.address)
-    news = page.get_by_role("status")
-    expect(news).to_contain_text("demo-0 is the primary")
-    button = page.get_by_role("button", name="Pause")
+    health = page.get_by_role("status")
+    expect(health).to_have_text("is healthy")
+    box = page.get_by_role("checkbox", name="Keep this page up to date")
 
-    button.press("Enter")
-    expect(button).to_have_attribute("aria-pressed", "true")
+    box.press("Space")
+    expect(box).not_to_be_checked()
     seen.show(observations.changing())
     # Three times the interval between two updates: the page must not change for that long.
     page.wait_for_timeout(1500)
-    assert "demo-0 is the primary" in news.inner_text()
+    assert health.inner_text() == "is healthy"
 
-    button.press("Enter")
-    expect(news).to_contain_text("demo-1 takes over")
+    box.press("Space")
+    expect(health).to_have_text("is failing over")
 
 
 def test_the_page_says_that_the_operator_does_not_answer(page: Page, seen: Seen) -> None:
     """The last state stays visible, and the page says that it is old."""
     page.goto(seen.address)
-    expect(page.get_by_role("status")).to_contain_text("demo-0 is the primary")
+    expect(page.get_by_role("status")).to_have_text("is healthy")
 
     seen.close()
 
-    expect(page.get_by_role("status")).to_have_text("The operator does not answer. This is what it said last.")
-    expect(row(page, "Computes", "demo-0")).to_be_visible()
+    expect(page.get_by_role("alert")).to_have_text("The operator does not answer. This is what it said last.")
+    expect(page.get_by_text("demo-0 (primary)")).to_be_visible()
 
 
 @pytest.fixture(scope="module")
@@ -198,7 +186,8 @@ def with_axe(browser: Browser) -> Iterator[Page]:
         seen.show(replace(changing, stored=stored))
         page.set_default_timeout(PATIENCE_SECONDS * 1000)
         page.goto(seen.address)
-        expect(page.get_by_role("status")).to_contain_text("demo-1 takes over")
+        expect(page.get_by_role("status")).to_have_text("is failing over")
+        page.get_by_text("Servers, failovers and events").click()
         page.evaluate(AXE_SCRIPT)
         yield page
 

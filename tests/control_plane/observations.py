@@ -5,9 +5,11 @@ from dataclasses import replace
 from control_plane.site import SimulatedSite
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification, Run, Runs
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, History, KeptState, RestoreKind
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.quantities import Lsn, format_lsn, parse_lsn
 from lakebase_operator.api.status import (
     ClusterStatus,
+    ComputeGrant,
     Condition,
     Configuration,
     FailoverCause,
@@ -19,6 +21,7 @@ from lakebase_operator.api.status import (
     MemberCounts,
     RestorePhase,
     RestoreState,
+    SafekeeperGrant,
     Signal,
 )
 from lakebase_operator.plan.model import Endpoints, Observed, ObservedMember, Stored
@@ -32,6 +35,8 @@ from lakebase_operator.plan.reports import (
     SafekeeperReport,
 )
 from lakebase_operator.resources.site import Role
+from lakebase_operator.summary.situation import Access, Measured, Situation
+from lakebase_operator.view_model import from_observed
 
 NOW_MS = 1_767_268_800_000
 COMMIT = parse_lsn("2/5A28D0F8")
@@ -60,6 +65,16 @@ _FIRST = FailoverRecord(
 )
 
 
+def situation(observed: Observed) -> Situation:
+    """The observation on one machine, with the figures that its primary would report."""
+    spec = ClusterSpec.model_validate({"objectStorage": {"url": "s3://bucket/demo"}, "compute": {"replicas": 2}})
+    access = Access("lakebase {}".format, "127.0.0.1:26217", "127.0.0.1:26218", up="lakebase up")
+    serves = observed.status.failover is None and not observed.status.is_asleep
+    measured = Measured("18.6", 4300 << 20, 12) if serves else Measured()
+    members = from_observed(observed).members
+    return Situation(observed.name, observed.status, observed.now_ms, access, spec, None, members, measured)
+
+
 def well(primary: str = "demo-0", term: int = 1, commit_lsn: int = COMMIT, now_ms: int = NOW_MS) -> Observed:
     """All members run; a replica and a page server are a little behind."""
     conditions = [
@@ -74,6 +89,8 @@ def well(primary: str = "demo-0", term: int = 1, commit_lsn: int = COMMIT, now_m
         conditions=tuple(conditions),
         members=MemberCounts(safekeepers="3/3", page_servers="2/2", replicas="2/2"),
         failovers=(_FIRST,),
+        computes=tuple(ComputeGrant(name=name, writer=name) for name in _COMPUTES),
+        safekeepers=tuple(SafekeeperGrant(name=f"demo-sk-{n}", member=n + 1) for n in range(3)),
     )
     replicas = tuple(name for name in _COMPUTES if name != primary)
     computes = {name: _replica(commit_lsn - 312 * place) for place, name in enumerate(replicas)}

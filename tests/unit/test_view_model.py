@@ -105,6 +105,7 @@ def test_healthy_conditions_are_not_shown() -> None:
     assert well[0].startswith("lakebase demo  Ready  primary demo-0  term 1  committed to 2/5A28D0F8  safekeepers 3/3")
     assert well[1].split() == ["member", "role", "process", "state", "position", "lag"]
     assert len([line for line in well if "=" in line]) == 0
+    assert well[-1] == "Bootstrap: demo-0 started as the primary in 631 ms, term 1"
     assert "Available=False FailoverInProgress: term 2 goes to demo-1" in changing
     assert "Progressing=True Failover: phase promote" in changing
     assert "waiting  failover: demo-1 is promoting" in changing

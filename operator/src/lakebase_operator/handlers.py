@@ -25,6 +25,7 @@ from lakebase_operator.metrics import MetricsServer
 from lakebase_operator.open_files import raise_open_files_limit
 from lakebase_operator.platform.history.page import history_for_page
 from lakebase_operator.platform.history.servers import Servers
+from lakebase_operator.platform.kubernetes.access import access_to
 from lakebase_operator.platform.kubernetes.api import Api, ApiFailed
 from lakebase_operator.platform.kubernetes.branch_reconciler import BranchReconciler
 from lakebase_operator.platform.kubernetes.custom_resources import OVER, owner_of
@@ -32,20 +33,25 @@ from lakebase_operator.platform.kubernetes.family import Family
 from lakebase_operator.platform.kubernetes.kubeconfig import Access, find_access
 from lakebase_operator.platform.kubernetes.lease import LeadershipLost, Lease
 from lakebase_operator.platform.kubernetes.nodes import Nodes
+from lakebase_operator.platform.kubernetes.pod_status import target_of
 from lakebase_operator.platform.kubernetes.reconciler import RESTART_SECONDS, ClusterReconciler
 from lakebase_operator.platform.kubernetes.removal import begin_removals
 from lakebase_operator.platform.kubernetes.settings import Settings, read_settings
 from lakebase_operator.platform.kubernetes.watch_cache import Objects, labels, metadata
 from lakebase_operator.platform.kubernetes.watchdog import guard
 from lakebase_operator.platform.log_subject import about
+from lakebase_operator.platform.measurements import Measurements, measure, read_port
 from lakebase_operator.platform.rounds import TimeShare
 from lakebase_operator.platform.top_statements import statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.resources.kubernetes.meta import BRANCH, Object
+from lakebase_operator.resources.kubernetes.site import PORTS
+from lakebase_operator.resources.site import Port
+from lakebase_operator.summary.situation import Situation
 from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.routes_and_headers import Documents
 from lakebase_operator.ui.state_json import document
-from lakebase_operator.view_model import Snapshot
+from lakebase_operator.view_model import Snapshot, from_observed
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -72,6 +78,7 @@ class Fleet(Collector):
         # The tasks of deleted Branches, until they have cleaned up.
         self._ending: set[asyncio.Task[None]] = set()
         self._is_closed = False
+        self._measurements = Measurements()
         self._share = TimeShare(lambda: len(self._reconcilers) + len(self._branches))
         self._share_of_branches = TimeShare(self._share.lakebases, _BRANCHES_OBSERVED_MAX)
         # UIDs of lakebases deleted with `Retain`. Their removal note may still exist, if the policy changed just before the
@@ -230,6 +237,18 @@ class Fleet(Collector):
             "/".join(key): snapshot for key, each in self._running().items() if (snapshot := each.snapshot) is not None
         }
 
+    def situation(self, name: str, snapshot: Snapshot) -> Situation:
+        """Completes one of `snapshots` for the web page. Safe in any thread."""
+        namespace, observed = name.partition("/")[0], snapshot.observed
+        status, host = observed.status, observed.host.status if observed.host else None
+
+        def read(member: str, path: str) -> str:
+            return read_port(target_of(self.objects, namespace, member).address, PORTS[Port.METRICS], path)
+
+        measured = self._measurements.latest(name, status, lambda: measure(status, host, read))
+        reach, members = access_to(observed.name, namespace, f" -n {namespace}"), from_observed(observed).members
+        return Situation(observed.name, status, observed.now_ms, reach, snapshot.spec, host, members, measured)
+
     def page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:
         """Returns the page servers of a lakebase or a branch, named as in `snapshots`. Raises: CommandFailed."""
         return nullcontext(self._named(name).page_servers())
@@ -320,7 +339,7 @@ async def _run() -> int:
 
 def _document(fleet: Fleet, lease: Lease, settings: Settings, chosen: str) -> str:
     leader = "" if lease.holder == settings.identity else lease.holder
-    return document(fleet.snapshots(), chosen, time.time_ns() // 1_000_000, leader)
+    return document(fleet.snapshots(), chosen, time.time_ns() // 1_000_000, fleet.situation, leader)
 
 
 async def _until(ending: asyncio.Event, work: Coroutine[None, None, None]) -> bool:

@@ -1,4 +1,4 @@
-"""The view model of a lakebase at one moment, from which the terminal output and the web page are drawn.
+"""The view model of a lakebase at one moment, from which `status --verbose` and the details of the web page are drawn.
 
 Pure: built from the stored status and, if available, an observation. Knows nothing about rendering. Only the fields of these
 types are shown; identities, addresses and object storage are left out.
@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from lakebase_operator.api.backup_status import BackupStatus, LastBackup, LastVerification
 from lakebase_operator.api.branch_status import BranchEntry, BranchState, KeptState, Origin, RestoreKind, RestoreRecord
+from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.crash_status import Crash
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport
 from lakebase_operator.api.quantities import format_lsn, parse_lsn
@@ -148,6 +149,11 @@ class TimedEvent:
     message: str
     is_warning: bool
 
+    @property
+    def is_routine(self) -> bool:
+        """Whether a nameless branch has come or gone. A test suite makes hundreds, which would displace all other events."""
+        return self.reason.startswith("Branch") and self.message.startswith("tmp-") and not self.is_warning
+
 
 @dataclass(frozen=True)
 class Snapshot:
@@ -157,6 +163,7 @@ class Snapshot:
     """The observation of the last round."""
     events: tuple[TimedEvent, ...] = ()
     """Recent events of this operator process, newest first."""
+    spec: ClusterSpec | None = None
 
 
 @dataclass(frozen=True)
@@ -243,9 +250,9 @@ class Moment:
     page_servers: str
     replicas: str
     commit_lsn: str = ""
+    """The highest position that any member reports as committed; empty without an observation."""
     postgres_major: int = 0
     """0 until the lakebase has a log."""
-    """The highest position that any member reports as committed; empty without an observation."""
     members: tuple[Member, ...] = ()
     """Sorted by role (computes first), then by number, so that rows stay put in a failover. Empty without an observation."""
     conditions: tuple[Condition, ...] = ()

@@ -14,12 +14,18 @@ import pytest
 
 import lakebase_operator.ui.routes_and_headers
 from control_plane import observations
+from lakebase_operator.summary.situation import Situation
 from lakebase_operator.ui.loopback_listener import Server, serve
 from lakebase_operator.ui.routes_and_headers import PATH, Answer, answer
 from lakebase_operator.ui.state_json import document
 from lakebase_operator.view_model import Snapshot, TimedEvent
 
 FILES = Path(lakebase_operator.ui.routes_and_headers.__file__).parent
+
+
+def situation(_name: str, snapshot: Snapshot) -> Situation:
+    """Stands for a platform."""
+    return observations.situation(snapshot.observed)
 
 
 def ask(target: str, host: str = "localhost:8081") -> Answer:
@@ -100,18 +106,19 @@ def test_the_state_has_details_of_one_lakebase_and_names_of_the_others() -> None
     looks = {"shop/b": changing, "shop/a": well, "shop/c": well}
     now_ms = observations.NOW_MS + 250
 
-    first, chosen, gone = (json.loads(document(looks, name, now_ms)) for name in ("", "shop/b", "shop/gone"))
+    first, chosen, gone = (json.loads(document(looks, name, now_ms, situation)) for name in ("", "shop/b", "shop/gone"))
 
     assert [known["phase"] for known in first["lakebases"]] == ["Ready", "FailingOver", "Ready"]
     assert (first["shown"], gone["shown"], chosen["shown"]) == ("shop/a", "shop/a", "shop/b")
     assert chosen["lakebase"]["change"]["target"] == "demo-1"
+    assert (first["summary"]["health"], chosen["summary"]["health"]) == ("is healthy", "is failing over")
     assert [known["reason"] for known in chosen["lakebase"]["events"]] == ["ComputeLost"]
     assert (chosen["age_ms"], chosen["looked_ms"]) == (250, observations.NOW_MS)
 
 
 def test_an_operator_that_does_not_lead_says_who_does() -> None:
     """This replica has observed nothing: an empty page would look as if all lakebases were lost."""
-    found = json.loads(document({}, "", 0, leader="lakebase-operator-2"))
+    found = json.loads(document({}, "", 0, situation, leader="lakebase-operator-2"))
 
     assert (found["leader"], found["lakebase"], found["lakebases"]) == ("lakebase-operator-2", None, [])
 

@@ -110,6 +110,17 @@ def format_size(size_bytes: int) -> str:
     return str(size_bytes) if size_bytes >= _BYTES_ALONE_MIN else f"{size_bytes}e0"
 
 
+def size_text(count: int) -> str:
+    """Writes bytes for people, rounded down."""
+    for unit in ("B", "KiB", "MiB"):
+        if count < 1024:
+            return f"{count} {unit}"
+        if unit == "MiB" and count < 10 * 1024:
+            return f"{count * 10 // 1024 / 10} GiB"
+        count //= 1024
+    return f"{count} GiB"
+
+
 def parse_processors(written: object) -> str:
     """Returns a number of processors, such as 2, 0.5 or `500m`, as a text; empty if none is declared.
 

@@ -184,6 +184,7 @@ def _everyday(on: _Platform) -> list[Verb]:
     ways = [option("--read-only", "", "use the read replicas"), option("--pooler", "", "use the pooler")]
     user = option("--user", "ROLE", "a declared role (default: the owner of the database)")
     watch = option("--watch", "", "refresh until Ctrl-C")
+    verbose = option("-v --verbose", "", "also show members, WAL positions, conditions and failovers")
     login = option("-U --username --user user", "ROLE", "as this role; with its password, if that is declared")
     age = value("age_ms" if on.is_local else "kubectl_age")
     return [
@@ -198,7 +199,9 @@ def _everyday(on: _Platform) -> list[Verb]:
             epilog="Other arguments, and all after --, go to psql.",
         ),
         on.verb("dsn", ".dsn:dsn", "Print a connection URI", *ways, user, _JSON, exclusive=["--read-only --pooler"]),
-        on.verb("status", ".status:status", "Show the health, the primary, and what needs attention", _JSON, watch),
+        on.verb(
+            "status", ".status:status", "Show the health, the address, and what needs attention", _JSON, watch, verbose
+        ),
         on.verb(
             "logs",
             ".logs:logs",

@@ -12,7 +12,7 @@ from copy import copy
 from dataclasses import replace
 from typing import Self
 
-from lakebase_operator.api.cluster import Declared
+from lakebase_operator.api.cluster import ClusterSpec, Declared
 from lakebase_operator.metrics import Metrics
 from lakebase_operator.plan import pace
 from lakebase_operator.plan.branch_model import BranchStep, FlushLayers, UpgradeJob
@@ -122,6 +122,7 @@ class Rounds:
         self._has_planned = False
         self._detection_ms = 0
         self._observed: Observed | None = None
+        self._spec: ClusterSpec | None = None
         # The primary's name, and its report in the last round.
         self._primary = ""
         self._primary_report: ComputeReport | None = None
@@ -130,7 +131,7 @@ class Rounds:
     @property
     def snapshot(self) -> Snapshot | None:
         """The last observation and recent events; None before the first round. Safe to read from any thread."""
-        return None if self._observed is None else Snapshot(self._observed, self._events)
+        return None if self._observed is None else Snapshot(self._observed, self._events, self._spec)
 
     async def make(self, read: Callable[[], Declared]) -> None:
         """Runs one round, or a glance if no round is due, then waits until the next round or glance is due.
@@ -168,7 +169,7 @@ class Rounds:
             return self._round_seconds
         del self._outcomes[: len(outcomes)]
         self.log_once("unplanned", "")
-        self._detection_ms = cluster.spec.failover.detection
+        self._spec, self._detection_ms = cluster.spec, cluster.spec.failover.detection
         plan = self._planner(cluster, observed)
         if not self._has_planned and pace.awaits_first_answers(observed, plan, self._detection_ms):
             return self._round_seconds
@@ -268,7 +269,8 @@ class Rounds:
             self._metrics.event(event.reason)
             _log.log(logging.WARNING if event.warning else logging.INFO, "%s: %s", event.reason, event.message)
             timed = TimedEvent(time.time_ns() // 1_000_000, event.reason, event.message, event.warning)
-            self._events = (timed, *self._events)[:_EVENTS_MAX]
+            if not timed.is_routine:
+                self._events = (timed, *self._events)[:_EVENTS_MAX]
             self._record(event)
 
 

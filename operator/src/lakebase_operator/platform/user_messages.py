@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from lakebase_operator.api.point_in_time import format_time
+from lakebase_operator.api.quantities import size_text as size_text  # Commands import it from here.
 
 _NAMES_MAX = 20
 
@@ -14,17 +15,6 @@ class CommandFailed(Exception):
 def time_text(unix_ms: int) -> str:
     """Writes a time for people, in a form that `--at` and `--to` accept."""
     return format_time(unix_ms).replace("T", " ").replace("Z", " UTC")
-
-
-def size_text(count: int) -> str:
-    """Writes bytes for people, rounded down."""
-    for unit in ("B", "KiB", "MiB"):
-        if count < 1024:
-            return f"{count} {unit}"
-        if unit == "MiB" and count < 10 * 1024:
-            return f"{count * 10 // 1024 / 10} GiB"
-        count //= 1024
-    return f"{count} GiB"
 
 
 def names_text(names: Sequence[str]) -> str:

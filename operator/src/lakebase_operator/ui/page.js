@@ -9,9 +9,7 @@ const STALE_MS = 5000;
 
 const byId = (id) => document.getElementById(id);
 let chosen = decodeURIComponent(location.hash.slice(1));
-let isPaused = false;
-/** The state that was drawn last, and the name of its lakebase. */
-let before = null;
+/** The name of the lakebase that was drawn last. */
 let drawn = "";
 /** Recent samples of the commit position, for the WAL rate: {at, lsn, primary}. */
 let measured = [];
@@ -68,9 +66,10 @@ function bytes(count) {
   return `${unit && count < 10 ? count.toFixed(1) : Math.round(count)} ${["B", "KiB", "MiB", "GiB", "TiB"][unit]}`;
 }
 
+/** Writes a time in UTC, like the summary and the commands. */
 function timeOf(unixMs) {
-  const [time, today] = [new Date(unixMs), new Date()];
-  return time.toDateString() === today.toDateString() ? time.toLocaleTimeString() : time.toLocaleString([], { dateStyle: "short", timeStyle: "short" });
+  const [date, clock] = new Date(unixMs).toISOString().slice(0, 19).split("T");
+  return new Date().toISOString().startsWith(date) ? `${clock} UTC` : `${date} ${clock.slice(0, 5)} UTC`;
 }
 
 const number = (count) => count.toLocaleString("en");
@@ -109,114 +108,97 @@ function showMember(row, member) {
   text(serves, member.shard === null ? member.clients : `shard ${member.shard}`);
 }
 
-// --- Conditions --------------------------------------------------------------------------------------------------------
+// --- The first screen --------------------------------------------------------------------------------------------------
 
-// Symbol, colour class, and label for screen readers. An inactive alarm gets a neutral dash, not a tick.
-const MARKS = { good: ["✓", "good", "yes"], silent: ["–", "dim", "no"], alarm: ["!", "busy", "attention"], bad: ["✕", "bad", "no, it should be"] };
+const TONES = { outage: "bad", problem: "busy", work: "busy" };
 
-function showCondition(item, condition) {
-  const kind = condition.is_good ? (condition.is_alarm ? "silent" : "good") : condition.is_alarm ? "alarm" : "bad";
-  const [sign, tone, label] = MARKS[kind];
-  const [mark, words] = item.children;
-  mark.className = tone;
-  text(mark, sign);
-  mark.setAttribute("role", "img");
-  mark.setAttribute("aria-label", label);
-  text(words.firstChild, condition.type);
-  words.firstChild.className = kind === "silent" ? "dim" : "";
-  text(words.lastChild, condition.reason === condition.type ? "" : condition.reason);
-  words.lastChild.className = condition.is_good ? "dim" : tone;
+function makeNotice() {
+  return element("li", "", element("p"), element("p", "dim"), element("p"), element("code"));
 }
 
-function notes(lakebase) {
-  // The messages of these conditions repeat other conditions or the `waiting` list.
-  const repeats = ["Ready", "Progressing"];
-  const wrong = lakebase.conditions.filter((known) => !known.is_good && known.message && !repeats.includes(known.type));
-  const found = wrong.map((known) => `${known.type}: ${known.message}`);
-  for (const member of lakebase.members) {
-    if (member.end.includes(":")) found.push(`${member.name}: ${member.end}`);
-    if (member.note) found.push(`${member.name}: ${member.note}`);
-  }
-  found.push(...lakebase.branches.filter((branch) => branch.note).map((branch) => `${branch.name}: ${branch.note}`));
-  return [...new Set([...found, ...lakebase.waiting, ...lakebase.backup_notes])];
+function showNotice(item, notice) {
+  item.className = notice.weight;
+  const parts = [notice.text, notice.detail, notice.advice && `To do: ${notice.advice}`, notice.command];
+  parts.forEach((part, place) => text(item.children[place], part));
 }
 
-// --- History, restores and branches ------------------------------------------------------------------------------------
-
-function restoreText(restore) {
-  const target = restore.at_ms ? ` to ${timeOf(restore.at_ms)} (position ${restore.lsn})` : ` to position ${restore.lsn}`;
-  const what = restore.upgrades_to
-    ? `Upgrade to PostgreSQL ${restore.upgrades_to}`
-    : (restore.is_undo ? "Undo" : "Restore") + (restore.lsn ? target : "");
-  if (restore.doing) return `${what} is under way: ${restore.doing}.`;
-  if (restore.problem) return `${what} failed at ${timeOf(restore.finished_ms)}, and changed nothing: ${restore.problem}`;
-  const lost = restore.lost_after_lsn && restore.end_of_log ? ` Without the commits after ${restore.lost_after_lsn}, up to ${restore.end_of_log}.` : "";
-  const still = restore.standstill_ms ? ` Writes stood still for ${number(restore.standstill_ms)} ms.` : "";
-  return `${what}, done at ${timeOf(restore.finished_ms)}.${still}${lost}`;
+function showRow(item, row) {
+  text(item.firstChild, row.label);
+  text(item.lastChild, row.text);
+  item.classList.toggle("address", row.text.startsWith("postgresql://"));
 }
 
-function pastLines({ origin, history, restore, kept }) {
-  const lines = [];
-  if (origin) {
-    const at = origin.at ? ` as of ${timeOf(Date.parse(origin.at))}` : origin.lsn ? ` as of position ${origin.lsn}` : "";
-    const expires = origin.expires ? `expires at ${timeOf(Date.parse(origin.expires))}` : "never expires";
-    lines.push(`A branch of ${origin.parent}${at}; it ${expires}${origin.holds_alone ? `, and holds ${origin.holds_alone} alone` : ""}.`);
-  }
-  if (history) {
-    // In a form that `restore --to` takes.
-    const begin = new Date(history.begins_ms).toISOString().slice(0, 19).replace("T", " ");
-    const reach = history.begins_ms ? `reaches back to ${begin} UTC, and ` : "";
-    const keeps = history.keeps ? ` It keeps ${history.keeps}.` : "";
-    lines.push(`The history ${reach}takes ${bytes(history.size_bytes)} in object storage.${keeps}`);
-  }
-  if (restore) lines.push(restoreText(restore));
-  for (const state of kept) {
-    const size = state.alone_bytes === null ? "" : `, holds ${bytes(state.alone_bytes)} alone`;
-    const left = state.left_ms ? `left at ${timeOf(state.left_ms)}, ` : "";
-    lines.push(`Kept state ${state.state}: ${left}until ${timeOf(state.until_ms)}${size}.`);
-  }
-  return lines;
+function showSummary(summary) {
+  text(byId("health"), summary.health);
+  byId("health").className = TONES[summary.weight] ?? "good";
+  text(byId("figures"), summary.figures);
+  keyed(byId("notices"), summary.notices, (notice) => notice.text, makeNotice, showNotice);
+  keyed(byId("rows"), summary.rows, (row) => row.label, () => element("div", "", element("dt"), element("dd")), showRow);
 }
 
-function backupLines({ backup, proof, borrowed_bytes }) {
-  const lines = [];
-  if (borrowed_bytes) lines.push(`Restored from a backup, of which ${bytes(borrowed_bytes)} are yet to be copied.`);
-  if (backup) {
-    const newest = backup.newest_commit ? `the commit of ${timeOf(Date.parse(backup.newest_commit))}` : `position ${backup.lsn}`;
-    const next = backup.next_ms ? ` The next is due at ${timeOf(backup.next_ms)}.` : "";
-    lines.push(`Backup ${backup.number} of ${timeOf(backup.at_ms)} reaches to ${newest}, and has ${bytes(backup.bytes)}; ${backup.kept} kept.${next}`);
-  }
-  if (proof) lines.push(`Backup ${proof.number} was verified at ${timeOf(proof.at_ms)}: ${proof.layers} layers and ${proof.relations} relations.`);
-  return lines;
+// --- History and branches ----------------------------------------------------------------------------------------------
+
+function showTimeline(timeline) {
+  byId("timeline-section").hidden = timeline.length === 0;
+  const marks = timeline.filter((mark) => mark.kind !== "end").map((mark, place) => ({ ...mark, number: String(place + 1) }));
+  text(byId("line-ends").firstChild, timeline[0]?.time ?? "");
+  keyed(byId("line"), marks, (mark) => mark.number, () => element("span"), (dot, mark) => {
+    dot.className = `mark ${mark.kind}`;
+    dot.style.setProperty("--place", mark.place);
+    text(dot, mark.number);
+  });
+  const makeMark = () => element("li", "", element("span"), element("span", "dim"), element("span"));
+  keyed(byId("marks"), marks, (mark) => mark.number, makeMark, (item, mark) => {
+    item.firstChild.className = `mark ${mark.kind}`;
+    [mark.number, mark.time, mark.text].forEach((part, place) => text(item.children[place], part));
+  });
+}
+
+const STATES = { Ready: "running", Degraded: "needs attention", Bootstrapping: "being created", Making: "being created", Made: "created" };
+
+/** Writes a phase in words: `failing over`. */
+const stateText = (phase) => STATES[phase] ?? (phase.replace(/(?<=.)[A-Z]/g, " $&").toLowerCase() || STATES.Bootstrapping);
+
+/** Returns the lines that connect a branch with its parent, as `tree` draws them. */
+function guides(branches, place) {
+  const continues = (depth) => branches.slice(place + 1).find((other) => other.depth <= depth)?.depth === depth;
+  const own = branches[place].depth;
+  return [...Array(own).keys()].map((depth) => (continues(depth) ? "│  " : "   ")).join("") + (continues(own) ? "├─ " : "└─ ");
 }
 
 function makeBranch() {
-  const name = element("th");
+  const name = element("th", "", element("span", "guides"), element("a"), element("span", "dim"));
   name.scope = "row";
-  return element("tr", "", name, element("td"), element("td"), element("td"), element("td"), element("td", "number"));
+  name.firstChild.setAttribute("aria-hidden", "true");
+  return element("tr", "", name, element("td"), element("td"), element("td"), element("td", "number"));
 }
 
 function showBranch(row, branch) {
-  const [name, state, parent, since, expires, size] = row.children;
-  text(name, branch.name);
-  name.style.setProperty("--depth", branch.depth);
-  text(state, branch.state);
-  state.className = { Made: "", Expired: "dim", Refused: "bad" }[branch.state] ?? "busy";
-  text(parent, branch.parent);
+  const [name, state, since, expires, size] = row.children;
+  const [lines, link, parent] = name.children;
+  text(lines, branch.guides);
+  text(link, branch.name);
+  if (branch.page) link.href = `#${encodeURIComponent(branch.page)}`;
+  else link.removeAttribute("href");
+  text(parent, branch.formerParent ? ` of the deleted ${branch.formerParent}` : "");
+  text(state, stateText(branch.state));
+  state.className = { Ready: "", Made: "", Asleep: "dim", Expired: "dim", Refused: "bad" }[branch.state] ?? "busy";
+  if (!branch.guides) return;
   text(since, branch.at_ms ? timeOf(branch.at_ms) : branch.lsn);
   text(expires, branch.expires_ms ? timeOf(branch.expires_ms) : "never");
   text(size, branch.alone_bytes === null ? "" : bytes(branch.alone_bytes));
 }
 
-function showPast(lakebase) {
-  const lines = pastLines(lakebase);
-  byId("past-section").hidden = lines.length === 0;
-  keyed(byId("past"), lines, (line) => line, () => element("li"), text);
-  const backups = backupLines(lakebase);
-  byId("backups-section").hidden = backups.length === 0;
-  keyed(byId("backups"), backups, (line) => line, () => element("li"), text);
+function showBranches({ lakebase, lakebases, shown }) {
   byId("branches-section").hidden = lakebase.branches.length === 0;
-  keyed(byId("branches"), lakebase.branches, (branch) => branch.name, makeBranch, showBranch);
+  const phases = new Map(lakebases.map((known) => [known.name, known.phase]));
+  const rows = lakebase.branches.map((branch, place) => {
+    // On Kubernetes, names begin with the namespace and the lakebase.
+    const page = [`${shown}/${branch.name}`, branch.name].find((name) => phases.has(name));
+    const formerParent = branch.depth === 0 && branch.parent !== lakebase.name ? branch.parent : "";
+    return { ...branch, page, formerParent, guides: guides(lakebase.branches, place), state: phases.get(page) || branch.state };
+  });
+  keyed(byId("branches"), [{ name: lakebase.name, guides: "", state: lakebase.phase }, ...rows], (row) => row.name, makeBranch, showBranch);
 }
 
 // --- Changes of the primary --------------------------------------------------------------------------------------------
@@ -298,27 +280,17 @@ function showRates(lakebase) {
 
 // --- Everything --------------------------------------------------------------------------------------------------------
 
-function newsOf(lakebase) {
-  const { change, changes, primary, term, restore } = lakebase;
-  if (lakebase.end) return lakebase.end;
-  if (change?.phase === "stopped") return "The log ends below a commit that was reported: a person has to decide.";
-  if (change) return `${change.target} takes over from ${change.source || "nobody"}, in term ${change.term}.`;
-  if (restore?.doing) return restoreText(restore);
-  if (!primary) return "There has been no primary yet.";
-  const last = changes.find((known) => known.term === term);
-  const since = last ? `, since ${timeOf(last.finished_ms)}` : "";
-  return `${primary} is the primary${since}.`;
-}
-
 function showLakebases(state) {
   const { lakebases, shown } = state;
   byId("choice").hidden = lakebases.length < 2;
   if (lakebases.length < 2) return;
   const troubled = lakebases.filter((known) => !["Ready", "Asleep", "Expired"].includes(known.phase)).length;
-  text(byId("known"), troubled ? `${troubled} of ${lakebases.length} not ready` : `${lakebases.length} lakebases`);
+  text(byId("known"), troubled ? `Show (${troubled} of ${lakebases.length} not ready)` : "Show");
   const select = byId("lakebases");
-  keyed(select, lakebases, (known) => known.name, (known) => new Option("", known.name), (option, known) => {
-    text(option, known.phase === "Ready" ? known.name : `${known.name} (${known.phase || "not begun"})`);
+  const sorted = [...lakebases].sort((one, other) => one.is_branch - other.is_branch);
+  keyed(select, sorted, (known) => known.name, (known) => new Option("", known.name), (option, known) => {
+    const name = known.is_branch ? `branch ${known.name}` : known.name;
+    text(option, known.phase === "Ready" ? name : `${name} (${stateText(known.phase)})`);
   });
   if (select.value !== shown && document.activeElement !== select) select.value = shown;
 }
@@ -326,7 +298,7 @@ function showLakebases(state) {
 function show(state) {
   showLakebases(state);
   const lakebase = state.lakebase;
-  for (const id of ["main", "facts", "phase"]) byId(id).hidden = !lakebase;
+  for (const id of ["main", "figures", "health"]) byId(id).hidden = !lakebase;
   if (!lakebase) {
     text(byId("name"), "Lakebase");
     const elsewhere = `This operator waits to lead. ${state.leader} leads: forward a port of that pod.`;
@@ -335,27 +307,21 @@ function show(state) {
   }
   if (state.shown !== drawn) {
     // A different lakebase: start over, so that differences are not highlighted as changes.
-    [drawn, before, measured] = [state.shown, null, []];
+    [drawn, measured] = [state.shown, []];
     showMoments([], "");
     showStatements([], "");
-    for (const id of ["compute", "safekeeper", "pageserver", "proxies", "changes", "commit"]) byId(id).replaceChildren();
+    for (const id of ["compute", "safekeeper", "pageserver", "proxies", "changes", "branches"]) byId(id).replaceChildren();
   }
   // Pin the choice, so that the page stays on this lakebase when other lakebases are created or deleted.
   chosen = state.shown;
-  document.title = `${lakebase.name}: ${lakebase.phase || "not begun"}`;
+  document.title = `${lakebase.name} ${state.summary.health}`;
   text(byId("name"), state.shown);
-  const phase = byId("phase");
-  text(phase, lakebase.phase || "not begun");
-  phase.className = `badge ${["Ready", "Asleep"].includes(lakebase.phase) ? "good" : "busy"}`;
-  if (before && before.primary !== lakebase.primary) restartAnimation(byId("primary"), "fresh");
-  text(byId("primary"), lakebase.primary || "–");
-  text(byId("term"), String(lakebase.term));
-  position(byId("commit"), lakebase.commit_lsn);
+  showSummary(state.summary);
+  showTimeline(state.timeline);
+  showBranches(state);
   text(byId("replicas"), `replicas ${lakebase.replicas}${lakebase.spares ? `, spares ${lakebase.spares}` : ""}`);
   text(byId("safekeepers"), lakebase.safekeepers);
   text(byId("page-servers"), lakebase.page_servers);
-  text(byId("shards-note"), lakebase.shards_note);
-  byId("shards-note").hidden = !lakebase.shards_note;
   for (const kind of ["compute", "safekeeper", "pageserver"]) {
     const members = lakebase.members.filter((member) => member.kind === kind);
     keyed(byId(kind), members, (member) => member.name, makeMember, showMember);
@@ -364,14 +330,6 @@ function show(state) {
   byId("proxies-table").hidden = proxies.length === 0;
   keyed(byId("proxies"), proxies, (member) => member.name, makeMember, showMember);
   text(byId("poolers"), lakebase.poolers);
-  text(byId("sleep-note"), lakebase.sleep_note);
-  byId("sleep-note").hidden = !lakebase.sleep_note;
-  const makeCondition = () => element("li", "", element("span"), element("span", "", element("span"), " ", element("span")));
-  keyed(byId("conditions"), lakebase.conditions, (known) => known.type, makeCondition, showCondition);
-  const found = notes(lakebase);
-  byId("notes-section").hidden = found.length === 0;
-  keyed(byId("notes"), found, (note) => note, () => element("li"), text);
-  showPast(lakebase);
   const changes = [...(lakebase.change ? [lakebase.change] : []), ...lakebase.changes];
   const longest = Math.max(1, ...changes.map((change) => change.total_ms));
   keyed(byId("changes"), changes, (change) => change.term, makeChange, (row, change) => showChange(row, change, longest));
@@ -380,9 +338,7 @@ function show(state) {
   byId("no-events").hidden = lakebase.events.length > 0;
   showRates(lakebase);
   // An absolute time: a screen reader would announce a changing age every second.
-  const stale = `The operator has not looked since ${timeOf(state.looked_ms)}.`;
-  text(byId("news"), state.age_ms > STALE_MS ? stale : newsOf(lakebase));
-  before = lakebase;
+  text(byId("news"), state.age_ms > STALE_MS ? `This is the state at ${timeOf(state.looked_ms)}, when the operator last looked.` : "");
 }
 
 function showMoments(entries, note) {
@@ -432,13 +388,13 @@ let next = 0;
 async function poll() {
   next = 0;
   const asked = chosen;
-  if (!isPaused && !document.hidden) {
+  if (byId("live").checked && !document.hidden) {
     try {
       const answer = await fetch(`/ui/state?lakebase=${encodeURIComponent(asked)}`, { signal: AbortSignal.timeout(ANSWER_MS) });
       if (!answer.ok) throw new Error(answer.statusText);
       const state = await answer.json();
-      // The user may have paused the page or chosen another lakebase during the request.
-      if (!isPaused && asked === chosen) show(state);
+      // The user may have stopped the updates or chosen another lakebase during the request.
+      if (byId("live").checked && asked === chosen) show(state);
     } catch {
       text(byId("news"), "The operator does not answer. This is what it said last.");
     }
@@ -448,15 +404,12 @@ async function poll() {
 
 byId("search").addEventListener("click", searchHistory);
 byId("read-statements").addEventListener("click", readStatements);
-byId("pause").addEventListener("click", () => {
-  isPaused = !isPaused;
-  byId("pause").setAttribute("aria-pressed", String(isPaused));
-});
 byId("lakebases").addEventListener("change", (event) => {
   location.hash = encodeURIComponent(event.target.value);
 });
 window.addEventListener("hashchange", () => {
   chosen = decodeURIComponent(location.hash.slice(1));
+  byId("live").checked = true;
   // Poll at once. If a request is in flight, the next poll follows its answer immediately.
   if (next) {
     clearTimeout(next);

@@ -297,9 +297,9 @@ def superuser_psql(database: str, *variables: str, program: str = "psql") -> lis
     return ["env", f"PGDATABASE={database}", *variables, program, "--host", f"{DATA}/run", "--username", "postgres"]
 
 
-def metrics_call(namespace: str, pod: str) -> list[str]:
+def metrics_call(namespace: str, pod: str, path: str = "/metrics") -> list[str]:
     """Returns kubectl's arguments for reading a member's metrics through the API server."""
-    return ["get", "--raw", f"/api/v1/namespaces/{namespace}/pods/{pod}:{PORTS[Port.METRICS]}/proxy/metrics"]
+    return ["get", "--raw", f"/api/v1/namespaces/{namespace}/pods/{pod}:{PORTS[Port.METRICS]}/proxy{path}"]
 
 
 def status_of(found: Object) -> ClusterStatus:

@@ -9,6 +9,7 @@ from rich.text import Text
 from lakebase_operator.cli.local.aiohttp_import import import_aiohttp_for_members
 from lakebase_operator.cli.local.up import ui_address
 from lakebase_operator.cli.views.status import json_of, picture, show
+from lakebase_operator.cli.views.summary import summary_text
 from lakebase_operator.plan.model import Observed
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
@@ -18,6 +19,7 @@ from lakebase_operator.platform.local.state_files import present_status
 from lakebase_operator.platform.local.stopped import stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port, Role
+from lakebase_operator.summary.overview import Row, summarize
 from lakebase_operator.view_model import from_observed
 
 _ROW_CHARACTERS = 1000
@@ -25,7 +27,7 @@ _PASSING = (StatusUnreadable, ValueError, OSError)
 _SERVICE_PORTS = {Role.SAFEKEEPER: Port.APPEND, Role.PAGE_SERVER: Port.PAGES, Role.LAKEHOUSE: Port.METRICS}
 
 
-def status(directory: Directory, *, as_json: bool, watch: bool) -> int:
+def status(directory: Directory, *, as_json: bool, watch: bool, verbose: bool) -> int:
     """Prints the state, once or until Ctrl-C. Returns the exit status: 1 if nothing runs."""
     has_ended = is_stopped(directory)
     if as_json:
@@ -33,36 +35,39 @@ def status(directory: Directory, *, as_json: bool, watch: bool) -> int:
         print(json_of(stopped(directory, found) if has_ended else found))
     else:
         with asyncio.Runner() as runner:
-            _observe(directory, runner, watch=watch)
+            _observe(directory, runner, watch=watch, verbose=verbose)
     return int(has_ended)
 
 
-def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool) -> None:
+def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbose: bool) -> None:
     # Imported late: the members' clients take longer to load than `--json` takes to run.
     import_aiohttp_for_members()
     from lakebase_operator.platform.local.local_platform import LocalPlatform
+    from lakebase_operator.platform.local.situation import situation
+    from lakebase_operator.platform.measurements import Measurements
 
     family = Family(directory)
     platform = LocalPlatform(directory, family)
-    console = Console(highlight=False)
+    console, measurements = Console(highlight=False), Measurements()
     if not console.is_terminal:
         # Scripts parse the output by line, so rows must not wrap.
         console.width = _ROW_CHARACTERS
 
-    def render() -> RenderableType:
+    def render(*, is_first: bool) -> RenderableType:
         family.refresh()
-        observed = runner.run(platform.observe(family.manifest(directory.branch)))
+        manifest = family.manifest(directory.branch)
+        observed = runner.run(platform.observe(manifest))
         if observed.stored is not None and is_stopped(directory):
-            # Omit conditions and members: a single line below says that nothing runs.
+            # Omit conditions and members: the summary says that nothing runs.
             status = stopped(directory, observed.stored.status).model_copy(update={"conditions": ()})
             observed = replace(observed, stored=replace(observed.stored, status=status), members={})
-        parts = [picture(from_observed(observed), _ports(observed))]
-        address = ui_address(directory)
-        if running_supervisor(directory.supervisor) is None:
-            parts.append(Text(f"nothing runs: start it with {directory.up}", style="bold red"))
-        elif address:
-            parts.append(Text(f"in a browser: {address}"))
-        return Group(*parts)
+        is_unattended = running_supervisor(directory.supervisor) is None
+        found = situation(directory, observed, manifest.spec, measurements, wait=is_first)
+        summary = summarize(replace(found, is_unattended=is_unattended))
+        if not is_unattended and (address := ui_address(directory)):
+            summary = replace(summary, rows=(*summary.rows, Row("web page", address)))
+        text = summary_text(summary, console.width if console.is_terminal else None)
+        return Group(text, Text(), picture(from_observed(observed), _ports(observed))) if verbose else text
 
     try:
         # The members' answers arrive during the pauses, too.

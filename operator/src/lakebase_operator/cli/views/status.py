@@ -1,11 +1,11 @@
-"""Renders a lakebase's state for a terminal: health, primary, work under way, and what needs attention.
+"""Prints or refreshes `status`, and renders the details of `--verbose`: members, positions, conditions and failovers.
 
-Shared by `lakebase-operator local status` and `kubectl lakebase status`. The latter shows no members, because only the operator
-can poll them.
+`kubectl lakebase status` shows no members, because only the operator can poll them. `summary.py` renders the first screen.
 """
 
 import json
 from collections.abc import Callable, Mapping
+from typing import Protocol
 
 from rich.console import Console, Group, RenderableType
 from rich.live import Live
@@ -21,6 +21,7 @@ from lakebase_operator.cli.views.backups import backups
 from lakebase_operator.cli.views.branches import past
 from lakebase_operator.platform.user_messages import size_text
 from lakebase_operator.resources.site import Role
+from lakebase_operator.summary.overview import STARTS
 from lakebase_operator.view_model import ASLEEP, Change, Member, Moment
 
 _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
@@ -28,16 +29,22 @@ _WAITING_MAX = 8
 _WATCH_SECONDS = 0.5
 
 
+class Render(Protocol):
+    """Draws the present state. Only the first picture waits for the members' figures."""
+
+    def __call__(self, *, is_first: bool) -> RenderableType: ...
+
+
 def show(
     console: Console,
-    render: Callable[[], RenderableType],
+    render: Render,
     passing: tuple[type[Exception], ...],
     sleep: Callable[[float], object],
     *,
     watch: bool,
 ) -> None:
     """Prints a picture once, or refreshes it until Ctrl-C. passing: the errors that do not end the watching."""
-    shown = render()
+    shown = render(is_first=True)
     if not watch:
         # The terminal wraps long lines itself: a command that has a line break cannot be pasted.
         console.print(shown, soft_wrap=True)
@@ -46,7 +53,7 @@ def show(
         while True:
             sleep(_WATCH_SECONDS)
             try:
-                shown = render()
+                shown = render(is_first=False)
             except passing as error:
                 shown = Text(f"the state cannot be read: {error}", style="bold red")
             live.update(shown, refresh=True)
@@ -133,18 +140,22 @@ def _state(member: Member) -> Text:
 
 
 def _under_way(change: Change) -> Text:
-    text = f"{change.cause}: {change.source or 'nobody'} -> {change.target}, term {change.term}"
+    who = f"{change.source} -> {change.target}" if change.source else change.target
+    text = f"{change.cause}: {who}, term {change.term}"
     return Text(f"changing the writer, phase {change.phase}: {text}", style=_BUSY)
 
 
 def finished_change(change: Change) -> Text:
-    """Renders a change of the writer that is over, in three lines."""
+    """Renders a change of the writer that is over, in three lines; a start without a predecessor, in one."""
+    if not change.source and change.cause in STARTS:
+        started = f": {change.target} started as the primary in {change.total_ms} ms, term {change.term}"
+        return Text.assemble((change.cause, "bold"), started)
     lost = change.acknowledged_commits_lost
     signals = f" ({', '.join(change.signals)})" if change.signals else ""
     steps = ", ".join(f"{step.name} {step.milliseconds}" for step in change.steps)
     return Text.assemble(
         (f"{change.cause}{signals}", "bold"),
-        f": {change.source or 'nobody'}, term {change.source_term} -> {change.target}, term {change.term}",
+        f": {change.source or 'an unknown writer'}, term {change.source_term} -> {change.target}, term {change.term}",
         f"\n  {change.total_ms} ms: {steps}",
         f"\n  log ends at {change.end_of_log}, highest commit seen {change.highest_commit_lsn_seen}, ",
         "acknowledged commits lost: ",

@@ -25,17 +25,21 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.site import LocalSite
+from lakebase_operator.platform.local.situation import situation
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.waking import wait_for, waking
 from lakebase_operator.platform.log_subject import about
+from lakebase_operator.platform.measurements import Measurements
 from lakebase_operator.platform.rounds import Planner, Rounds, TimeShare
 from lakebase_operator.platform.top_statements import running_primary, statements_for_page
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.proxy.tcp import naming
+from lakebase_operator.summary.situation import Situation
 from lakebase_operator.tasks import cancel
 from lakebase_operator.ui.loopback_listener import serve
 from lakebase_operator.ui.state_json import document
+from lakebase_operator.view_model import Snapshot
 
 _log = logging.getLogger("lakebase.operator")
 
@@ -61,6 +65,7 @@ class Operator:
         """has_ui: serves the web page. Raises: NotReady if the directory holds no lakebase."""
         self._directory = directory
         self._has_ui = has_ui
+        self._measurements = Measurements()
         self._family = Family(directory)
         self._registry = CollectorRegistry()
         self._branches = _Branches(directory, self._family, planner, lambda: self._rounds.wake())
@@ -101,7 +106,11 @@ class Operator:
         snapshots = [rounds.snapshot for rounds in (self._rounds, *self._branches.rounds)]
         by_name = {snapshot.observed.name: snapshot for snapshot in snapshots if snapshot is not None}
         own = snapshots[0].observed.name if snapshots[0] is not None else ""
-        return document(by_name, chosen if chosen in by_name else own, time.time_ns() // 1_000_000)
+        return document(by_name, chosen if chosen in by_name else own, time.time_ns() // 1_000_000, self._situation)
+
+    def _situation(self, name: str, snapshot: Snapshot) -> Situation:
+        directory = self._directory.of_branch(name) if snapshot.observed.host else self._directory
+        return situation(directory, snapshot.observed, snapshot.spec, self._measurements)
 
     def _page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:
         return page_servers(self._directory_of(name))

@@ -1,0 +1,181 @@
+"""Finds what needs attention or is under way, from the conditions, the members and the measurements."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from lakebase_operator.api.quantities import size_text
+from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase
+from lakebase_operator.summary.explanations import EXPLANATIONS, NORMAL, Explanation, Weight
+from lakebase_operator.summary.situation import Situation
+from lakebase_operator.summary.words import listed
+from lakebase_operator.view_model import ASLEEP, Moment
+
+DOWN = "Down"
+"""The phase of a lakebase on one machine whose processes are stopped."""
+FAILOVER_MS_USUAL = 15_000
+"""A failover that takes longer is reported as a problem."""
+
+_RESERVE_BYTES = 272 << 20
+"""A safekeeper refuses WAL with less free space: its headroom and one segment."""
+_ROOM_BYTES_LOW = 2 << 30
+"""A disk counts as filling with less room for WAL than this, or than a fifth of its declared size."""
+_STARTING_PHASES = ("", "Waiting", "Bootstrapping")
+_CHANGING_PHASES = (*_STARTING_PHASES, "Waking", "Restoring", "Upgrading", "FailingOver", "Stopped")
+_FALSE_AT_START = ("Available", "WriteQuorum", "PageService", "FencingArmed", "Pooler")
+_PLANNED = {
+    FailoverCause.SWITCHOVER: "A planned switchover is under way",
+    FailoverCause.FORCED: "Somebody has forced a failover",
+    FailoverCause.FENCE_RELEASED: "Writes were allowed again",
+}
+
+
+@dataclass(frozen=True)
+class Notice:
+    """Something that a person should know before anything else."""
+
+    weight: Weight
+    text: str
+    detail: str = ""
+    """The error or the message behind it."""
+    advice: str = ""
+    command: str = ""
+    """A command line that goes with the advice."""
+
+
+def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
+    """Returns the notices, the weightiest first."""
+    if moment.end:
+        return (Notice(Weight.OUTAGE, "It has no data.", moment.end, "Make a new branch; it may have the same name."),)
+    if moment.phase == DOWN:
+        text = "None of its processes runs, so clients cannot connect. Its data is kept."
+        return (Notice(Weight.WORK, text, advice="To start it:", command=situation.access.up),)
+    found = [
+        *_operator(situation),
+        *_operation(situation, moment),
+        *_disks(situation),
+        *_conditions(situation, moment),
+    ]
+    found += [*(() if found else _members(situation)), *_others(situation, moment)]
+    # Several conditions may have one cause.
+    first = {notice.text: notice for notice in reversed(found)}
+    return tuple(sorted((it for it in found if first[it.text] is it), key=lambda it: list(Weight).index(it.weight)))
+
+
+def _operator(situation: Situation) -> Iterator[Notice]:
+    status, up = situation.status, situation.access.up
+    if situation.is_unattended and up:
+        text = "The operator does not run, so nothing is repaired, and this status may be out of date."
+        yield Notice(Weight.PROBLEM, text, advice="To start it:", command=up)
+    elif situation.is_unattended:
+        text = "The operator has not seen the latest change of the manifest yet, so this status may be out of date."
+        yield Notice(Weight.PROBLEM, text, advice="If this lasts, check that the operator runs.")
+    elif status.refused_generation and not status.reason("ManifestRefused"):
+        # A more serious reason has displaced it in the condition `Degraded`.
+        yield _notice(situation, EXPLANATIONS["ManifestRefused"], "its event ManifestRefused says why")
+
+
+def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
+    status, change = situation.status, situation.status.failover
+    if (restore := status.restore) is not None:
+        what = f"An upgrade to PostgreSQL {restore.upgrade.to_major}" if restore.upgrade else f"A {restore.word}"
+        waits = status.phase in ("Restoring", "Upgrading")
+        clients = "Clients cannot write until it is done." if waits else "Clients still use the database as it was."
+        text = f"{what.replace('A undo', 'An undo')} is under way. {clients}"
+        yield Notice(Weight.WORK, text, moment.restore.doing if moment.restore else "")
+    elif status.phase in _STARTING_PHASES:
+        yield Notice(Weight.WORK, "Clients can connect when it is ready.")
+    elif status.phase == "Waking":
+        yield Notice(Weight.WORK, "PostgreSQL is starting. Clients that connect wait for it.")
+    elif change is not None and change.phase is not FailoverPhase.STOPPED:
+        old = f"The primary, {change.from_primary}, has" if change.from_primary else "The primary has"
+        cause = _PLANNED.get(change.cause, f"{old} stopped or does not answer")
+        action = "is restarting" if change.target == change.from_primary else "is becoming the primary"
+        text = (
+            f"{cause}, and {change.target} {action}. Until then clients cannot write, and sessions on the old primary end. "
+            "Acknowledged commits are kept."
+        )
+        if situation.now_ms - change.started_ms < FAILOVER_MS_USUAL:
+            yield Notice(
+                Weight.WORK, text, advice="Nothing: it normally takes seconds. Clients reconnect to the same address."
+            )
+        else:
+            advice = "It takes longer than usual. Look for the cause in the logs:"
+            yield Notice(Weight.OUTAGE, text, advice=advice, command=situation.access.command("logs"))
+
+
+def _disks(situation: Situation) -> Iterator[Notice]:
+    status, spec = situation.status, situation.spec
+    free_up = "Free some space on that disk." if situation.access.up else "Raise spec.safekeepers.storage.size."
+    advice = f"{free_up} WAL also piles up while object storage is away, or a replication slot is not read."
+    if (condition := status.reason("DiskFull")) is not None:
+        full = condition.member.split(", ")
+        stops = 2 * len(full) >= len((situation.host or status).safekeepers)
+        effect = "Commits wait until there is space" if stops else "Commits go on with the other copies of the WAL"
+        text = f"The disk for WAL is full on {listed(full)}. {effect}, and nothing is lost."
+        yield Notice(Weight.OUTAGE if stops else Weight.PROBLEM, text, advice=advice)
+        return
+    least = min(_ROOM_BYTES_LOW, spec.safekeepers.storage.size // 5) if spec else 0
+    rooms = {name: max(0, free - _RESERVE_BYTES) for name, free in situation.measured.free_bytes.items()}
+    if low := sorted(name for name, room in rooms.items() if room < least):
+        text = (
+            f"The disk for WAL is nearly full on {listed(low)}: it has room for {size_text(min(rooms.values()))} more. "
+            "Commits still work. They will wait when there is no room left, but nothing is lost."
+        )
+        yield Notice(Weight.PROBLEM, text, advice=advice)
+
+
+def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
+    for condition in moment.conditions:
+        if condition.type == "Pooler" and condition.reason == "SomePoolersServe":
+            yield Notice(Weight.PROBLEM, "Not all poolers serve. Clients use the others.", condition.message)
+        elif not condition.is_good and not _is_covered(condition, moment.phase):
+            # A later operator may know further reasons.
+            unknown = Explanation(f"The condition {condition.type} is {condition.status}: {condition.reason}.")
+            yield _notice(situation, EXPLANATIONS.get(condition.reason, unknown), condition.message)
+
+
+def _is_covered(condition: Condition, phase: str) -> bool:
+    """Whether a bad condition is normal in this phase, or has a notice from elsewhere."""
+    if condition.type == "Ready" or condition.reason in NORMAL or condition.reason == "DiskFull":
+        return True
+    if phase in _STARTING_PHASES:
+        return condition.type in _FALSE_AT_START
+    is_about_primary = condition.type in ("Available", "FencingArmed") and condition.reason != "CannotWake"
+    return is_about_primary and phase in _CHANGING_PHASES
+
+
+def _notice(situation: Situation, words: Explanation, message: str) -> Notice:
+    command = situation.access.command(words.verb) if words.verb else ""
+    return Notice(words.weight, words.text, message if words.quotes else "", words.advice, command)
+
+
+def _members(situation: Situation) -> Iterator[Notice]:
+    """Reports members that have just ended: the conditions follow only after the time of `failover.detection`."""
+    if situation.status.sleep is not None:
+        return
+    ended = [it for it in situation.members if it.end and it.state != ASLEEP]
+    if ended:
+        yield Notice(
+            Weight.PROBLEM,
+            f"Not running: {listed([f'{it.name} ({it.role})' for it in ended])}.",
+            ended[0].end,
+            "Wait: servers are restarted or replaced automatically. The logs may say what happened:",
+            situation.access.command("logs"),
+        )
+
+
+def _others(situation: Situation, moment: Moment) -> Iterator[Notice]:
+    status, access = situation.status, situation.access
+    if failed := situation.measured.failed_queries:
+        text = f"Monitoring lacks some of PostgreSQL's metrics, because these queries fail: {listed(failed)}."
+        advice = "Correct your own queries in spec.postgres.metrics. The primary's log has each error:"
+        yield Notice(Weight.PROBLEM, text, advice=advice, command=f"{access.command('logs')} {status.primary}")
+    if (backup := status.backup) is not None:
+        if backup.last is not None and backup.last.warning:
+            yield Notice(Weight.PROBLEM, "The last backup is complete, but has a warning.", backup.last.warning)
+        if backup.last_proven is not None and backup.last_proven.warning:
+            yield Notice(Weight.PROBLEM, "The last verification passed with a warning.", backup.last_proven.warning)
+    if (borrowing := status.borrowing) is not None and borrowing.bytes:
+        text = f"The database was restored from a backup, and {size_text(borrowing.bytes)} are yet to be copied from there."
+        weight = Weight.PROBLEM if borrowing.problem else Weight.WORK
+        yield Notice(weight, text, borrowing.problem, "Keep that backup until the copy is done.")

@@ -1,0 +1,296 @@
+"""Builds the summary: the health in words, what needs attention, and a row for each feature in use."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from urllib.parse import quote
+
+from lakebase_operator.api.branch_status import BranchState
+from lakebase_operator.api.migration_status import MIGRATION_STREAMS
+from lakebase_operator.api.point_in_time import Time, parse_moment
+from lakebase_operator.api.quantities import parse_size, size_text, spell_duration
+from lakebase_operator.api.slot_status import SLOTS_VALID
+from lakebase_operator.api.status import FailoverCause
+from lakebase_operator.api.survival import FAULT_TOLERANT, Survives
+from lakebase_operator.summary.explanations import Weight
+from lakebase_operator.summary.notices import DOWN, FAILOVER_MS_USUAL, Notice, notices
+from lakebase_operator.summary.situation import Situation
+from lakebase_operator.summary.words import DAY_MS, ago, counted, earliest, listed, when
+from lakebase_operator.view_model import Change, Moment, Restore, from_status
+
+STARTS = frozenset({FailoverCause.BOOTSTRAP, FailoverCause.WAKE, FailoverCause.FENCE_RELEASED})
+"""Changes of the writer that are no failovers to people."""
+
+_HEALTH = {
+    "": "is being created",
+    "Waiting": "is being created",
+    "Bootstrapping": "is being created",
+    "Waking": "is waking up",
+    "Restoring": "is being restored",
+    "Upgrading": "is being upgraded",
+    "Paused": "is not being looked after",
+    "Fenced": "accepts no writes",
+    "Stopped": "accepts no writes",
+    "Unavailable": "is unavailable",
+    "Expired": "has expired",
+    "Refused": "could not be created",
+    DOWN: "is stopped",
+}
+"""By phase, where that says it all."""
+_ROWS_OF_CONDITIONS = {SLOTS_VALID: "slots", MIGRATION_STREAMS: "migration", "PostgresChecked": "release"}
+_WAITING_MAX = 5
+_LAG_BYTES_IN_FLIGHT = 16 << 20
+"""A replica that follows a busy primary may not have received this much WAL yet."""
+
+
+@dataclass(frozen=True)
+class Row:
+    """One fact with its label. Several rows may have the same label."""
+
+    label: str
+    text: str
+
+
+@dataclass(frozen=True)
+class Summary:
+    """The first screen."""
+
+    name: str
+    health: str
+    """Continues the name, as in `is healthy`."""
+    weight: Weight | None
+    """Colours `health`; None if all is well."""
+    figures: str
+    """PostgreSQL's version, the size and the connections, as far as they are known."""
+    notices: tuple[Notice, ...]
+    rows: tuple[Row, ...]
+
+
+def summarize(situation: Situation) -> Summary:
+    """Returns what a person should see first."""
+    moment = from_status(situation.name, situation.status)
+    found = notices(situation, moment)
+    health, weight = _health(situation, found)
+    if moment.end:
+        return Summary(moment.name, health, weight, "", found, ())
+    rows = (
+        *_waiting(situation, found),
+        *_addresses(situation),
+        *_computes(situation),
+        *_survives(situation),
+        *_history(situation, moment),
+        *_backup(situation),
+        *_branches(situation, moment),
+        *_features(situation, moment),
+        *_lately(situation, moment),
+    )
+    return Summary(moment.name, health, weight, _figures(situation, moment), found, rows)
+
+
+def _health(situation: Situation, found: tuple[Notice, ...]) -> tuple[str, Weight | None]:
+    status, worst = situation.status, found[0].weight if found else None
+    if status.phase in _HEALTH:
+        return _HEALTH[status.phase], worst or Weight.WORK
+    if (change := status.failover) is not None:
+        if change.cause in STARTS or change.target == change.from_primary:
+            return "is starting its primary", worst
+        return "is switching over" if change.cause is FailoverCause.SWITCHOVER else "is failing over", worst
+    if worst is Weight.OUTAGE:
+        return "accepts no writes", worst
+    if worst is Weight.PROBLEM or status.phase not in ("Ready", "Asleep"):
+        if status.is_asleep:
+            return "is asleep, and needs attention", Weight.PROBLEM
+        has_primary = not any(it.end or it.silence for it in situation.members if it.name == status.primary)
+        works = status.holds("Ready") and has_primary and not situation.is_unattended
+        return "works, but needs attention" if works else "needs attention", Weight.PROBLEM
+    return "is asleep" if status.phase == "Asleep" else "is healthy", None
+
+
+def _figures(situation: Situation, moment: Moment) -> str:
+    measured = situation.measured
+    version = measured.version or moment.postgres_major
+    parts = [f"PostgreSQL {version}"] if version else []
+    parts += [] if measured.size_bytes is None else [size_text(measured.size_bytes)]
+    parts += [] if measured.connections is None else [counted(measured.connections, "connection")]
+    return ", ".join(parts)
+
+
+def _waiting(situation: Situation, found: tuple[Notice, ...]) -> Iterator[Row]:
+    """The operator's own words are for a lakebase that does not get on; they would only confuse in a quick failover."""
+    status = situation.status
+    is_quick = status.failover is not None and situation.now_ms - status.failover.started_ms < FAILOVER_MS_USUAL
+    if found and not is_quick:
+        yield from (Row("waiting", line) for line in status.waiting[:_WAITING_MAX])
+        if more := status.waiting[_WAITING_MAX:]:
+            yield Row("waiting", f"for {len(more)} more")
+
+
+def _addresses(situation: Situation) -> Iterator[Row]:
+    spec, access = situation.spec, situation.access
+    if spec is None:
+        return
+    # An imported database brings its own users.
+    database, owner = (quote(part, safe="") for part in spec.bootstrap.login or ("", ""))
+    for label, address, is_used in (
+        ("connect", access.read_write, True),
+        ("pooler", access.pooler, spec.pooler is not None),
+        ("read-only", access.read_only, spec.compute.replicas > 0),
+    ):
+        if address and is_used:
+            yield Row(label, f"postgresql://{owner}@{address}/{database}" if owner else f"postgresql://{address}")
+
+
+def _computes(situation: Situation) -> Iterator[Row]:
+    status = situation.status
+    if status.phase == DOWN:
+        return
+    if status.is_asleep:
+        since = f" since {when(status.sleep.since_ms, situation.now_ms)}" if status.sleep else ""
+        text = f"none{since}: PostgreSQL was stopped because nobody used it. The next connection starts it again."
+        yield Row("computes", text)
+        return
+    leaders = (status.failover.target if status.failover else "", status.primary)
+    names = sorted((grant.name for grant in status.computes), key=lambda name: name not in leaders)
+    serving, _, wanted = status.members.replicas.partition("/")
+    is_short = status.failover is None and int(serving) < int(wanted)
+    if names:
+        text = ", ".join(f"{name} ({_compute(situation, name)})" for name in names)
+        yield Row("computes", f"{text}; replicas that serve queries: {serving} of {wanted}" if is_short else text)
+
+
+def _compute(situation: Situation, name: str) -> str:
+    status = situation.status
+    if status.failover is not None and name == status.failover.target:
+        return "becoming the primary"
+    role = "spare" if name in status.spares else "replica"
+    if name == status.primary:
+        role = "primary" if status.failover is None else "old primary"
+    lag_ms = situation.measured.lag_ms.get(name)
+    if (member := next((it for it in situation.members if it.name == name), None)) is not None:
+        if member.end or member.silence:
+            return f"{role}, {'not running' if member.end else 'no answer'}"
+        if member.state not in ("running", "ready"):
+            return f"{role}, {'failed' if member.state == 'failed' else 'not ready'}"
+        # A replica that receives no WAL has nothing left to replay, and reports no lag however far behind it is.
+        lag_ms = member.lag_ms if member.lag_ms or (member.lag_bytes or 0) < _LAG_BYTES_IN_FLIGHT else None
+        if lag_ms is None and member.lag_bytes:
+            return f"{role}, {size_text(member.lag_bytes)} of WAL behind"
+    return f"{role}, {lag_ms // 1000} s behind" if role == "replica" and lag_ms is not None else role
+
+
+def _survives(situation: Situation) -> Iterator[Row]:
+    status = situation.host or situation.status
+    own = next((it for it in situation.status.conditions if it.type == FAULT_TOLERANT), None)
+    if situation.access.up:
+        yield Row("survives", "crashes and restarts, but not the loss of this machine or its disk")
+    elif own is not None and own.status == "True" and status.survives is not Survives.NOTHING:
+        yield Row("survives", own.message.removeprefix("survives "))
+    elif status.survives is Survives.NOTHING:
+        yield Row("survives", "crashes and restarts, but not the loss of a node")
+    elif status.survives is not None:
+        yield Row("survives", f"the loss of a {status.survives.noun}")
+
+
+def _history(situation: Situation, moment: Moment) -> Iterator[Row]:
+    history = moment.history
+    if history is not None and history.begins_ms:
+        size = f" ({size_text(history.size_bytes)})" if history.size_bytes else ""
+        uses = "branches" if moment.origin else "point-in-time restores and branches"
+        yield Row("history", f"back to {earliest(history.begins_ms, situation.now_ms)}{size}, for {uses}")
+
+
+def _backup(situation: Situation) -> Iterator[Row]:
+    state, now_ms = situation.status.backup, situation.now_ms
+    if state is None:
+        if situation.status.origin is None and situation.spec is not None:
+            yield Row("backup", "none is configured" if situation.spec.backup is None else "none yet")
+        return
+    last, verified = state.last, state.last_proven
+    text = "none yet"
+    if last is not None:
+        text = f"{'the last good one was made ' if state.backups.failures else ''}{ago(last.at_ms, now_ms)}"
+        if verified is not None and verified.number == last.number:
+            text += ", verified"
+        else:
+            text += f"; an earlier one was verified {ago(verified.at_ms, now_ms)}" if verified else ", not verified"
+        if state.complete_ms < state.restored_ms:
+            text += "; it is from before the last restore"
+    for what, run in (("a backup", state.backups.running), ("a verification", state.proofs.running)):
+        if run is not None:
+            text += f"; {what} is under way" + (f" ({run.progress})" if run.progress else "")
+    yield Row("backup", text)
+
+
+def _branches(situation: Situation, moment: Moment) -> Iterator[Row]:
+    now_ms = situation.now_ms
+    if (origin := moment.origin) is not None:
+        text = origin.parent + (f" as of {when(unix_ms(origin.at), now_ms)}" if origin.at else "")
+        if origin.holds_alone:
+            text += f"; deleting this branch frees {size_text(parse_size(origin.holds_alone))} of object storage"
+        yield Row("branch of", text)
+        yield Row("expires", when(unix_ms(origin.expires), now_ms) if origin.expires else "never")
+    if made := [it.name for it in moment.branches if it.state in (BranchState.MADE, BranchState.MAKING)]:
+        yield Row("branches", listed(made))
+    noted = [it for it in moment.branches if it.note and it.state is not BranchState.EXPIRED]
+    yield from (Row("branches", f"{it.name} is {it.state.value.lower()}: {it.note}") for it in noted)
+
+
+def unix_ms(time: str) -> int:
+    """Reads a time of the status."""
+    found = parse_moment(time)
+    assert isinstance(found, Time), "the status has positions in other fields"
+    return found.unix_ms
+
+
+def _features(situation: Situation, moment: Moment) -> Iterator[Row]:
+    status, spec = situation.status, situation.spec
+    if moment.phase == DOWN:
+        return
+    for condition in status.conditions:
+        if condition.type in _ROWS_OF_CONDITIONS and condition.status == "True":
+            yield Row(_ROWS_OF_CONDITIONS[condition.type], condition.message)
+        elif condition.reason == "TablesCurrent":
+            yield Row("lakehouse", "all tables are current")
+        elif condition.type == "Asleep" and status.sleep is None:
+            period = spec.compute.sleep_after if spec else None
+            rule = f"after {spell_duration(period)} without use; " if period else ""
+            why = "about to fall asleep" if condition.reason == "FallingAsleep" else f"awake: {condition.message}"
+            yield Row("sleeps", rule + why)
+    if status.shards_note:
+        yield Row("storage", f"{counted(len(status.shards), 'page server')}: {status.shards_note}")
+
+
+def _lately(situation: Situation, moment: Moment) -> Iterator[Row]:
+    """What has happened within the last day, and can be undone."""
+    now_ms, restore = situation.now_ms, moment.restore
+    change = next((it for it in moment.changes if it.cause not in STARTS), None)
+    if change is not None and now_ms - change.finished_ms < DAY_MS:
+        yield Row(change_word(change), f"{ago(change.finished_ms, now_ms)}, {change_text(change)}")
+    yield from (Row("crash", f"{ago(it.at_ms, now_ms)} on {it.member}: {it.message}") for it in moment.crashes)
+    if restore is not None and not restore.doing and now_ms - restore.finished_ms < DAY_MS:
+        yield Row("restore", f"{ago(restore.finished_ms, now_ms)}: {restore_text(restore, now_ms)}")
+    for kept in moment.kept:
+        left = f" of {when(kept.left_ms, now_ms)}" if kept.left_ms else ""
+        yield Row("undo", f"to the state {kept.state}{left} is possible until {when(kept.until_ms, now_ms)}")
+
+
+def change_word(change: Change) -> str:
+    """Returns `switchover` or `failover`."""
+    return "switchover" if change.cause == FailoverCause.SWITCHOVER else "failover"
+
+
+def change_text(change: Change) -> str:
+    """Says who became the primary, and what that has cost."""
+    who = f"from {change.source} to" if change.source not in ("", change.target) else "with a restart of"
+    lost = "no commit was lost" if change.acknowledged_commits_lost == 0 else "commits may have been lost"
+    return f"{who} {change.target} in {change.total_ms / 1000:.1f} s; {lost}"
+
+
+def restore_text(restore: Restore, now_ms: int) -> str:
+    """Says what a restore, an undo or an upgrade has done."""
+    target = when(restore.at_ms, now_ms) if restore.at_ms else f"the WAL position {restore.lsn}"
+    word, done = "restore", f"restored to {target}"
+    if restore.upgrades_to:
+        word, done = "upgrade", f"upgraded to PostgreSQL {restore.upgrades_to}"
+    elif restore.is_undo:
+        word, done = "undo", "returned to a kept state by an undo"
+    return f"the {word} failed, and changed nothing: {restore.problem}" if restore.problem else done
