@@ -224,7 +224,7 @@ spec:
                       from:
                         description: The `backup.to.url` of the lakebase that was backed up.
                         maxLength: 1024
-                        pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                        pattern: ^(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
                         type: string
                       endpoint:
                         description: '`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3.'
@@ -956,7 +956,7 @@ spec:
                   url:
                     description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.'
                     maxLength: 1024
-                    pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                    pattern: ^(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
                     type: string
                     x-kubernetes-validations:
                     - message: 'the data is there: export the lakebase, and import it elsewhere'
@@ -1012,7 +1012,7 @@ spec:
                         description: Like `objectStorage.url`, and outside it. After a change, the backups at the former URL stay as
                           they are.
                         maxLength: 1024
-                        pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                        pattern: ^(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
                         type: string
                       endpoint:
                         description: '`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3.'
@@ -1175,7 +1175,7 @@ spec:
                         description: Like `objectStorage.url`, and outside it. After a change the tables are copied again, and the old
                           ones stay.
                         maxLength: 1024
-                        pattern: ^(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
+                        pattern: ^(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
                         type: string
                       endpoint:
                         description: '`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3.'
@@ -3742,13 +3742,14 @@ spec:
     - name: Safekeepers
       type: string
       jsonPath: .status.members.safekeepers
+      priority: 1
     - name: Page servers
       type: string
       jsonPath: .status.members.pageServers
+      priority: 1
     - name: Survives
       type: string
       jsonPath: .status.survives
-      priority: 1
     - name: Term
       type: integer
       jsonPath: .status.term
@@ -3756,7 +3757,6 @@ spec:
     - name: Reason
       type: string
       jsonPath: .status.summary
-      priority: 1
     - name: Age
       type: date
       jsonPath: .metadata.creationTimestamp

@@ -13,7 +13,7 @@ import pytest
 
 from lakebase_operator.api.status import FailoverCause
 from lakebase_testing.clients import create_table, stored_ids
-from lakebase_testing.local import LocalBranch, LocalLakebase, load
+from lakebase_testing.local import ODD_PATH, LocalBranch, LocalLakebase, load
 from lakebase_testing.postgres import value
 from lakebase_testing.waiting import hold, wait_for
 
@@ -21,7 +21,7 @@ from lakebase_testing.waiting import hold, wait_for
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """A primary, a replica, three safekeepers and a page server, with a directory as their object storage."""
-    with LocalLakebase(replicas=1) as started:
+    with LocalLakebase(replicas=1, path=ODD_PATH) as started:
         with started.connect() as connection:
             create_table(connection)
         yield started

@@ -37,6 +37,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import present_status, read_manifest
 from lakebase_operator.platform.local.supervisor import running_supervisor
+from lakebase_operator.proxy.sockets import libpq_host
 from lakebase_operator.resources.site import Port
 from lakebase_testing import running
 from lakebase_testing.admin import AdminClient
@@ -57,6 +58,8 @@ from lakebase_testing.settled import unsettled
 from lakebase_testing.waiting import CONNECT_SECONDS, PATIENCE_SECONDS, wait_for
 
 NAME = "demo"
+ODD_PATH = f"""shop@2 'a' "b",c:d;#e $HOME %41&(f)=g\\h?`é日本/{"long " * 30}/.lakebase"""
+"""Too long for a socket, and with all that a shell, a URL, a list or a configuration file could misread."""
 LONG_DETECTION = "10s"
 """Overloaded cores can stall a healthy member for seconds. The end of a process is noticed at once all the same."""
 SHORT_DETECTION = "1500ms"
@@ -86,11 +89,12 @@ class LocalLakebase:
         ordinary_user: bool = False,
         up: bool = True,
         major: int | None = None,
+        path: str = "lakebase",
     ) -> None:
         self.major = major or TESTED_MAJOR
         """What the manifest declares; for 17 it names none."""
         self.root = scratch("local")
-        self.directory = Directory(self.root / "lakebase")
+        self.directory = Directory(self.root / path)
         self.manifest_file = self.root / "cluster.yaml"
         self.manifest: dict[str, object] = {
             "apiVersion": "lakebase.dev/v1alpha1",
@@ -593,9 +597,8 @@ def compute_spec(replicas: int, **keys: object) -> dict[str, object]:
 def superuser_dsn(directory: Directory, compute: str, database: str = "app") -> str:
     """Returns the connection string of the superuser, through the Unix socket of a compute."""
     port = directory.ports.all()[f"{compute} {Port.POSTGRES}"]
-    return make_conninfo(
-        host=str(directory.volume(compute) / "data" / "run"), port=port, user="postgres", dbname=database
-    )
+    host = libpq_host(directory.volume(compute) / "data" / "run", directory.root)
+    return make_conninfo(host=host, port=port, user="postgres", dbname=database)
 
 
 @contextmanager

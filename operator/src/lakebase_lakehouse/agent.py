@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import Future
+from pathlib import Path
 
 from aiohttp import web
 from prometheus_client import CollectorRegistry, generate_latest
@@ -29,6 +30,7 @@ from lakebase_lakehouse.row_index import IndexFile
 from lakebase_lakehouse.store import Store, StoreFailed
 from lakebase_operator.api.lakehouse import STARTING, MirrorReport, TableReport, TableState, Verdict
 from lakebase_operator.proxy.member_ports import follow_certificates, is_from, refusal, serve_pages, serving_tls
+from lakebase_operator.proxy.sockets import libpq_host
 
 _log = logging.getLogger("lakebase.lakehouse")
 
@@ -186,7 +188,11 @@ class Agent(Collector):
         config, store = self._config, Store(self._config.url)
         catalog = VersionFiles(store) if config.catalog is None else Rest(store, config.catalog | catalog_secrets())
         lake = Lake(config.cluster, store, catalog, index, config.data_dir, config.keep_ms, Limits())
-        return Mirror(lake, make_conninfo("", **config.replica), config.branch, config.database, config.selection)
+        replica = dict(config.replica)
+        if replica["host"].startswith("/"):
+            # On one machine the socket lies in `volumes/NAME/data/run`.
+            replica["host"] = libpq_host(Path(replica["host"]), Path(replica["host"]).parent.parent.parent)
+        return Mirror(lake, make_conninfo("", **replica), config.branch, config.database, config.selection)
 
 
 def _json(answer: object) -> web.Response:

@@ -88,24 +88,14 @@ def test_there_is_a_limit_on_branches(host: Directory, monkeypatch: pytest.Monke
     assert (list(Family(host).branches), belongings(host)) == (["a"], before)
 
 
-def test_long_names_do_not_lengthen_the_paths_of_sockets(host: Directory) -> None:
+def test_long_names_are_shortened_in_the_names_of_volumes(host: Directory) -> None:
     """Names that differ only at their end still have disks of their own."""
     first, second = host.of_branch("x" * 39 + "a"), host.of_branch("x" * 39 + "b")
     short = host.of_branch("x" * 12)
 
-    assert first.socket_excess(first.branch) == short.socket_excess(short.branch)
+    assert len(first.volume(f"{first.branch}-0").name) == len(short.volume(f"{short.branch}-0").name)
     assert first.volume(f"{first.branch}-0") != second.volume(f"{second.branch}-0")
     assert short.volume(f"{short.branch}-0").name == f"{short.branch}-0"
-
-
-def test_a_name_that_is_too_long_for_the_directory_is_refused(host: Directory) -> None:
-    """PostgreSQL would fail to start, and say so only in its log."""
-    deep = Directory(host.root / ("d" * (-host.socket_excess("demo") - 1)))
-    deep.create(host.settings())
-
-    create_branch(deep, manifest("abcd"))
-    with pytest.raises(NotReady, match="at most 4 characters"):
-        create_branch(deep, manifest("abcde"))
 
 
 @pytest.mark.parametrize(

@@ -89,7 +89,6 @@ pub(crate) struct Compute<'a> {
     pub(crate) writer: &'a str,
     /// The directory that PostgreSQL's user can enter, with `pg_hba.conf`.
     pub(crate) directory: &'a Path,
-    pub(crate) socket_directory: &'a Path,
 }
 
 pub(crate) fn compute(addresses: &Addresses, compute: &Compute<'_>, postgres: &Postgres) -> Value {
@@ -108,7 +107,6 @@ pub(crate) fn compute(addresses: &Addresses, compute: &Compute<'_>, postgres: &P
             "vfs_library": postgres.vfs_library.to_string_lossy(),
             "hba_file": compute.directory.join("pg_hba.conf").to_string_lossy(),
             "ident_file": "/dev/null",
-            "socket_dir": compute.socket_directory.to_string_lossy(),
             "stop_timeout": "1s",
             "parameters": parameters,
         },

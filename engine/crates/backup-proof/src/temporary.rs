@@ -33,9 +33,8 @@ use crate::{
 
 /// A step of the start that takes longer fails the verification. The page server reads the index of every layer first.
 const STEP_TIME_MAX: Duration = Duration::from_secs(15 * 60);
-const SOCKET: &str = ".s.PGSQL.5432";
-/// `sun_path` without its zero byte. If the path in the scratch directory is longer, the socket is put below `/tmp`.
-const SOCKET_PATH_BYTES_MAX: usize = 107;
+/// In the scratch directory.
+const SOCKET: &str = "compute/run/.s.PGSQL.5432";
 /// How many of each member's last log lines are shown after a failure.
 const LOG_LINES_MAX: usize = 10;
 
@@ -49,8 +48,6 @@ pub(crate) struct Temporary<'a> {
     scratch: Scratch,
     /// Keys, layers and WAL: only the verification's user can enter.
     private: PathBuf,
-    socket_directory: PathBuf,
-    _socket_scratch: Option<Scratch>,
     addresses: Addresses,
     _reserved_ports: Vec<Socket>,
 }
@@ -59,28 +56,20 @@ impl<'a> Temporary<'a> {
     /// Makes the directories and chooses the ports; starts nothing.
     pub(crate) fn prepare(proof: &Proof, progress: &'a dyn Progress) -> Result<Self, Failure> {
         let cluster = ClusterId(*Uuid::new_v4().as_bytes());
-        let create = |parent: &Path| -> Result<Scratch, Failure> {
-            let scratch = Scratch::create(parent, cluster)?;
-            if proof.postgres.user.is_some() {
-                set_mode(scratch.path(), 0o711)?;
-            }
-            Ok(scratch)
-        };
-        let scratch = create(&proof.scratch)?;
+        let scratch = Scratch::create(&proof.scratch, cluster)?;
+        if proof.postgres.user.is_some() {
+            set_mode(scratch.path(), 0o711)?;
+        }
         let private = scratch.path().join("private");
         DirBuilder::new().mode(0o700).create(&private).context(private.display())?;
-        let is_too_long = scratch.path().join("run").join(SOCKET).as_os_str().len() > SOCKET_PATH_BYTES_MAX;
-        let socket_scratch = is_too_long.then(|| create(Path::new("/tmp"))).transpose()?;
         let mut reserved = Vec::new();
         let mut reserve = || reserve_port(&mut reserved).context("reserve a port");
         Ok(Temporary {
             progress,
             members: RefCell::default(),
             cluster,
-            socket_directory: socket_scratch.as_ref().unwrap_or(&scratch).path().join("run"),
             scratch,
             private,
-            _socket_scratch: socket_scratch,
             addresses: Addresses {
                 append: reserve()?,
                 replication: reserve()?,
@@ -131,9 +120,8 @@ impl<'a> Temporary<'a> {
 
         let writer = &Uuid::new_v4().to_string();
         self.administer("fence", &[&safekeeper, &cluster, &branch, "--term=1", "--writer", writer])?;
-        let (directory, socket_directory) = (self.scratch.path(), self.socket_directory.as_path());
-        let compute =
-            Compute { major: description.major(), log, shard, stripe_blocks, writer, directory, socket_directory };
+        let directory = self.scratch.path();
+        let compute = Compute { major: description.major(), log, shard, stripe_blocks, writer, directory };
         self.start_compute(&configuration::compute(addresses, &compute, &proof.postgres))?;
         Ok(candidates)
     }
@@ -141,7 +129,7 @@ impl<'a> Temporary<'a> {
     /// Opens a session that gives up when a member ends or the user interrupts.
     pub(crate) fn connect(&self, parameters: &[(&str, &[u8])]) -> Result<Session<'_>, SessionError> {
         let watch = || self.check().err().map(|error| error.to_string());
-        Session::open(&self.socket_directory.join(SOCKET), parameters, Box::new(watch))
+        Session::open(&self.scratch.path().join(SOCKET), parameters, Box::new(watch))
     }
 
     /// Shows the ends of the members' logs, which go with the scratch directory.

@@ -24,6 +24,7 @@ use crate::{
     },
     json_log::JsonLog,
     postgres_log::{self, LOG_BYTES_MAX},
+    preload::Preload,
     process_tree,
     restore::{RestoreError, write_as_user},
     stamp::{Stamp, stamp},
@@ -75,6 +76,8 @@ pub struct Launch {
     pub user: Option<User>,
     /// The `postgres` program.
     pub program: PathBuf,
+    /// The library that is preloaded into it.
+    pub library: Option<PathBuf>,
     pub pgdata: PathBuf,
     /// Arguments of PostgreSQL, without those for PGDATA and for the check that the library is loaded.
     pub arguments: Vec<String>,
@@ -147,12 +150,13 @@ impl Postgres {
         let pgdata = launch.pgdata.display().to_string();
         let mut arguments = vec!["-D".to_owned(), pgdata, "-c".to_owned(), vfs_abi::CHALLENGE.to_owned()];
         arguments.extend_from_slice(&launch.arguments);
+        let preload = launch.library.as_deref().map(Preload::of).transpose()?.unwrap_or_default();
         let spec = InitSpec {
             isolation: launch.isolation,
             user: launch.user.clone(),
             program: launch.program.clone(),
             arguments,
-            environment: launch.environment.clone(),
+            environment: [launch.environment.clone(), preload.environment].concat(),
             directory: launch.pgdata.clone(),
         };
         // Send the spec through the socket and not as an argument: `ps` shows arguments to all users.
@@ -177,6 +181,7 @@ impl Postgres {
         };
         let mut passed = launch.inherited.clone();
         passed.extend([init_end.as_raw_fd(), alive_write.as_raw_fd()]);
+        passed.extend(preload.directory.as_ref().map(AsRawFd::as_raw_fd));
         let mut command = Command::new(&launch.helper);
         command
             .arg0("lakebase")

@@ -66,7 +66,7 @@ impl<'a> Session<'a> {
     /// # Errors
     /// See [`SessionError`].
     pub fn open(socket: &Path, parameters: &[(&str, &[u8])], watch: Watch<'a>) -> Result<Self, SessionError> {
-        let mut session = Session { stream: UnixStream::connect(socket)?, watch };
+        let mut session = Session { stream: crate::sockets::connect(socket)?, watch };
         session.stream.set_read_timeout(Some(POLL_INTERVAL))?;
         let mut startup = PROTOCOL_VERSION.to_be_bytes().to_vec();
         for (name, value) in parameters {

@@ -210,6 +210,7 @@ impl Drop for Script {
 
 fn launch(directory: &Path, way: Isolation) -> Launch {
     Launch {
+        library: None,
         helper: PathBuf::from("/proc/self/exe"),
         isolation: way,
         user: None,

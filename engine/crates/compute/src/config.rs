@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use compute_postgres::{IsolationChoice, settings};
+use compute_postgres::{IsolationChoice, settings, sockets};
 use identity::TlsFiles;
 use member_files::{Change, ConfigError, DurationText, LogFormat, TlsConfig, TlsMode, member};
 use pgtypes::{BranchId, ClusterId, LogId, MemberId, WriterId};
@@ -22,9 +22,6 @@ use crate::{
 
 /// Most members of a safekeeper set during a change of membership (two joint sets of five, one differs).
 const SAFEKEEPERS_MAX: usize = 10;
-
-/// Longest path of a Unix socket (`sun_path`), without the closing zero byte.
-const SOCKET_PATH_BYTES_MAX: usize = 107;
 
 /// The whole configuration file.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -268,20 +265,9 @@ impl Config {
         if self.postgres.port == 0 {
             return Err("postgres.port: must be above 0".into());
         }
-        for (key, directory) in
-            [("socket_dir", Some(&self.socket_dir())), ("handover_dir", self.postgres.handover_dir.as_ref())]
-        {
-            let socket = directory.map(|directory| directory.join(format!(".s.PGSQL.{}", self.postgres.port)));
-            if let Some(socket) = socket.filter(|socket| socket.as_os_str().len() > SOCKET_PATH_BYTES_MAX) {
-                return Err(format!(
-                    "postgres.{key}: {} is longer than the {SOCKET_PATH_BYTES_MAX} bytes that a Unix socket may have",
-                    socket.display()
-                ));
-            }
-        }
-        // LD_PRELOAD separates its entries by space or colon, and has no way to quote them.
-        if self.postgres.vfs_library.to_string_lossy().contains([' ', ':']) {
-            return Err("postgres.vfs_library: the path may contain neither space nor colon".into());
+        self.socket_directory_names()?;
+        if self.postgres.vfs_library.file_name().is_none_or(|name| name.to_string_lossy().contains([' ', ':'])) {
+            return Err("postgres.vfs_library: the file's name may contain neither space nor colon".into());
         }
         match self.tls.mode {
             TlsMode::Off if !self.tls.i_know_this_is_insecure => {
@@ -324,6 +310,16 @@ impl Config {
     /// Directory of PostgreSQL's Unix socket.
     pub fn socket_dir(&self) -> PathBuf {
         self.postgres.socket_dir.clone().unwrap_or_else(|| self.data_dir.join("run"))
+    }
+
+    /// The names that PostgreSQL gets for the directories of its socket, and of the socket for handed-over connections.
+    pub(crate) fn socket_directory_names(&self) -> Result<(String, Option<String>), String> {
+        let name = |key: &str, directory: &Path| {
+            sockets::directory_name(directory, self.postgres.port, &self.data_dir.join("pgdata"))
+                .map_err(|error| format!("postgres.{key}: {error}"))
+        };
+        let handover = self.postgres.handover_dir.as_deref().map(|directory| name("handover_dir", directory));
+        Ok((name("socket_dir", &self.socket_dir())?, handover.transpose()?))
     }
 
     /// PostgreSQL's Unix socket.
@@ -415,7 +411,7 @@ i_know_this_is_insecure = true
 
     #[test]
     fn bad_values_are_refused_with_their_key() {
-        let long = format!("handover_dir = \"/{}\"", "x".repeat(SOCKET_PATH_BYTES_MAX));
+        let long = format!("handover_dir = \"/{}\"", "x".repeat(107));
         let cases = [
             ("writer = \"00000000-0000-0000-0000-000000000003\"", "writer = \"me\"", "UUID"),
             ("member = 1", "member = 0", "start at 1"),

@@ -30,7 +30,7 @@ use crate::{
 pub enum OpenError {
     /// The URL has none of the known forms.
     #[error(
-        "{url}: not file:///DIRECTORY, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, \
+        "{url}: not file:///DIRECTORY, nor s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX \
          without '@', '?' and '#'"
     )]
     Url { url: String },
@@ -83,8 +83,8 @@ pub(crate) fn open(full_url: &str, environment: &Environment) -> Result<Backend,
         .map_err(|cause| OpenError::Settings { url: full_url.to_owned(), cause: cause.to_string() })?;
     #[cfg(not(debug_assertions))]
     let url = full_url;
-    // User and password, or parameters, do not belong into the URL: they would end up in logs.
-    if url.contains(['?', '#', '@']) {
+    // User and password, or parameters, do not belong into the URL: they would end up in logs. A directory is taken as it is.
+    if !url.starts_with("file:///") && url.contains(['?', '#', '@']) {
         return Err(malformed());
     }
     let (scheme, rest) = url.split_once("://").ok_or_else(malformed)?;

@@ -6,7 +6,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::lchown,
+    os::unix::fs::{lchown, symlink},
     path::{Path, PathBuf},
 };
 
@@ -33,18 +33,17 @@ pub(crate) struct Workshop<'a> {
     progress: &'a dyn Progress,
     isolation: Isolation,
     scratch: Scratch,
-    /// Below `/tmp`, if the path of `scratch` is too long for a socket.
-    sockets: Option<Scratch>,
+    /// Below `/tmp`, with the sockets and with links to both PGDATAs, if the path of `scratch` is not [`is_plain`].
+    stand_in: Option<Scratch>,
 }
 
 impl<'a> Workshop<'a> {
     pub(crate) fn create(upgrade: &'a Upgrade, progress: &'a dyn Progress) -> Result<Self, Failure> {
         let create = |parent: &Path| Scratch::create(parent, upgrade.export.client.log.cluster);
         let scratch = create(&upgrade.scratch)?;
-        let is_too_long = scratch.path().as_os_str().len() > SOCKET_DIRECTORY_BYTES_MAX;
-        let sockets = is_too_long.then(|| create(Path::new("/tmp"))).transpose()?;
+        let stand_in = (!is_plain(scratch.path())).then(|| create(Path::new("/tmp"))).transpose()?;
         let isolation = choose_isolation(&upgrade.programs.helper, IsolationChoice::Auto)?;
-        Ok(Workshop { upgrade, progress, isolation, scratch, sockets })
+        Ok(Workshop { upgrade, progress, isolation, scratch, stand_in })
     }
 
     /// The exported PGDATA.
@@ -68,7 +67,7 @@ impl<'a> Workshop<'a> {
             let found = exported.control.major;
             return Err(format!("the data are of PostgreSQL {found}, and the programs of {old} and {new}: an upgrade leads from their major to a later one").into());
         }
-        for directory in [Some(&self.scratch), self.sockets.as_ref()].into_iter().flatten() {
+        for directory in [Some(&self.scratch), self.stand_in.as_ref()].into_iter().flatten() {
             give_to(directory.path(), programs.user.as_ref())?;
         }
         let own_files = self.as_user(|| {
@@ -83,15 +82,19 @@ impl<'a> Workshop<'a> {
         self.initdb(&exported.control, &superuser)?;
         self.configure(&self.new_data(), exported, &libraries, "max_active_replication_origins")?;
 
-        let sockets = self.sockets.as_ref().unwrap_or(&self.scratch).path();
+        let plain = self.stand_in.as_ref().unwrap_or(&self.scratch).path();
+        let (old_data, new_data) = (plain.join("old"), plain.join("new"));
+        if self.stand_in.is_some() {
+            self.as_user(|| symlink(self.old_data(), &old_data).and_then(|()| symlink(self.new_data(), &new_data)))?;
+        }
         let arguments = [
             "--link".to_owned(),
             "--no-sync".to_owned(),
             "--jobs=2".to_owned(),
             format!("--old-bindir={}", programs.old_bin.display()),
-            format!("--old-datadir={}", self.old_data().display()),
-            format!("--new-datadir={}", self.new_data().display()),
-            format!("--socketdir={}", sockets.display()),
+            format!("--old-datadir={}", old_data.display()),
+            format!("--new-datadir={}", new_data.display()),
+            format!("--socketdir={}", plain.display()),
             format!("--username={superuser}"),
         ];
         if let Err(output) = self.run(&programs.new_bin.join("pg_upgrade"), &arguments)? {
@@ -239,6 +242,13 @@ impl<'a> Workshop<'a> {
         let worked = FileRights::of(self.upgrade.programs.user.as_ref()).and_then(|_rights| work());
         worked.map_err(|error| format!("{}: {error}", self.scratch.path().display()))
     }
+}
+
+/// Whether `pg_upgrade` can work with a directory: it has sockets there, and puts the path into shell commands without escaping.
+fn is_plain(directory: &Path) -> bool {
+    let bytes = directory.as_os_str().as_encoded_bytes();
+    bytes.len() <= SOCKET_DIRECTORY_BYTES_MAX
+        && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || b"/._-".contains(byte))
 }
 
 fn read_if_there(path: &Path) -> io::Result<Option<Vec<u8>>> {

@@ -8,7 +8,7 @@ from pydantic.config import JsonDict
 
 from lakebase_operator.api.model import Model, rules
 
-_OBJECT_STORAGE = re.compile(r"(file:///[^@?#]+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)")
+_OBJECT_STORAGE = re.compile(r"(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)")
 _ENDPOINT = re.compile(r"(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?")
 _URL_SCHEMA: JsonDict = {"pattern": f"^{_OBJECT_STORAGE.pattern}$", "maxLength": 1024}
 # Without `$`, which the kubelet would expand in a variable.
@@ -25,7 +25,7 @@ def check_object_storage(url: str) -> str:
     if _OBJECT_STORAGE.fullmatch(url) is None:
         raise ValueError(
             f"{url!r}: write s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY, "
-            "without '@', '?' and '#'"
+            "the first three without '@', '?' and '#'"
         )
     return url
 

@@ -170,7 +170,7 @@ class PgBouncer:
             self._program,
             self._config.data_dir / "pgbouncer.ini",
             stdin=DEVNULL,
-            cwd="/",
+            cwd=self._config.data_dir,
             env=variables,
             user=user.pw_uid if user else None,
             group=user.pw_gid if user else None,
@@ -227,9 +227,9 @@ class PgBouncer:
     def _write_files(self) -> bool:
         """Copies the files to where PgBouncer's user can read them; returns whether they or the certificates have changed."""
         data_dir = self._config.data_dir
-        paths = (
-            f"auth_file = {data_dir}/users\nauth_hba_file = {data_dir}/pg_hba.conf\nunix_socket_dir = {self._sockets}\n"
-        )
+        paths = f"auth_file = {data_dir}/users\nauth_hba_file = {data_dir}/pg_hba.conf\n"
+        # Relative to PgBouncer's working directory, because the address of a socket has only 107 bytes.
+        paths += f"unix_socket_dir = {self._sockets.name}\n"
         settings = with_sessions((self._directory / "pgbouncer.ini").read_text())
         files = {
             "pgbouncer.ini": f"{settings}{paths}admin_users = {CONSOLE}\n",

@@ -36,7 +36,8 @@ impl CopiedCertificates {
 }
 
 impl Agent {
-    /// Copies CA, certificate and key; returns the paths of the copies.
+    /// Copies CA, certificate and key; returns the paths of the copies, relative to PGDATA. The WAL receiver cuts its connection
+    /// string after 1,023 bytes (`MAXCONNINFO`, walreceiver.h), which three whole paths can exceed.
     ///
     /// # Errors
     /// A file cannot be read or written.
@@ -44,11 +45,11 @@ impl Agent {
         let user = self.settings.user.as_ref();
         let directory = self.data_dir.postgres_tls();
         restore::make_user_directory(&directory, 0o700, user)?;
+        let from_pgdata = Path::new("..").join(directory.file_name().expect("it lies beside PGDATA"));
         let copy = |path: &Path, name: &str| -> Result<String, RestoreError> {
             let contents = fs::read(path).map_err(|source| RestoreError::Io { path: path.to_owned(), source })?;
-            let copy = directory.join(name);
-            restore::replace_as_user(&copy, &contents, user)?;
-            Ok(copy.display().to_string())
+            restore::replace_as_user(&directory.join(name), &contents, user)?;
+            Ok(from_pgdata.join(name).display().to_string())
         };
         Ok([copy(&files.ca, "ca.pem")?, copy(&files.certificate, "certificate.pem")?, copy(&files.key, "key.pem")?])
     }

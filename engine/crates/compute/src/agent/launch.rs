@@ -5,6 +5,7 @@ use std::{fs, path::PathBuf};
 use compute_postgres::{
     Launch, LogTarget, SharedArea, dynamic_shared_memory_type, restore,
     settings::{self, ConninfoTls, HostOrder, Replay, Start},
+    sockets,
     standby_settings::room_for_origins,
 };
 use pgtypes::{Ballot, Incarnation, MemberId};
@@ -47,7 +48,7 @@ impl Agent {
         let last_record = prepared.replay_to.map(|last_record| last_record.to_string());
         let text = |path: &Option<PathBuf>| path.as_ref().map(|path| path.to_string_lossy().into_owned());
         let (hba_file, ident_file) = (text(&config.postgres.hba_file), text(&config.postgres.ident_file));
-        let handover_dir = text(&config.postgres.handover_dir);
+        let (socket_dir, handover_dir) = config.socket_directory_names().expect("checked with the configuration");
         let data_directory = pgdata.display().to_string();
         let config_file = pgdata.join(settings::FILE);
         let mut raised = prepared.raised.clone();
@@ -58,7 +59,7 @@ impl Agent {
             config_file: &config_file.to_string_lossy(),
             listen_addresses: &config.postgres.listen_addresses,
             port: config.postgres.port,
-            socket_dir: &socket_dir.to_string_lossy(),
+            socket_dir: &socket_dir,
             handover_dir: handover_dir.as_deref(),
             hba_file: hba_file.as_deref(),
             ident_file: ident_file.as_deref(),
@@ -76,20 +77,15 @@ impl Agent {
         }
         let mut inherited = area.inherited().to_vec();
         inherited.extend(prepared.cache.iter().flat_map(|(blocks, _)| blocks.inherited()));
-        let preload = match std::env::var("LD_PRELOAD") {
-            Ok(others) if !others.is_empty() => format!("{}:{others}", config.postgres.vfs_library.display()),
-            _ => config.postgres.vfs_library.display().to_string(),
-        };
         let mut environment = vec![
-            ("LD_PRELOAD".to_owned(), preload),
             // As in a stock server, `dblink` and `postgres_fdw` without a host then reach this one.
-            ("PGHOST".to_owned(), socket_dir.to_string_lossy().into_owned()),
+            ("PGHOST".to_owned(), sockets::host(&socket_dir)),
             (vfs_abi::ENV_PGDATA.to_owned(), pgdata.display().to_string()),
             (vfs_abi::ENV_TRUST.to_owned(), trust),
             (vfs_abi::ENV_MAJOR.to_owned(), self.settings.major.to_string()),
         ];
-        if let Some(directory) = &config.postgres.handover_dir {
-            environment.push((vfs_abi::ENV_HANDOVER.to_owned(), directory.display().to_string()));
+        if let Some(directory) = &handover_dir {
+            environment.push((vfs_abi::ENV_HANDOVER.to_owned(), directory.clone()));
         }
         environment.extend(inherited.iter().map(|(name, fd)| ((*name).to_owned(), fd.to_string())));
         // Watch PostgreSQL's own certificate, too: once it is renewed, clients must not get the old one until it expires.
@@ -100,6 +96,7 @@ impl Agent {
             isolation: self.settings.isolation,
             user: self.settings.user.clone(),
             program: config.postgres.bin_dir.join("postgres"),
+            library: Some(config.postgres.vfs_library.clone()),
             pgdata,
             arguments: settings::arguments(&config.postgres.parameters, &start),
             environment,

@@ -53,7 +53,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase, WantedM
 from lakebase_operator.platform.local.operator_version import check_operator_version, operator_revision
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pgbouncer_for, pooler_port
-from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
+from lakebase_operator.platform.local.preflight import check_free_space, check_initdb, check_path, claim_setup
 from lakebase_operator.platform.local.python_members import IN_PYTHON
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
@@ -95,6 +95,7 @@ def bring_up(
 
     Raises: NotReady if the machine, the directory or the manifest is unusable; CommandFailed if a branch in the file is not made.
     """
+    check_path(directory.root)
     with claim_setup(directory.root) as claim:
         check_operator_version(directory)
         wish = read_wish(directory, file)
@@ -108,8 +109,10 @@ def bring_up(
         engine = find_engine(major)
         settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
+        if is_new and wish.manifest.spec.bootstrap.initdb is not None:
+            check_initdb(engine.postgres_bin_dir)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
-        check_lakehouse(directory, settings.name, wish.manifest.spec)
+        check_lakehouse(directory, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
         drawn = RolePasswords(directory.secrets).check_missing(wish.manifest.spec)
         if not is_new:
@@ -191,8 +194,6 @@ def _settings(
             url = known.object_storage_url
         elif known.object_storage_url != url:
             raise NotReady(f"this lakebase keeps its pages in {known.object_storage_url}; it cannot be moved to {url}")
-    elif object_storage is None and any(sign in url for sign in "@?#"):
-        raise NotReady(f"{directory.root}: no place for pages, since it has '@', '?' or '#': choose another --dir")
     pgbouncer, loopback = pgbouncer_for(directory, declared), loopback_for(directory, ipv6=ipv6)
     return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer, loopback=loopback)
 

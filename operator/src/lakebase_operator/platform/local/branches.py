@@ -124,11 +124,6 @@ def create_branch(
         raise NotReady(f"{name} is the name of the lakebase itself: choose another name for the branch")
     if name == pooler_service(settings.name):
         raise NotReady(f"{name} is kept for the pooler of the lakebase: choose another name for the branch")
-    if (excess := directory.socket_excess(name)) > 0:
-        raise NotReady(
-            f"{host.root} is {excess} bytes too long for the Unix sockets of a branch {name}: choose a name of at most "
-            f"{len(settings.name)} characters, or stop the lakebase and move it to a shorter path"
-        )
     allow_branches(host)
     with locked(host.branches):
         names = branch_names(host)

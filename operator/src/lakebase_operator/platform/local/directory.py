@@ -66,11 +66,9 @@ READ_WRITE = "read-write"
 READ_ONLY = "read-only"
 METRICS = "operator metrics"
 UI = "operator ui"
-# The longest path of a Unix socket (sun_path in unix(7), without the zero byte).
-_SOCKET_PATH_BYTES_MAX = 107
 # Files that the user may put into the directory before the first `up`.
 _PREPARED = {"places.json", "ports.json"}
-# A longer name of a branch is shortened in the names of its volumes, which hold Unix sockets.
+# A longer name of a branch is shortened in the names of its volumes. Existing directories depend on this number.
 _VOLUME_NAME_CHARACTERS_MAX = 12
 _HASH_CHARACTERS = 7
 _BRANCH_PORT = "branch "
@@ -217,11 +215,6 @@ class Directory:
 
         Raises: NotReady.
         """
-        excess = self.socket_excess(settings.name)
-        if excess > 0:
-            raise NotReady(
-                f"{self.root} is {excess} bytes too long for the Unix sockets below it: choose a shorter --dir"
-            )
         try:
             # As root, initdb and PostgreSQL run as another user, and have files below these.
             for path in (self.jobs, self.members, self.root / "volumes"):
@@ -234,11 +227,6 @@ class Directory:
             write_durably(self.settings_file, adapter_of(Settings).dump_json(settings, indent=1).decode())
         except OSError as error:
             raise NotReady(f"{self.root} cannot be written: {error.strerror}: choose another --dir") from error
-
-    def socket_excess(self, name: str) -> int:
-        """Returns by how many bytes the Unix sockets of this lakebase or branch are too long, or else 0 or less."""
-        socket_path = self.volume(compute(name, 99)) / "data" / "run" / ".s.PGSQL.65535"
-        return len(os.fsencode(socket_path)) - _SOCKET_PATH_BYTES_MAX
 
     def settings(self) -> Settings:
         """Returns the settings. An object storage URL inside the directory is adjusted to the directory's current path.

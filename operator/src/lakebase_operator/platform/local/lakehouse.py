@@ -15,16 +15,15 @@ from lakebase_operator.resources.lakehouse import PROGRAM
 _LIBRARIES = ("pyiceberg", "pyarrow", "adbc_driver_postgresql", "obstore", "numpy")
 
 
-def check_lakehouse(directory: Directory, name: str, spec: ClusterSpec) -> None:
+def check_lakehouse(directory: Directory, spec: ClusterSpec) -> None:
     """Raises: NotReady if the mirror could not run."""
     if spec.lakehouse is None:
         return
     if not all(map(find_spec, _LIBRARIES)):
         raise NotReady("spec.lakehouse needs more libraries: install lakebase with its extra, as `lakebase[lakehouse]`")
-    # The name of the replica is two characters longer than that of a compute.
-    if (excess := directory.socket_excess(name) + 2) > 0:
+    if any(sign in spec.lakehouse.to.url for sign in "?#"):
         raise NotReady(
-            f"{directory.root} is {excess} bytes too long for the socket of the lakehouse: choose a shorter one"
+            f"{spec.lakehouse.to.url}: readers of Iceberg take '?' and '#' for the end of a path: keep the lake elsewhere"
         )
     if (path := lake_directory(spec)) is not None and path.is_relative_to(directory.root.resolve()):
         raise NotReady(f"{path}: `down --delete-data` would remove a lake in {directory.root}: keep it elsewhere")

@@ -1,8 +1,9 @@
-"""What `up` makes sure of before it writes anything: no other `up` is setting up the directory, and the disk has room."""
+"""What `up` makes sure of before it writes anything: paths can be used, no other `up` is at work, and the disk has room."""
 
 import errno
 import hashlib
 import os
+import re
 import shutil
 import socket
 import time
@@ -15,6 +16,25 @@ FREE_MIB_MIN = 600
 # Setting up takes about a second. An `up` that needs longer than this is suspended or stuck.
 _CLAIM_SECONDS = 30.0
 _LOOK_SECONDS = 0.05
+
+
+def check_path(root: Path) -> None:
+    """Raises: NotReady if the path cannot be written into configuration files, which are lines of UTF-8."""
+    # Python turns bytes that are no UTF-8 into surrogates.
+    if re.search(r"[\x00-\x1f\x7f\ud800-\udfff]", os.fspath(root)):
+        raise NotReady(
+            f"{os.fspath(root)!r} has a line break, another control character, or bytes that are not UTF-8: "
+            "choose another --dir"
+        )
+
+
+def check_initdb(bin_dir: str) -> None:
+    """Raises: NotReady if `initdb` cannot start `postgres`: it gives the shell that path in double quotes, without escaping."""
+    if found := re.search(r"""["`]|\$[A-Za-z0-9_{(\[@*#?$!-]|\\[\\$]""", bin_dir):
+        raise NotReady(
+            f"PostgreSQL's initdb does not work in {bin_dir}, because that path has {found[0]}: "
+            "install PostgreSQL in another place"
+        )
 
 
 def claim_setup(root: Path, seconds: float = _CLAIM_SECONDS) -> socket.socket:

@@ -23,6 +23,7 @@ from lakebase_operator.platform.local.lakehouse import lake_directory
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.state_files import read_manifest
+from lakebase_operator.proxy.sockets import libpq_host
 from lakebase_operator.resources.site import Place, Port, Role
 
 # Where builds of PostgreSQL keep the libraries of extensions, relative to the parent of their `bin`.
@@ -97,7 +98,6 @@ class LocalSite:
                 listen_host=host,
                 ports=self.directory.ports.member(name, role),
                 data_dir=os.fspath(data_dir),
-                # The directory name `in` is no longer than `run`, so the check of the socket path's length covers both sockets.
                 handover_dir=os.fspath(data_dir / "in") if role is Role.COMPUTE else "",
                 password_file=os.fspath(self.role_passwords.pooler_file) if role is Role.POOLER else "",
                 certificate=os.fspath(certificates / f"{name}.pem"),
@@ -179,7 +179,8 @@ class LocalSite:
     def superuser_at(self, compute: str) -> str:
         """Returns libpq's connection string of the superuser, through the socket of a compute, without a database."""
         port = self.place(compute, Role.COMPUTE).ports[Port.POSTGRES]
-        return make_conninfo(host=os.fspath(self.socket_of(compute).parent), port=port, user="postgres")
+        host = libpq_host(self.socket_of(compute).parent, self.directory.volume(compute).parent)
+        return make_conninfo(host=host, port=port, user="postgres")
 
     def admin(self, name: str, role: Role) -> AdminAddress:
         """Returns a member's admin address, whether or not the member runs."""
