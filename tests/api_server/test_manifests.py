@@ -309,7 +309,7 @@ def test_kubectl_get_shows_phase_primary_and_replicas(declared: Lakebase) -> Non
     """The most common questions need no jsonpath."""
     head = declared.namespace.kubectl("get", "lakebase").splitlines()[0]
 
-    assert head.split()[:4] == ["NAME", "PHASE", "PRIMARY", "REPLICAS"]
+    assert head.split() == ["NAME", "PHASE", "PRIMARY", "REPLICAS", "SURVIVES", "REASON", "AGE"]
 
 
 def declared_in(found: Object) -> Object:

@@ -24,7 +24,7 @@ def test_a_lakebase_born_on_one_node_warns_and_then_spreads_under_load(
     lakebase = Lakebase(namespace, compute={"replicas": 0, "cache": {"size": "1Gi"}}, pageServers={"shards": 1})
     lakebase.wait_ready()
     assert lakebase.status()["survives"] == "Nothing"
-    assert "FaultTolerant=False SafekeepersTogether: survives no loss of a node" in lakebase.command("status")
+    assert "The loss of one node or zone would stop the database" in lakebase.command("status")
     assert "SafekeepersTogether" in namespace.kubectl("get", "events", "--field-selector=type=Warning")
     writer, computes = Writer(lakebase, control_plane()), lakebase.pods("compute")
 
@@ -40,4 +40,4 @@ def test_a_lakebase_born_on_one_node_warns_and_then_spreads_under_load(
     writer.stop_and_judge()
     assert len({pod.node for name in lakebase.pods("safekeeper") if (pod := lakebase.pod(name))}) == 3
     assert lakebase.pods("compute") == computes
-    assert "survives the loss of a zone" in lakebase.command("status")
+    assert "survives    the loss of a zone" in lakebase.command("status")

@@ -1,5 +1,6 @@
 """Backups that a manifest declares, and a restore from them after the loss of everything else, with real processes."""
 
+import re
 import shutil
 import time
 from datetime import datetime
@@ -93,7 +94,7 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
         shutil.rmtree(backups)
         second.wait_status("the first verification", lambda status: status.backup and status.backup.proofs.ended, 240)
         assert second.condition("BackupProven") == "True/ProofIsRecent"
-        assert "was verified" in second.command("status").stdout
+        assert re.search(r"backup .*(ago, verified|was verified)", second.command("status").stdout)
         # Without their caches, the page server and the compute can read only what the new object storage has.
         status = second.status()
         second.command("kill", f"demo-ps-{status.shards[0].shard}", "--lose-disk")

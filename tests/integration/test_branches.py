@@ -118,7 +118,7 @@ def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: Local
     expected = {lakebase: [1, 2, 3, 4, 5], now: [1, 2, 3, 4, 6], by_time: [1, 2, 3]}
     assert {database: rows(database) for database in expected} == expected
     assert by_time.command("psql", "-Atc", "select count(*) from t").stdout == "3\n"
-    assert "child-ps-0" in child.command("status").stdout
+    assert "child-0 (primary" in child.command("status").stdout
     assert {now.name, "child"} <= set(lakebase.command("branch").stdout.split())
     parents_login = make_conninfo(lakebase.dsn(), port=now.directory.endpoint(READ_WRITE))
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):

@@ -122,4 +122,4 @@ def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
 
         lakebase.command("down")
         stopped = lakebase.command("status", check=False)
-        assert (stopped.returncode, stopped.stdout.split()[:3]) == (1, ["lakebase", "demo", "Down"])
+        assert (stopped.returncode, stopped.stdout.split()[:3]) == (1, ["demo", "is", "stopped"])

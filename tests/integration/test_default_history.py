@@ -40,7 +40,7 @@ def test_a_large_mistake_can_be_taken_back_for_a_day() -> None:
         begin = re.search(r"is before the history.*\((.* UTC)\).*backup.*retention\.history", refusal)
         assert begin is not None, refusal
         line = f"history back to {begin[1]} (keeps 1 day)"
-        wait_for(f"the status to say {line}", lambda: line in lakebase.command("status").stdout)
+        wait_for(f"the status to say {line}", lambda: line in lakebase.command("status", "--verbose").stdout)
         lakebase.restore(before.time)
         with lakebase.connect() as connection:
             assert look(connection).checksum == before.checksum

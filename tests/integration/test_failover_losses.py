@@ -298,4 +298,4 @@ def test_a_log_that_ends_below_a_commit_stops_the_failover(lakebase: LocalLakeba
     assert stopped.failover.phase.value == "stopped"
     assert still.failover == stopped.failover
     assert still.failovers == before.failovers
-    assert "EndOfLogBelowCommit" in picture
+    assert "A failover has stopped" in picture

@@ -70,11 +70,11 @@ def test_branches_wake_with_their_rows_after_compaction_split_and_restore(
         lakebase.restore(position)
     assert all(branch.status().is_without_safekeepers for branch in branches.values())
     wait_without_members(lakebase)
-    term, shown = lakebase.status().term, lakebase.command("status").stdout
+    term, shown = lakebase.status().term, lakebase.command("status", "--verbose").stdout
 
     assert {answer(branch): branch for branch in branches.values()} == branches
 
-    assert (shown.count("stopped"), "silent" in shown) == (3, False)
+    assert (shown.count("  stopped  "), "silent" in shown) == (3, False)
     assert (lakebase.status().term, lakebase.status().is_storage_asleep) == (term, True)
     assert answer(lakebase) == f"{ROWS} third third"
 

@@ -269,7 +269,7 @@ def test_a_forgotten_slot_becomes_invalid_and_stays(lakebase: LocalLakebase) -> 
         ask(lakebase, "select invalidation_reason from pg_replication_slots where slot_name = 'forgotten'")
         == "wal_removed"
     )
-    assert "wal_level = logical, more than declared" in lakebase.command("status").stdout
+    assert "wal_level = logical, more than declared" in lakebase.command("status", "--verbose").stdout
     lakebase.change(postgres={"parameters": LOGICAL})
     lakebase.up()
 

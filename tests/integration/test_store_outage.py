@@ -98,6 +98,6 @@ def test_a_rollout_waits_for_a_silent_store_whose_flaws_the_status_names(lakebas
     assert rollout.returncode == 0, output
     assert lakebase.process(SERVER) != before
     lakebase.wait_status("the flaw", lambda it: it.reason("ConditionsIgnored") and it.phase == "Ready")
-    assert "ConditionalWrites=False" in lakebase.command("status").stdout
+    assert "ignores conditional writes" in lakebase.command("status").stdout
     with lakebase.connect() as connection:
         assert number(connection, "select count(*) from t") == 1001

@@ -42,7 +42,7 @@ def test_a_small_mistake_is_taken_back_after_a_large_one_and_a_failover() -> Non
         assert collect_garbage(lakebase) <= before.lsn
         assert [each.generation for each in lakebase.status().shards] == [each.generation for each in shards]
 
-        assert "(keeps 1 day)" in lakebase.command("status").stdout
+        assert "(keeps 1 day)" in lakebase.command("status", "--verbose").stdout
         assert f"{ROWS:,} rows updated in public.orders" in lakebase.command("history", "--since", "1 hour ago").stdout
         lakebase.restore(before.time)
         with lakebase.connect() as connection:
