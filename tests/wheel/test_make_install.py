@@ -42,7 +42,7 @@ def test_the_readme_works_without_the_clone(wheel: Path, home: Path) -> None:
     subprocess.run([SCRIPT, prefix, wheel], check=True, umask=0o077)
     # The README's line of pip, with uv's cache.
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", project / ".venv"], check=True)
-    uv = ["uv", "pip", "install", "--quiet", "--compile-bytecode", "--link-mode", "copy", "--python", python]
+    uv = ["uv", "pip", "install", "--quiet", "--link-mode", "copy", "--python", python]
     subprocess.run([*uv, "pytest>=9,<10", *installed.glob("lakebase-*.whl")], check=True)
     give_to_postgres(project)
 
