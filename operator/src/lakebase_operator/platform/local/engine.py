@@ -44,7 +44,7 @@ class Engine:
     @property
     def psql(self) -> str | None:
         """The psql of this PostgreSQL, or else the one on PATH."""
-        return shutil.which("psql", path=self.postgres_bin_dir) or shutil.which("psql")
+        return shutil.which(f"{self.postgres_bin_dir}/psql") or shutil.which("psql")
 
     @property
     def major(self) -> int:
@@ -142,7 +142,8 @@ def _major_in(directory: str) -> int | None:
 
 
 def _program(name: str, directory: str | None, advice: str) -> str:
-    found = shutil.which(name) if directory is None else shutil.which(name, path=directory)
+    # Not `path=`, which is split at colons.
+    found = shutil.which(name if directory is None else f"{directory}/{name}")
     if found is None:
         raise NotReady(f"the program {name} is not {f'in {directory}' if directory else 'on PATH'}: {advice}")
     return str(Path(found).resolve())
