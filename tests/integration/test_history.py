@@ -72,7 +72,9 @@ def test_committed_deeds_are_listed_with_the_names_of_their_time(lakebase: Local
     listed = history(lakebase, since)
     assert [what for _, what in listed] == [what for what in deeds.values() if what]
     newest = lakebase.command("history", "--since", "1 hour ago", "--limit", "2")
-    assert [tuple(line.split(maxsplit=4)[3:]) for line in newest.stdout.splitlines()[1:]] == listed[-2:]
+    shown, undoing = zip(*(line.split("  # ") for line in newest.stdout.splitlines()[1:]), strict=True)
+    assert [tuple(line.split(maxsplit=4)[3:]) for line in shown] == listed[-2:]
+    assert undoing[0].endswith(f" revert --dir {lakebase.directory.root} {listed[-2][0]}")
     assert history(lakebase, since, "--until", newest.stderr.split()[-1]) == listed[:-2]
     assert history(lakebase, since, "--until", newest.stdout.splitlines()[-1].split("  ")[0]) == listed
     assert "nothing is listed" not in lakebase.command("history").stderr

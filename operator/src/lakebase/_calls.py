@@ -20,6 +20,8 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target, only_lakebase
 from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
+from lakebase_operator.cli.verbs.undo.recover import recover
+from lakebase_operator.cli.verbs.undo.revert import Outcome, take_back, why_not_applied
 from lakebase_operator.naming import check_cluster_name
 
 _Result = TypeVar("_Result")
@@ -115,6 +117,38 @@ class Calls:
     def delete(self, name: str, timeout: float) -> None:
         """As `branch delete`, but a missing branch is no error."""
         self._run(lambda host, _: _delete(host, name, timeout))
+
+    def revert(
+        self,
+        name: str,
+        transaction: int,
+        applies: bool,
+        skips_conflicts: bool,
+        excepted: tuple[str, ...],
+        timeout: float,
+    ) -> Outcome:
+        """As `revert`."""
+        xid = _parsed("transaction", values.transaction, str(transaction))
+        outcome = self._run(
+            lambda host, person: take_back(host.named(name), person, xid, applies, skips_conflicts, excepted, timeout)
+        )
+        if applies and outcome.reverted_by is None:
+            raise Error(why_not_applied(outcome))
+        return outcome
+
+    def recover(
+        self, name: str, table: str | None, database: str | None, at: str | None, before: int | None, timeout: float
+    ) -> str:
+        """As `recover`; returns the name of the copy."""
+        if (table is None and database is None) or (at is None) == (before is None):
+            raise Error("name a table or a database, and the moment by either `at` or `before`")
+        at = None if at is None else _parsed("at", str, at)
+        before = None if before is None else _parsed("before", values.transaction, str(before))
+        return self._run(
+            lambda host, person: recover(
+                host.named(name), person, table=table, database=database, at=at, before=before, timeout=timeout
+            )
+        )
 
     def _run(self, call: Callable[[Target, Person], _Result]) -> _Result:
         def run() -> _Result:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
     from lakebase._calls import Calls
+    from lakebase_operator.cli.verbs.undo.revert import Outcome
 
 _TIMEOUT_SECONDS = 600.0
 
@@ -53,6 +54,31 @@ class Database:
         """
         statements = (on_create_sql,) if isinstance(on_create_sql, str) else tuple(on_create_sql)
         return Branch(self._calls, self._calls.create(self.name, name, at, expires_after, statements, timeout))
+
+    def revert(
+        self,
+        transaction: int,
+        *,
+        apply: bool = False,
+        skip_conflicts: bool = False,
+        except_tables: Sequence[str] = (),
+        timeout: float = _TIMEOUT_SECONDS,
+    ) -> "Outcome":
+        """Shows or takes back the rows of one transaction, as `lakebase revert` does. With `apply`, conflicts raise Error."""
+        excepted = (except_tables,) if isinstance(except_tables, str) else tuple(except_tables)
+        return self._calls.revert(self.name, transaction, apply, skip_conflicts, excepted, timeout)
+
+    def recover(
+        self,
+        *,
+        table: str | None = None,
+        database: str | None = None,
+        at: str | None = None,
+        before: int | None = None,
+        timeout: float = _TIMEOUT_SECONDS,
+    ) -> str:
+        """Copies a table or a database as it was, as `lakebase recover` does, and returns the name of the copy."""
+        return self._calls.recover(self.name, table, database, at, before, timeout)
 
 
 class Lakebase(Database):

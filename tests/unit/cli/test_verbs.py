@@ -775,6 +775,15 @@ def test_each_verb_succeeds(scene: Scene, verb: str) -> None:
     assert expected.split("|")[0 if scene.is_local else -1] in " ".join(scene.type(verb, rest).split())
 
 
+def test_undoing_needs_a_moment_that_the_history_has(scene: Scene) -> None:
+    """No branch is made otherwise."""
+    play_history(scene)
+
+    assert "the history has no commit of transaction 7" in scene.type("revert", "7", expected=1)
+    assert "the history has no commit of transaction 7" in scene.type("psql", "--before 7", expected=1)
+    assert "name the moment" in scene.type("recover", "--table t", expected=1)
+
+
 def test_no_verb_lacks_its_success() -> None:
     """A new verb needs a row in SUCCESSES, or a place among those of one platform."""
 
@@ -782,5 +791,7 @@ def test_no_verb_lacks_its_success() -> None:
         found = {name: verb.forms for name, verb in program.commands.items() if isinstance(verb, Verb)}
         return {*found, *(f"{name} {form}" for name, forms in found.items() for form in forms)} - {"completion"}
 
-    assert verbs(commands_and_options.lakebase()) - {"up", "down", "ui", "kill", "freeze"} == set(SUCCESSES)
-    assert verbs(commands_and_options.plugin()) - {"report", "render"} == set(SUCCESSES)
+    # These two are conversations with real servers: see `test_undo.py` of the integration tests and the scenarios.
+    shared = {*SUCCESSES, "revert", "recover"}
+    assert verbs(commands_and_options.lakebase()) - {"up", "down", "ui", "kill", "freeze"} == shared
+    assert verbs(commands_and_options.plugin()) - {"report", "render"} == shared

@@ -184,6 +184,6 @@ def _spelling(option: click.Option, typed: str) -> str:
 
 def _is_plugins(word: str, has_value: bool) -> bool:
     """Whether a word after `kubectl lakebase psql NAME` is the plugin's. `-n` alone and `-nAt` are psql's --no-readline."""
-    if word in ("-n", "--namespace"):
+    if word in ("-n", "--namespace", "--at", "--before"):
         return has_value
-    return bool(re.fullmatch("--superuser|(--namespace|-n)=.+|-n[a-z0-9-]+", word))
+    return bool(re.fullmatch("--superuser|(--namespace|-n|--at|--before)=.+|-n[a-z0-9-]+", word))

@@ -342,7 +342,7 @@ function show(state) {
 }
 
 function showMoments(entries, note) {
-  const cells = (entry) => [entry.time, String(entry.transaction ?? "–"), entry.what].map((value) => element("td", "", value));
+  const cells = (entry) => [entry.time, String(entry.transaction ?? "–"), entry.what, entry.undo].map((value) => element("td", "", value));
   byId("moments").replaceChildren(...entries.map((entry) => element("tr", "", ...cells(entry))));
   byId("moments-table").hidden = entries.length === 0;
   text(byId("moments-note"), note);

@@ -2,15 +2,17 @@
 
 import os
 import signal
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 
+from lakebase_operator.cli.foreground import run_in_foreground
 from lakebase_operator.cli.local.dsn import find_login
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.user_messages import CommandFailed
+
+_POLL_SECONDS = 0.03
 
 
 def psql(
@@ -20,6 +22,8 @@ def psql(
     pooler: bool,
     user: str | None,
     superuser: bool,
+    at: str | None,
+    before: int | None,
     passed_on: tuple[str, ...],
 ) -> int:
     """Runs the psql of the lakebase's PostgreSQL, or else the one on PATH. Raises: NotReady, CommandFailed."""
@@ -34,8 +38,32 @@ def psql(
     if user is not None:
         # Of two users, psql takes the last.
         passed_on = ("--username", user, *passed_on)
+    if at is not None or before is not None:
+        # Imported late: an ordinary session needs no models.
+        from lakebase_operator.cli.local.target import LocalTarget
+        from lakebase_operator.cli.person import Person
+        from lakebase_operator.cli.verbs.undo.past import READ_ONLY, branch_for_psql
+
+        environment["PGOPTIONS"] = f"{environment.get('PGOPTIONS', '')} {READ_ONLY}"
+        with branch_for_psql(LocalTarget(directory), Person(_POLL_SECONDS), at, before) as branch:
+            past = directory.host.of_branch(branch.name)
+            if superuser:
+                return _as_superuser(past, program, passed_on, environment)
+            options, variables = _login(past, read_only=False, pooler=False, user=user)
+            return run_in_foreground([program, *options, *passed_on], environment | variables)
     if superuser:
         return _as_superuser(directory, program, passed_on, environment)
+    options, variables = _login(directory, read_only=read_only, pooler=pooler, user=user)
+    # Python ignores SIGPIPE, and psql would inherit that.
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    return os.execve(program, [program, *options, *passed_on], environment | variables)
+
+
+def _login(
+    directory: Directory, *, read_only: bool, pooler: bool, user: str | None
+) -> tuple[list[str], dict[str, str]]:
+    """Returns psql's options and variables for an endpoint."""
+    environment: dict[str, str] = {}
     try:
         login = find_login(directory, read_only=read_only, pooler=pooler, user=user)
     except CommandFailed:
@@ -48,9 +76,7 @@ def psql(
     if login.password:
         # Every user of the machine can read a command line, but not an environment.
         environment["PGPASSWORD"] = login.password
-    # Python ignores SIGPIPE, and psql would inherit that.
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    return os.execve(program, [program, *options, *passed_on], environment)
+    return options, environment
 
 
 def _as_superuser(directory: Directory, program: str, passed_on: tuple[str, ...], environment: dict[str, str]) -> int:
@@ -64,8 +90,4 @@ def _as_superuser(directory: Directory, program: str, passed_on: tuple[str, ...]
     with target.primary_socket() as (host, port):
         descriptors = [int(link.readlink().name) for link in Path(host).iterdir()]
         environment |= {"PGHOST": host, "PGPORT": port, "PGUSER": "postgres", "PGDATABASE": database}
-        with subprocess.Popen([program, *passed_on], env=environment, pass_fds=descriptors) as child:
-            # Ctrl-C reaches psql from the terminal, and cancels only its statement.
-            signal.signal(signal.SIGINT, signal.SIG_IGN)
-            signal.signal(signal.SIGTERM, lambda number, _: child.send_signal(number))
-    return child.returncode if child.returncode >= 0 else 128 - child.returncode
+        return run_in_foreground([program, *passed_on], environment, descriptors)

@@ -29,11 +29,13 @@ def history(target: Target, person: Person, *, first: str | None, last: str | No
     if isinstance(since, Time) and since.unix_ms > (until.unix_ms if isinstance(until, Time) else person.now_ms()):
         where = "later than --until" if isinstance(until, Time) else "in the future"
         raise CommandFailed(f"--since: {first!r} is {where}: check the time and its zone")
-    listing = _search(target.page_servers, lambda servers: list_history(servers, since, until, limit))
+    listing = search(target.page_servers, lambda servers: list_history(servers, since, until, limit))
     if as_json:
         person.tell_json({"entries": list(map(_for_json, listing.entries)), "remarks": listing.remarks})
         return
-    rows = [(entry.time, entry.transaction or "-", entry.what) for entry in listing.entries]
+    rows = [
+        (entry.time, entry.transaction or "-", f"{entry.what}  # {_undo(target, entry)}") for entry in listing.entries
+    ]
     lines = [f"{time:23}  {xid:<11}  {what}" for time, xid, what in [("time", "transaction", "what"), *rows]]
     nothing = f"found no drop, truncation, restore point or transaction of {LARGE_ROWS:,} rows or more"
     person.tell("\n".join(lines) if rows else nothing)
@@ -44,13 +46,13 @@ def history(target: Target, person: Person, *, first: str | None, last: str | No
 def find_target(connect: Connect, person: Person, option: str, typed: str | int) -> str:
     """Like `Person.moment`, but also for a restore point, and for the transaction of `--before`. Raises: CommandFailed."""
     if isinstance(typed, int):
-        found = _search(connect, lambda servers: before_transaction(servers, typed))
+        found = search(connect, lambda servers: before_transaction(servers, typed))
     else:
         try:
             return person.moment(option, typed)
         except CommandFailed as no_time:
             try:
-                found = _search(connect, lambda servers: restore_point(servers, os.fsencode(typed)))
+                found = search(connect, lambda servers: restore_point(servers, os.fsencode(typed)))
             except CommandFailed as error:
                 raise CommandFailed(f"{no_time}\nAs the name of a restore point: {error}") from error
             if found is None:
@@ -73,19 +75,25 @@ def refuse_left_time(status: ClusterStatus, moment: str) -> None:
         raise CommandFailed(f"--at: {why}")
 
 
-def _search(connect: Connect, search: Callable[[Servers], Awaitable[Found]]) -> Found:
+def search(connect: Connect, ask: Callable[[Servers], Awaitable[Found]]) -> Found:
+    """Returns what `ask` finds on the page servers. Raises: CommandFailed."""
     connection = connect()
 
     async def connected() -> Found:
         async with connection as servers:
-            return await search(servers)
+            return await ask(servers)
 
     return asyncio.run(connected())
 
 
+def _undo(target: Target, entry: Entry) -> str:
+    verb, _, arguments = entry.undo.partition(" ")
+    return f"{target.command(verb)} {arguments}"
+
+
 def _for_json(entry: Entry) -> dict[str, object]:
     where = {"atMs": cast("Time", parse_moment(entry.time)).unix_ms, "lsn": entry.position}
-    return {**where, "transaction": entry.transaction, "what": entry.what, "deeds": entry.deeds}
+    return {**where, "transaction": entry.transaction, "what": entry.what, "deeds": entry.deeds, "undo": entry.undo}
 
 
 def _bound(person: Person, option: str, typed: str | None) -> Moment | None:

@@ -20,6 +20,7 @@ from lakebase_operator.platform.history.servers import (
     written,
 )
 from lakebase_operator.platform.history.transaction_text import LARGE_ROWS, UNKNOWN, named_deeds, numbered_deeds
+from lakebase_operator.platform.history.undo_command import undo_command
 from lakebase_operator.platform.user_messages import time_text
 
 ENTRIES = 50
@@ -42,6 +43,8 @@ class Entry:
     what: str
     deeds: tuple[str, ...]
     """The parts of `what`, unabridged."""
+    undo: str
+    """The verb and the arguments that undo the transaction, or show the data as it was."""
 
 
 @dataclass(frozen=True)
@@ -94,7 +97,14 @@ async def list_history(
         is_wanted = (since is None or _is_after(point, since)) and (until is None or not _is_after(point, until))
         if is_wanted and (point.lsn > cut if is_cut else point.lsn >= horizon):
             what = f"restore point {printable(point.name)}"
-            entries[point.lsn] = Entry(time_text(point.time_us // 1000), written(point.lsn), None, what, (what,))
+            entries[point.lsn] = Entry(
+                time_text(point.time_us // 1000),
+                written(point.lsn),
+                None,
+                what,
+                (what,),
+                f"psql --at {written(point.lsn)}",
+            )
     order = sorted(entries)
     if len(order) > limit:
         is_cut, cut = True, order[-limit - 1]
@@ -172,4 +182,11 @@ async def _entry(servers: Servers, end: End, notes: Sequence[Note], remarks: lis
         remarks.append(f"some names cannot be read: {error}")
     more = [f"and {len(deeds) - _DEEDS_SHOWN:,} more"] if len(deeds) > _DEEDS_SHOWN else []
     what = f"{database}: {'; '.join(deeds[:_DEEDS_SHOWN] + more)}"
-    return Entry(time_text(end.time_us // 1000), written(end.lsn), end.xid, what, tuple(deeds))
+    return Entry(
+        time_text(end.time_us // 1000),
+        written(end.lsn),
+        end.xid,
+        what,
+        tuple(deeds),
+        undo_command(end.xid, database, deeds),
+    )

@@ -23,8 +23,8 @@ _INVALID_DATABASE = (1 << 32) - 2
 _POINTS_SHOWN = 5
 
 
-async def before_transaction(servers: Servers, number: int) -> TypedMoment:
-    """Returns the last position without the transaction's effects. number: with or without its epoch. Raises: CommandFailed."""
+async def find_commit(servers: Servers, number: int) -> tuple[End, str]:
+    """Returns a transaction's commit, and a sentence about it. number: with or without its epoch. Raises: CommandFailed."""
     extent, xid = await servers.extent(servers.first), number % _XIDS
     is_possible = number <= extent.max_full_xid and (number == xid or extent.max_full_xid - number < _XIDS)
     end = (await servers.ends({xid: 0})).get(xid) if is_possible else None
@@ -39,6 +39,13 @@ async def before_transaction(servers: Servers, number: int) -> TypedMoment:
     committed = f"{which} committed at {time_text(end.time_us // 1000)}"
     if end.lsn - RECORD_ALIGNMENT < extent.horizon_lsn:
         raise CommandFailed(f"{committed}, and the history no longer has the moment before it")
+    return end, committed
+
+
+async def before_transaction(servers: Servers, number: int) -> TypedMoment:
+    """Returns the last position without the transaction's effects. Raises: CommandFailed."""
+    end, committed = await find_commit(servers, number)
+    extent = await servers.extent(servers.first)
     try:
         before_drop = await _before_dropped_database(servers, end, extent.horizon_lsn, committed)
     except Unanswered as error:

@@ -1,0 +1,72 @@
+"""Throw-away branches of earlier moments. A killed command leaves them behind, and they expire."""
+
+import re
+import secrets
+import signal
+import threading
+from collections.abc import Generator, Sequence
+from contextlib import ExitStack, contextmanager
+
+from lakebase_operator.cli.person import ANSWER_SECONDS, Person
+from lakebase_operator.cli.target import Target
+from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
+from lakebase_operator.cli.verbs.history import find_target
+from lakebase_operator.platform.user_messages import CommandFailed
+
+READ_ONLY = "-c default_transaction_read_only=on"
+"""For PGOPTIONS."""
+
+_NAME = re.compile("past-[0-9a-f]{8}")
+_READY_SECONDS = 600
+
+
+@contextmanager
+def branch_for_psql(target: Target, person: Person, at: str | None, before: int | None) -> Generator[Target]:
+    """Yields a branch of the moment that `--at` or `--before` names. Raises: CommandFailed."""
+    moment = typed_moment(target, person, at, before)
+    with past_branches(target, person, [moment], _READY_SECONDS, lifetime="1h") as (branch,):
+        yield branch
+
+
+def typed_moment(target: Target, person: Person, at: str | None, before: int | None) -> str:
+    """Returns the moment as manifests have it. Raises: CommandFailed."""
+    target.check_running()
+    return find_target(target.page_servers, person, "--at", (at or "") if before is None else before)
+
+
+@contextmanager
+def past_branches(
+    target: Target, person: Person, moments: Sequence[str], seconds: float, lifetime: str = "6h"
+) -> Generator[list[Target]]:
+    """Yields a ready branch for each moment, and deletes them: also after an error, Ctrl-C or SIGTERM. Raises: CommandFailed."""
+    host = target.named(target.host_name)
+    for entry in host.read_status().branches:
+        if _NAME.fullmatch(entry.name) and (found := host.branches.find(entry.name)) is not None and found.is_over:
+            _delete(host, person, entry.name)
+    spec = {
+        "cluster": host.name,
+        "parent": None if target.name == host.name else target.name,
+        "expiresAfter": lifetime,
+        # With any statement here, the branch rolls back prepared transactions, whose locks would block the reading.
+        "onCreateSQL": ["SELECT 1"],
+        # A vacuum would remove the traces by which `revert` finds a transaction's rows.
+        "postgres": {"parameters": {"autovacuum": "off"}},
+    }
+    names = [f"past-{secrets.token_hex(4)}" for _ in moments]
+    with ExitStack() as stack:
+        if threading.current_thread() is threading.main_thread():
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
+        for name, moment in zip(names, moments, strict=True):
+            stack.callback(_delete, host, person, name)
+            host.branches.create(branch_manifest(name, {**spec, "at": moment or None}))
+        for name in names:
+            await_ready(host.branches, person, name, seconds)
+        yield [host.named(name) for name in names]
+
+
+def _delete(host: Target, person: Person, name: str) -> None:
+    try:
+        if host.branches.find(name) is not None:
+            host.branches.delete(name, 4 * ANSWER_SECONDS)
+    except CommandFailed as error:
+        person.remark(f"branch {name} is left, and expires: {error}")

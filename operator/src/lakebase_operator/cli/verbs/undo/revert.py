@@ -1,0 +1,270 @@
+"""`revert`: takes back the rows of one transaction, and keeps all later ones. Read next: `changes.py`, `steps.py`."""
+
+from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from functools import partial
+
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import PrimaryShell, Target
+from lakebase_operator.cli.verbs.history import search
+from lakebase_operator.cli.verbs.migrate.psql import Session, literal
+from lakebase_operator.cli.verbs.undo import conflicts, records
+from lakebase_operator.cli.verbs.undo.changes import Changes, find_changes
+from lakebase_operator.cli.verbs.undo.past import past_branches
+from lakebase_operator.cli.verbs.undo.sessions import PAST, application_database, connect, readable
+from lakebase_operator.cli.verbs.undo.steps import Steps, carry_out, load
+from lakebase_operator.cli.verbs.undo.tables import Table, read_foreign_keys, read_obstacles, read_tables, read_uniques
+from lakebase_operator.platform.history.catalog import printable
+from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, End, written
+from lakebase_operator.platform.history.xid_and_restore_point import find_commit
+from lakebase_operator.platform.user_messages import CommandFailed
+
+_STAYS = "Not taken back: DDL, sequences, and what later transactions derived from the wrong rows."
+
+
+@dataclass(frozen=True)
+class TableOutcome:
+    """How many rows of a table can go back, or went back, and how many cannot."""
+
+    table: str
+    rows: int
+    conflicts: int
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of a preview or a revert."""
+
+    transaction: int
+    database: str
+    tables: tuple[TableOutcome, ...]
+    left_out: tuple[str, ...]
+    """The tables of `--except`."""
+    catalogs: tuple[str, ...]
+    """The catalogs that the transaction has changed by DDL, which stays."""
+    reverted_by: int | None = None
+    """The transaction that took the rows back; None if nothing was changed."""
+
+    @property
+    def conflicts(self) -> int:
+        """The number of rows that cannot go back."""
+        return sum(table.conflicts for table in self.tables)
+
+
+def revert(
+    target: Target,
+    person: Person,
+    *,
+    transaction: int,
+    applies: bool,
+    skips_conflicts: bool,
+    excepted: Sequence[str],
+    timeout: float,
+    as_json: bool,
+) -> None:
+    """Prints the outcome. Raises: CommandFailed, also after the outcome if conflicts have stopped `--apply`."""
+    outcome = take_back(target, person, transaction, applies, skips_conflicts, excepted, timeout)
+    if as_json:
+        person.tell_json(outcome)
+    else:
+        person.tell(_text(target, outcome, applies))
+    if applies and outcome.reverted_by is None:
+        raise CommandFailed(why_not_applied(outcome))
+
+
+def why_not_applied(outcome: Outcome) -> str:
+    """Returns the error for an `--apply` that has changed nothing."""
+    advice = "--skip-conflicts takes back the others" if any(it.rows for it in outcome.tables) else "no row can go back"
+    return f"nothing was changed, since rows have conflicts (recovered_{outcome.transaction}.conflicts): {advice}"
+
+
+def take_back(
+    target: Target,
+    person: Person,
+    transaction: int,
+    applies: bool,
+    skips_conflicts: bool,
+    excepted: Sequence[str],
+    seconds: float,
+) -> Outcome:
+    """Previews or applies the revert. seconds: to wait for the branches. Raises: CommandFailed."""
+    target.check_running()
+    end, committed = search(target.page_servers, lambda servers: find_commit(servers, transaction))
+    person.remark(committed)
+    moments = [written(end.lsn - RECORD_ALIGNMENT), written(end.lsn)]
+    with past_branches(target, person, moments, seconds) as branches, ExitStack() as stack:
+        shells = [stack.enter_context(branch.primary_shell()) for branch in branches]
+        person.progress("looking for the transaction's rows")
+        database, before, after, changes = _search_databases(target, end, shells, stack)
+        live = stack.enter_context(connect(stack.enter_context(target.primary_shell()), database, target.name))
+        records.refuse_repetition(live, f"recovered_{end.xid}", written(end.lsn))
+        left_out = _excepted(before, after, excepted)
+        tables = [table for table in changes.tables if left_out.keys().isdisjoint((table.oid, table.root))]
+        plan = _plan(live, changes, tables, left_out.keys())
+        for then, steps in zip(tables, plan, strict=True):
+            person.progress(f"reading the rows of {readable(then.name)}")
+            load(live, before, after, changes, then, steps)
+        plan = [steps for steps in plan if live.holds(f"EXISTS (TABLE {steps.name})")]
+        if not plan:
+            ddl = f": it changed {', '.join(changes.catalogs)}, and DDL is not taken back" if changes.catalogs else ""
+            raise CommandFailed(f"transaction {end.xid} has changed no row that could go back{ddl}")
+        person.progress("comparing them with the present rows")
+        outcome = Outcome(end.xid, database, (), tuple(left_out.values()), changes.catalogs)
+        return _settle(live, person, plan, outcome, written(end.lsn), applies, skips_conflicts)
+
+
+def _search_databases(
+    target: Target, end: End, shells: Sequence[PrimaryShell], stack: ExitStack
+) -> tuple[str, Session, Session, Changes]:
+    """A transaction works in one database, so the search ends at the first with a trace of it."""
+    with connect(shells[1], "template1", PAST) as session:
+        names = session.texts(
+            "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid DESC"
+        )
+    with connect(shells[0], "template1", PAST) as session:
+        earlier = session.texts("SELECT datname FROM pg_database")
+    first = application_database(target)
+    parts: Callable[[Collection[int]], Collection[int]] = partial(_subtransactions, target, end)
+    for name in sorted((name for name in names if name in earlier), key=lambda name: name != first):
+        with ExitStack() as sessions:
+            before, after = (sessions.enter_context(connect(shell, name, PAST)) for shell in shells)
+            if not (changes := find_changes(before, after, end.xid, parts)).is_empty:
+                stack.enter_context(sessions.pop_all())
+                return name, before, after, changes
+    raise CommandFailed(
+        f"transaction {end.xid} has changed no row of a logged table in a database that accepts connections: "
+        "for a dropped database, use `recover --database`"
+    )
+
+
+def _subtransactions(target: Target, end: End, xids: Collection[int]) -> list[int]:
+    ends = search(target.page_servers, lambda servers: servers.ends(dict.fromkeys(xids, 0)))
+    return [xid for xid, found in ends.items() if found == end]
+
+
+def _excepted(before: Session, after: Session, names: Sequence[str]) -> dict[int, str]:
+    """Returns the OIDs and the names of the tables of `--except`."""
+    found: dict[int, str] = {}
+    for name in names:
+        query = f"SELECT coalesce(to_regclass({literal(name)}), to_regclass({literal(f'public.{name}')}))::oid"
+        if "." in name:
+            query = f"SELECT to_regclass({literal(name)})::oid"
+        if not (oids := after.texts(query) or before.texts(query)):
+            raise CommandFailed(f"--except: there was no table {name}: write it as SCHEMA.TABLE")
+        found[int(oids[0])] = name
+    return found
+
+
+def _plan(live: Session, changes: Changes, tables: Sequence[Table], left_out: Collection[int]) -> list[Steps]:
+    """Returns the steps for each table, still without rows. Raises: CommandFailed with all that cannot be taken back."""
+    present = read_tables(live)
+    problems = list(changes.obstacles)
+    for table in changes.unseen:
+        kind = "an unlogged" if table.is_unlogged else "a foreign"
+        problems.append((table, f"{kind} table has no history, so a change to it cannot be ruled out"))
+    for table in tables:
+        if table.oid not in present:
+            problems.append((table, "the table was dropped since"))
+        elif present[table.oid].columns != table.columns:
+            problems.append((table, "its columns were changed since"))
+        elif present[table.oid].root != table.root:
+            problems.append((table, "it was attached or detached as a partition since"))
+    _refuse(
+        [
+            why if table is None else f"{table.name}: {why}"
+            for table, why in problems
+            if table is None or (table.oid not in left_out and table.root not in left_out)
+        ]
+        + read_obstacles(live, [table.oid for table in tables])
+    )
+    return [Steps(present[table.oid], tuple(read_uniques(live, table))) for table in tables]
+
+
+def _refuse(problems: Sequence[str]) -> None:
+    if problems:
+        lines = "".join(f"\n  {readable(problem)}" for problem in problems)
+        advice = "`recover` copies a table as it was, and --except TABLE takes back the rest without one."
+        raise CommandFailed(f"nothing was changed, since the transaction cannot be taken back whole:{lines}\n{advice}")
+
+
+def _settle(
+    live: Session,
+    person: Person,
+    plan: Sequence[Steps],
+    outcome: Outcome,
+    position: str,
+    applies: bool,
+    skips_conflicts: bool,
+) -> Outcome:
+    """Finds the conflicts and, in the same transaction, writes the rows. A preview locks no row."""
+    schema, oids = f"recovered_{outcome.transaction}", [steps.table.oid for steps in plan]
+    if applies:
+        records.prepare(live, schema, plan)
+    try:
+        live.run("SET session_replication_role = replica; BEGIN")
+        if applies:
+            _lock_tables(live, plan)
+        keys = read_foreign_keys(live, oids)
+        if applies:
+            conflicts.lock_rows(live, plan, keys)
+        conflicts.mark_conflicts(live, plan, keys)
+        outcome = replace(outcome, tables=tuple(_count(live, steps) for steps in plan))
+        if applies and (skips_conflicts or not outcome.conflicts) and any(table.rows for table in outcome.tables):
+            outcome = replace(outcome, reverted_by=records.note_revert(live, schema, position))
+            for steps in plan:
+                carry_out(live, steps)
+            conflicts.check_written(live, plan, keys)
+    except CommandFailed as error:
+        raise CommandFailed(f"nothing was changed: {error}") from error
+    try:
+        live.run("COMMIT")
+    except CommandFailed as error:
+        raise CommandFailed(
+            f"{error}\nThe commit was not confirmed: the same command says whether it happened."
+        ) from error
+    try:
+        if outcome.conflicts and not applies:
+            records.prepare(live, schema, plan)
+        records.keep_conflicts(live, schema, plan)
+    except CommandFailed as error:
+        # The rows may be back already, and that must be told.
+        person.remark(f"the conflicts could not be stored in {schema}.conflicts: {error}")
+    return outcome
+
+
+def _lock_tables(live: Session, plan: Sequence[Steps]) -> None:
+    """From here on, the definitions cannot change. Raises: CommandFailed if they have since the plan was made."""
+    live.run("".join(f"LOCK TABLE ONLY {steps.table.name} IN {steps.lock_mode} MODE;" for steps in plan))
+    present = read_tables(live)
+    for steps in plan:
+        if present.get(steps.table.oid) != steps.table or tuple(read_uniques(live, steps.table)) != steps.uniques:
+            raise CommandFailed(f"{readable(steps.table.name)} was altered just now: run the command again")
+    _refuse(read_obstacles(live, [steps.table.oid for steps in plan]))
+
+
+def _count(live: Session, steps: Steps) -> TableOutcome:
+    (counts,) = live.run(f"SELECT count(*) - count(conflict), count(conflict) FROM {steps.name}")
+    rows, stuck = map(int, counts.split("|"))
+    return TableOutcome(readable(steps.table.name), rows, stuck)
+
+
+def _text(target: Target, outcome: Outcome, applies: bool) -> str:
+    verb = "can go back" if outcome.reverted_by is None else "went back"
+    lines = [f"Transaction {outcome.transaction} changed these tables of {printable(outcome.database.encode())}:"]
+    for table in outcome.tables:
+        stuck = f"; {table.conflicts:,} cannot, because of later changes (recovered_{outcome.transaction}.conflicts)"
+        lines.append(
+            f"  {table.table}: {table.rows:,} row{'s' * (table.rows != 1)} {verb}{stuck * bool(table.conflicts)}"
+        )
+    if outcome.left_out:
+        lines.append(f"Left as they are: {', '.join(outcome.left_out)}.")
+    if outcome.catalogs:
+        lines.append(f"It also ran DDL, which changed {', '.join(outcome.catalogs)}.")
+    lines.append(_STAYS)
+    if outcome.reverted_by is not None:
+        again = f"{target.command('revert')} {outcome.reverted_by}"
+        lines.append(f"This was transaction {outcome.reverted_by}, which `{again}` takes back in turn.")
+    elif not applies:
+        lines.append(f"Nothing was changed. Apply it with --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
+    return "\n".join(lines)

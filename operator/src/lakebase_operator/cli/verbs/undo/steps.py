@@ -1,0 +1,102 @@
+"""The steps that take a table's rows back, in a temporary table of the live database, and the SQL that carries them out.
+
+A step has the row before the mistake (`was` as text, `old` as a row) and after it (`became`, `new`). Without the first it
+deletes, without the second it inserts, and with both it updates. `place` is where the row is now. A step with a `conflict` is
+left out. Read next: `conflicts.py`.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from lakebase_operator.cli.verbs.migrate.psql import Session
+from lakebase_operator.cli.verbs.undo.changes import Changes
+from lakebase_operator.cli.verbs.undo.sessions import as_owner, copy_rows, readable
+from lakebase_operator.cli.verbs.undo.tables import Table, Unique, text_of
+from lakebase_operator.platform.user_messages import CommandFailed
+
+
+@dataclass(frozen=True)
+class Steps:
+    """The steps for one table, as that is now."""
+
+    table: Table
+    uniques: tuple[Unique, ...]
+
+    @property
+    def name(self) -> str:
+        """The temporary table."""
+        return f"pg_temp.steps_{self.table.oid}"
+
+    @property
+    def key(self) -> Unique | None:
+        """What identifies a row. Without it, rows are compared as a multiset."""
+        return next((unique for unique in self.uniques if unique.is_key), None)
+
+    @property
+    def lock_mode(self) -> str:
+        """Locks on rows are not enough without a key, or for a check that a trigger would make."""
+        is_alone = self.key is None or any(unique.is_deferrable for unique in self.uniques)
+        return "SHARE ROW EXCLUSIVE" if is_alone else "ROW EXCLUSIVE"
+
+
+def load(live: Session, before: Session, after: Session, changes: Changes, then: Table, steps: Steps) -> None:
+    """Copies a table's changed rows from both branches, and pairs them by key. then: the table as the branches have it."""
+    table = steps.table
+    identities = [column.name for column in table.columns if column.is_identity]
+    key = text_of("t", [*steps.key.columns, *identities]) if steps.key else "NULL::text"
+    live.run("CREATE TEMP TABLE olds (key text, image text); CREATE TEMP TABLE news (LIKE olds)")
+    for branch, images in ((before, "pg_temp.olds"), (after, "pg_temp.news")):
+        copy_rows(branch, changes.rows(then, f"{key} AS key, {table.image('t')} AS image"), live, images)
+
+    def only(images: str, others: str) -> str:
+        rest = f"TABLE pg_temp.{images} EXCEPT ALL TABLE pg_temp.{others}"
+        return f"(SELECT *, row_number() OVER (PARTITION BY key) AS n FROM ({rest}) AS rest)"
+
+    live.run(f"""
+        CREATE TEMP VIEW pairs AS SELECT o.image AS was, n.image AS became
+          FROM {only("olds", "news")} o FULL JOIN {only("news", "olds")} n ON o.key = n.key AND o.n = n.n;
+        CREATE TABLE {steps.name} (
+          id bigint, was text, became text, old {table.name}, new {table.name}, place tid, conflict text);
+        CREATE INDEX ON {steps.name} (place) WHERE place IS NOT NULL;
+        GRANT SELECT ON pg_temp.pairs TO {table.owner}; GRANT SELECT, INSERT ON {steps.name} TO {table.owner};
+        ANALYZE pg_temp.olds (key), pg_temp.news (key)
+    """)
+    # Reading a value runs the checks of its domain.
+    rows = f"SELECT row_number() OVER (), was, became, was::{table.name}, became::{table.name} FROM pg_temp.pairs"
+    as_owner(live, table.owner, f"INSERT INTO {steps.name} {rows}")
+    live.run(f"DROP VIEW pg_temp.pairs; DROP TABLE pg_temp.olds, pg_temp.news; ANALYZE {steps.name} (id, conflict)")
+
+
+def carry_out(live: Session, steps: Steps) -> None:
+    """Writes the rows of the steps without a conflict. Raises: CommandFailed unless each is then as it was."""
+    table, wanted = steps.table, f"{steps.name} s WHERE s.conflict IS NULL"
+    stored = [column for column in table.columns if not column.is_generated]
+    settings = ", ".join(f"{column.name} = (s.old).{column.name}" for column in stored if not column.is_identity)
+    names = f"({', '.join(column.name for column in stored)}) OVERRIDING SYSTEM VALUE" if stored else ""
+    values = ", ".join(f"(s.old).{column.name}" for column in stored)
+    # In this order, a unique value is given up before another row takes it.
+    here, image = "AND t.ctid = s.place", table.image("t")
+    statements = (
+        ("s.was IS NULL", f"DELETE FROM ONLY {table.name} t USING", f"{here} RETURNING NULL::text"),
+        ("s.was <> s.became", f"UPDATE ONLY {table.name} t SET {settings} FROM", f"{here} RETURNING {image}"),
+        ("s.became IS NULL", f"INSERT INTO {table.name} AS t {names} SELECT {values} FROM", f"RETURNING {image}"),
+    )
+    for kind, head, tail in statements:
+        if not live.holds(f"EXISTS (SELECT FROM {wanted} AND {kind})"):
+            continue
+        query = f"""
+            WITH written AS ({head} {wanted} AND {kind} {tail})
+            SELECT count(*) FROM (SELECT s.was FROM {wanted} AND {kind} EXCEPT ALL TABLE written) AS missing
+        """
+        if missing := as_owner(live, table.owner, query, counts=True):
+            raise CommandFailed(
+                f"{readable(table.name)}: {missing:,} rows would not be exactly as before, as when a generated column has changed"
+            )
+
+
+def equal(
+    left: str, left_columns: Sequence[str], operators: Sequence[str], right: str, right_columns: Sequence[str]
+) -> str:
+    """Returns the condition that columns of two rows are equal by the operators of an index or a foreign key."""
+    triples = zip(left_columns, operators, right_columns, strict=True)
+    return " AND ".join(f"{left}.{one} {operator} {right}.{other}" for one, operator, other in triples)

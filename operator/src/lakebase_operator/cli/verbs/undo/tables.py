@@ -1,0 +1,157 @@
+"""What `revert` and `recover` read from the catalogs. All names are quoted, and those of tables have their schema."""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from lakebase_operator.cli.verbs.migrate.psql import Session
+
+
+@dataclass(frozen=True)
+class Column:
+    """A column of a table."""
+
+    name: str
+    type: str
+    is_generated: bool
+    is_identity: bool
+    """GENERATED ALWAYS AS IDENTITY, which no UPDATE can set."""
+
+
+@dataclass(frozen=True)
+class Table:
+    """A table, a partition, a materialized view or a foreign table."""
+
+    oid: int
+    name: str
+    kind: str
+    """`relkind`."""
+    owner: str
+    file: int
+    root: int
+    """The partitioned table at the top, or the table itself."""
+    is_unlogged: bool
+    columns: tuple[Column, ...]
+
+    def image(self, row: str) -> str:
+        """Returns the expression for a row as text. Every type has a text form, but not every type has equality."""
+        return text_of(row, [column.name for column in self.columns])
+
+
+@dataclass(frozen=True)
+class Unique:
+    """A unique index on plain columns that covers all rows."""
+
+    name: str
+    columns: tuple[str, ...]
+    operators: tuple[str, ...]
+    is_key: bool
+    """No column can be null."""
+    is_deferrable: bool
+
+
+@dataclass(frozen=True)
+class ForeignKey:
+    """A foreign key as it was declared, without its copies on partitions."""
+
+    name: str
+    child: str
+    parent: str
+    """Both as in a FROM clause."""
+    child_tables: tuple[int, ...]
+    parent_tables: tuple[int, ...]
+    """Both with their partitions."""
+    child_columns: tuple[str, ...]
+    parent_columns: tuple[str, ...]
+    operators: tuple[str, ...]
+    """Each takes the parent's value on the left."""
+
+
+def read_tables(session: Session) -> dict[int, Table]:
+    """Returns the users' tables by OID, without temporary ones."""
+    query = """
+        SELECT c.oid::int8, c.oid::regclass::text AS name, relkind AS kind, relowner::regrole::text AS owner,
+          relfilenode::int8 AS file, coalesce(pg_partition_root(c.oid)::oid, c.oid)::int8 AS root,
+          relpersistence = 'u' AS is_unlogged,
+          ARRAY(SELECT jsonb_build_object('name', quote_ident(attname), 'type', format_type(atttypid, atttypmod),
+                  'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a')
+                FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns
+        FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE relkind IN ('r', 'p', 'm', 'f') AND relpersistence <> 't' AND c.oid >= 16384
+          AND nspname <> 'information_schema'
+    """
+    return {table.oid: table for table in session.rows(Table, query)}
+
+
+def read_uniques(session: Session, table: Table) -> list[Unique]:
+    """Returns the primary key first."""
+    query = f"""
+        SELECT indexrelid::regclass::text AS name, array_agg(quote_ident(attname) ORDER BY place) AS columns,
+          array_agg({_operator("amopopr")} ORDER BY place) AS operators, bool_and(attnotnull) AS is_key,
+          NOT indimmediate AS is_deferrable
+        FROM pg_index, unnest(indkey::int2[], indclass::oid[]) WITH ORDINALITY AS k (number, class, place),
+          pg_attribute, pg_opclass o, pg_amop
+        WHERE indrelid = {table.oid} AND indisunique AND NOT indisexclusion AND indisvalid AND indexprs IS NULL
+          AND indpred IS NULL AND attrelid = indrelid AND attnum = number AND o.oid = class AND amopfamily = opcfamily
+          AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3
+        GROUP BY indexrelid, indimmediate, indisprimary ORDER BY indisprimary DESC, indexrelid
+    """
+    return session.rows(Unique, query)
+
+
+def read_foreign_keys(session: Session, oids: Sequence[int]) -> list[ForeignKey]:
+    """Returns the foreign keys from and to these tables."""
+
+    def side(name: str, table: str, numbers: str) -> str:
+        return f"""
+            (SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || oid::regclass::text FROM pg_class WHERE oid = {table})
+              AS {name},
+            ARRAY(SELECT {table}::int8 UNION SELECT relid::oid::int8 FROM pg_partition_tree({table})) AS {name}_tables,
+            ARRAY(SELECT quote_ident(attname) FROM unnest({numbers}) WITH ORDINALITY AS k (number, place), pg_attribute
+                  WHERE attrelid = {table} AND attnum = number ORDER BY place) AS {name}_columns
+        """
+
+    query = f"""
+        SELECT * FROM (
+          SELECT quote_ident(conname) AS name, {side("child", "conrelid", "conkey")}, {side("parent", "confrelid", "confkey")},
+            ARRAY(SELECT {_operator("equal")} FROM unnest(conpfeqop) WITH ORDINALITY AS k (equal, place) ORDER BY place)
+              AS operators
+          FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
+          ORDER BY oid
+        ) AS keys WHERE child_tables || parent_tables && {oid_array(oids)}::int8[]
+    """
+    return session.rows(ForeignKey, query)
+
+
+def read_obstacles(session: Session, oids: Sequence[int]) -> list[str]:
+    """Returns why rows of these tables cannot be put back exactly."""
+    tables = f"ANY ({oid_array(oids)})"
+    return session.texts(f"""
+        SELECT format('%s: trigger %I is enabled ALWAYS or for replicas, so it would fire again', tgrelid::regclass, tgname)
+        FROM pg_trigger WHERE tgrelid = {tables} AND tgenabled IN ('A', 'R')
+        UNION ALL SELECT format('%s: rule %I is enabled ALWAYS or for replicas', ev_class::regclass, rulename)
+        FROM pg_rewrite WHERE ev_class = {tables} AND ev_enabled IN ('A', 'R')
+        UNION ALL SELECT format('%s: row security is forced on its owner', c.oid::regclass)
+        FROM pg_class c JOIN pg_roles r ON r.oid = relowner
+        WHERE c.oid IN (SELECT each FROM unnest({oid_array(oids)}) AS each
+                        UNION SELECT pg_partition_ancestors(each) FROM unnest({oid_array(oids)}) AS each)
+          AND relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls
+        UNION ALL SELECT format('%s: the deferrable constraint %s cannot be checked', indrelid::regclass, indexrelid::regclass)
+        FROM pg_index WHERE indrelid = {tables} AND NOT indimmediate AND (indisexclusion OR indnullsnotdistinct)
+        UNION ALL SELECT format('%s: the foreign key %I has a PERIOD, and cannot be checked', conrelid::regclass, conname)
+        FROM pg_constraint c
+        WHERE contype = 'f' AND to_jsonb(c) ->> 'conperiod' = 'true' AND (conrelid = {tables} OR confrelid = {tables})
+    """)
+
+
+def text_of(row: str, columns: Sequence[str]) -> str:
+    """Returns the expression for some columns of a row as one text. No user can define a cast from an anonymous row."""
+    return f"ROW({', '.join(f'{row}.{column}' for column in columns)})::text"
+
+
+def oid_array(oids: Sequence[int]) -> str:
+    """Returns an SQL constant."""
+    return f"'{{{','.join(map(str, oids))}}}'::oid[]"
+
+
+def _operator(oid: str) -> str:
+    return f"(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = {oid})"
