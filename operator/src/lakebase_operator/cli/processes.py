@@ -18,9 +18,14 @@ def run_background(verb: str, root: Path, *, ui: bool = False) -> None:
         level=level, format="%(asctime)s.%(msecs)03d %(levelname)s %(message)s", datefmt="%Y-%m-%dT%H:%M:%S"
     )
     if verb == "supervise":
+        from lakebase_operator.platform.local.deleted_directory import DeletionWatch
         from lakebase_operator.platform.local.supervisor import Supervisor
 
-        Supervisor(existing(root).supervisor).run()
+        directory = existing(root)
+        supervisor, deletion = Supervisor(directory.supervisor), DeletionWatch(directory)
+        supervisor.run(deletion.is_deleted)
+        if deletion.is_deleted():
+            deletion.clear()
         return
     import asyncio
 

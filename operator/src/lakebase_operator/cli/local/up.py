@@ -28,6 +28,7 @@ from lakebase_operator.platform.local.background import own_command, spawn_super
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branches import allow_branches
 from lakebase_operator.platform.local.copied_directory import holder_of, recovery_advice, settle
+from lakebase_operator.platform.local.deleted_directory import end_deleted
 from lakebase_operator.platform.local.directory import (
     LOCAL_PROXY,
     LOOPBACK,
@@ -97,6 +98,8 @@ def bring_up(
     """
     check_path(directory.root)
     with claim_setup(directory.root) as claim:
+        if not directory.exists:
+            end_deleted(directory)
         check_operator_version(directory)
         wish = read_wish(directory, file)
         wish = wish if lakehouse is None else wish.with_lakehouse(lakehouse)

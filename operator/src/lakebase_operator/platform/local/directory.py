@@ -1,6 +1,7 @@
 """The layout of a local lakebase's directory, and what is chosen once for it: its programs and ports.
 
 settings.json         programs, object storage, and which directory this is
+.gitignore            keeps all of this out of git
 mark                  distinguishes the directory from copies (`directory_fingerprint.py`)
 places.json           members that live elsewhere than on loopback, if there are any
 ports.json            every port, chosen once
@@ -45,6 +46,7 @@ from lakebase_operator.platform.local.files import (
     read_json,
     write_durably,
 )
+from lakebase_operator.platform.local.git_ignore import keep_out_of_git
 from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
@@ -66,6 +68,12 @@ READ_WRITE = "read-write"
 READ_ONLY = "read-only"
 METRICS = "operator metrics"
 UI = "operator ui"
+OWN_NAMES = frozenset(
+    {".gitignore", "settings.json", "mark", "places.json", "ports.json", "manifest.json", "events.jsonl"}
+    | {"store", "supervisor", "endpoints", "members", "volumes", "checked-postgres", "certificates", "secrets"}
+    | {"jobs", "objects", "objects.new", "logs", "branches"}
+)
+"""All that a lakebase has at the top of its directory."""
 # Files that the user may put into the directory before the first `up`.
 _PREPARED = {"places.json", "ports.json"}
 # A longer name of a branch is shortened in the names of its volumes. Existing directories depend on this number.
@@ -219,6 +227,7 @@ class Directory:
             # As root, initdb and PostgreSQL run as another user, and have files below these.
             for path in (self.jobs, self.members, self.root / "volumes"):
                 make_way(path, for_others=bool(settings.engine.postgres_user))
+            keep_out_of_git(self.root, OWN_NAMES)
             for path in (self.root / "store", self.certificates, self.logs, self.endpoints):
                 path.mkdir(mode=0o755, exist_ok=True)
             self.secrets.mkdir(mode=0o700, exist_ok=True)

@@ -11,15 +11,15 @@ from pathlib import Path
 from lakebase_operator.platform.local.files import write_durably
 
 # The witness file is never modified. Its ctime is set by the kernel, and no copying tool can preserve it.
-_WITNESS = "mark"
+WITNESS = "mark"
 _WITNESS_TEXT = "Leave this file as it is: by the time of its last change `up` knows this directory from a copy.\n"
 _CHANGED = " changed "
 
 
 def make_mark(root: Path) -> str:
     """Returns a directory's mark, creating the witness file if needed. Raises: OSError."""
-    if not (root / _WITNESS).exists():
-        write_durably(root / _WITNESS, _WITNESS_TEXT)
+    if not (root / WITNESS).exists():
+        write_durably(root / WITNESS, _WITNESS_TEXT)
     return mark_of(root)
 
 
@@ -33,7 +33,7 @@ def mark_of(root: Path) -> str:
     found = subprocess.run(command, env={**os.environ, "TZ": "UTC0"}, capture_output=True, text=True, check=False)
     if found.returncode != 0:
         raise OSError(errno.EIO, found.stderr.strip(), os.fspath(root))
-    witness = root / _WITNESS
+    witness = root / WITNESS
     return found.stdout.strip() + (f"{_CHANGED}{witness.stat().st_ctime_ns}" if witness.exists() else "")
 
 

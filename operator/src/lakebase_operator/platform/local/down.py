@@ -28,6 +28,8 @@ _START_SECONDS = 30.0
 _POLL_SECONDS = 0.02
 # A bucket removes a thousand objects in a second, and there may be millions.
 _REMOVE_SECONDS = 3600.0
+# In the PGDATA of each compute (docs/formats/agent-files.md).
+_UNREADABLE = "pgsql_tmp.THIS_IS_A_CACHE_NOT_A_DATABASE"
 
 
 def bring_down(directory: Directory, *, delete: bool) -> None:
@@ -47,7 +49,12 @@ def bring_down(directory: Directory, *, delete: bool) -> None:
     )
     for process in left_behind(files):
         procfs.send(process, signal.SIGKILL)
-    if delete:
+    if not delete:
+        # The unreadable file has kept backup tools from taking a running compute's cache for a database. Now it would only fail
+        # a copy of the whole directory, and no compute starts from such a cache again.
+        for path in directory.root.glob(f"volumes/*/data/*/{_UNREADABLE}"):
+            path.unlink(missing_ok=True)
+    else:
         _remove_objects(directory)
         # Defer Ctrl-C: `down` would not recognize a half-deleted directory as a lakebase.
         with held():

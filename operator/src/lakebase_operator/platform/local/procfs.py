@@ -2,10 +2,16 @@
 
 import os
 import signal
+import time
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
 from lakebase_operator.platform.local.files import read_bytes
+
+# A killed process may have to finish a write first. After these pauses it is left to do so.
+_KILL_PAUSES_MAX = 500
+_KILL_PAUSE_SECONDS = 0.01
 
 
 @dataclass(frozen=True)
@@ -77,6 +83,20 @@ def send(process: Process, number: signal.Signals) -> bool:
     except ProcessLookupError:
         return False
     return True
+
+
+def kill_trees(tops: Iterable[Process]) -> None:
+    """Kills processes with all their descendants, except the caller, and waits until they have ended."""
+    left = list(tops)
+    for _ in range(_KILL_PAUSES_MAX):
+        everyone = children()
+        left = [each for top in filter(is_alive, left) for each in (top, *descendants(top.pid, everyone))]
+        left = [
+            process for process in dict.fromkeys(left) if process.pid != os.getpid() and send(process, signal.SIGKILL)
+        ]
+        if not left:
+            return
+        time.sleep(_KILL_PAUSE_SECONDS)
 
 
 def _stat(pid: int) -> tuple[Process, int] | None:

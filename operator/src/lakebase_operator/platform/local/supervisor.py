@@ -129,8 +129,8 @@ class Supervisor:
         self._ending = False
         self._killing = False
 
-    def run(self) -> None:
-        """Keeps the members running until SIGTERM or SIGINT; a second one kills them at once."""
+    def run(self, is_deleted: Callable[[], bool] = lambda: False) -> None:
+        """Keeps the members running until SIGTERM or SIGINT; a second one kills them at once, as does `is_deleted`."""
         become_subreaper()
         self._take_signals()
         self._load_states()
@@ -138,6 +138,9 @@ class Supervisor:
         for member in self._members.values():
             self._report(member)
         while not (self._ending and all(member.phase is Phase.ENDED for member in self._members.values())):
+            if is_deleted():
+                self._kill_all()
+                return
             now = boot_seconds()
             self._reconcile(now)
             for key, _ in self._selector.select(max(0.0, self._next_deadline(now) - now)):
@@ -147,6 +150,13 @@ class Supervisor:
         for member in self._members.values():
             self._report(member)
         _log.info("everything has ended")
+
+    def _kill_all(self) -> None:
+        """Kills all members and reports nothing: an orderly stop would write files, and so create the directory again."""
+        known = [it for member in self._members.values() for it in (member.process, *member.leftovers) if it]
+        procfs.kill_trees(known)
+        # Orphans have become children of this process.
+        procfs.kill_trees(procfs.descendants(os.getpid()))
 
     # --- Taking over from an earlier supervisor ------------------------------------------------------------------------
 
