@@ -139,7 +139,7 @@ def test_silent_safekeepers_are_waited_for_before_anything_begins() -> None:
     decided = plan(cluster(), replace(observed, safekeepers=silent, store=StoreAnswer.ABSENT, description=None))
 
     assert decided.status.identity is None
-    assert decided.waiting == ("bootstrap: waits for demo-sk-0, demo-sk-1, demo-sk-2 to say which log it has",)
+    assert decided.waiting == ("bootstrap: waits for demo-sk-0, demo-sk-1, demo-sk-2 to say whose WAL it has",)
 
 
 def test_object_storage_is_waited_for_when_it_may_know_the_lakebase() -> None:
@@ -151,7 +151,7 @@ def test_object_storage_is_waited_for_when_it_may_know_the_lakebase() -> None:
     decided = plan(cluster(), observed)
 
     assert decided.status.identity is None
-    assert decided.waiting == ("bootstrap: waits for object storage, which may know this lakebase",)
+    assert decided.waiting == ("bootstrap: waits for object storage, to see whether this lakebase exists already",)
 
 
 def test_a_lakebase_in_the_bucket_without_any_log_gets_none() -> None:

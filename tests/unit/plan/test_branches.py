@@ -44,11 +44,11 @@ def fence_under_load(world: World) -> None:
     ("before", "at", "sentence"),
     [
         (None, "2030-01-01T00:00:00Z", "2030-01-01T00:00:00Z is in the future, it is 2027-01-15T08:00:"),
-        (None, "7/0", "7/0 is not written yet: the log ends at 0/"),
+        (None, "7/0", "7/0 is not written yet: the WAL ends at 0/"),
         (None, "0/1", "before_history"),
-        (fill_a_disk, "", "the disk of demo-sk-1 is full and takes no further log: make space, and try again"),
+        (fill_a_disk, "", "the disk of demo-sk-1 has no room for the WAL of another branch: make space, and try again"),
         (leave_unclaimed, "", "unclaimed branch a: choose another name, or take it up with spec.id: 0000"),
-        (fence_under_load, "", "only a writer can confirm: release it first, or make the branch at 0/"),
+        (fence_under_load, "", "only a primary can confirm: release it first, or make the branch at 0/"),
     ],
 )
 def test_a_refused_branch_says_what_to_do_and_leaves_nothing(

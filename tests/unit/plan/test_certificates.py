@@ -49,7 +49,10 @@ def test_nothing_is_renewed_during_a_pause_but_a_person_hears_of_it() -> None:
     observed = seen(members={"demo-sk-0": NOW_MS - 14 * DAY_MS}, authority=NOW_MS - 13 * DAY_MS)
 
     assert acts(plan(cluster(paused=True), observed)) == []
-    assert told(observed, paused=True) == ("NotRenewed", "demo-sk-0: renewal is long overdue")
+    assert told(observed, paused=True) == (
+        "NotRenewed",
+        "demo-sk-0: the renewal of the TLS certificate is long overdue",
+    )
 
 
 @pytest.mark.parametrize(

@@ -60,7 +60,10 @@ def test_the_status_names_a_setting_that_the_log_does_not_allow_yet() -> None:
     assert decided.waiting == (
         "demo-1 has max_connections = 200, more than declared, as long as replaying the log needs it",
     )
-    assert progressing(observed).message == "not in force yet: demo-1 has max_connections = 200, more than declared"
+    assert (
+        progressing(observed).message
+        == "the manifest is being applied: demo-1 has max_connections = 200, more than declared"
+    )
 
 
 def test_a_setting_that_needs_no_restart_is_in_force_when_the_agent_has_taken_it() -> None:
@@ -73,7 +76,7 @@ def test_a_setting_that_needs_no_restart_is_in_force_when_the_agent_has_taken_it
     def left(followed: dict[str, str] | None) -> tuple[str, ...] | None:
         return plan(cheaper, with_compute(look(world), "demo-1", followed_settings=followed)).status.not_in_force
 
-    assert left({}) == ("demo-1 is yet to take over the changed settings",)
+    assert left({}) == ("demo-1 is yet to reload the changed settings",)
     assert left({"random_page_cost": "1.1"}) == ()
     assert left(None) == (), "an agent of version 0.1.0 does not say it"
 
@@ -84,7 +87,7 @@ def test_a_changed_setting_is_not_in_force_on_a_compute_that_answers_late() -> N
 
     found = plan(cheaper, silent(changed(look(ready())), "demo-1", 600)).status
 
-    assert found.difference_of("demo-1") == "demo-1 is yet to get its changed files"
+    assert found.difference_of("demo-1") == "demo-1 is yet to get its changed configuration"
 
 
 def test_the_status_says_how_to_lower_max_prepared_transactions() -> None:
@@ -99,7 +102,7 @@ def test_the_status_says_how_to_lower_max_prepared_transactions() -> None:
 
 def test_a_difference_lasts_until_the_compute_is_back() -> None:
     """Only the restarted compute's own answer shows the settings that it has."""
-    text = "demo-1 is yet to be restarted with what is declared"
+    text = "demo-1 needs a restart for the changed manifest"
     observed = with_status(look(ready()), not_in_force=(text,))
 
     assert plan(cluster(), with_compute(observed, "demo-1", state="recovering")).status.not_in_force == (text,)
@@ -119,7 +122,7 @@ def test_a_change_of_counts_is_in_force_when_the_last_one_serves() -> None:
         if seen and status_of(world).not_in_force == ():
             break
 
-    assert "5 safekeepers are declared, and 4 have a vote" in seen
+    assert "5 safekeepers are declared, and 4 are in use" in seen
     assert "demo-3 is yet to be started" in seen
     assert (status_of(world).members.safekeepers, status_of(world).members.replicas) == ("5/5", "3/3")
     assert status_of(world).not_in_force == ()
@@ -158,7 +161,7 @@ def test_changed_rules_for_connections_are_in_force_when_their_file_is_there() -
     """`up` returned before that, and where the file could not be written, revoked access stayed open."""
     observed = changed(look(ready()))
     changed_rules = cluster(postgres={"hba": ["host all all 10.0.0.0/8 scram-sha-256"]})
-    text = "demo-1 is yet to get its changed files"
+    text = "demo-1 is yet to get its changed configuration"
 
     decided = plan(changed_rules, observed)
 
@@ -179,7 +182,7 @@ def test_changed_rules_for_connections_are_in_force_only_when_postgresql_has_rea
         observed = with_compute(changed(look(world)), "demo-1", hba_sha256=digest)
         return plan(world.cluster, observed).status.not_in_force
 
-    assert left(sha256(b"the old rules").hexdigest()) == ("demo-1 is yet to get its changed files",)
+    assert left(sha256(b"the old rules").hexdigest()) == ("demo-1 is yet to get its changed configuration",)
     assert left(sha256(rules.encode()).hexdigest()) == ()
     assert left(None) == (), "an older agent does not say it"
 

@@ -89,7 +89,7 @@ def test_nothing_is_replaced_while_the_others_are_no_quorum() -> None:
     decided = plan(cluster(), look(world))
 
     assert decided.status.safekeepers == status_of(world).safekeepers
-    assert any("waits for a majority" in text for text in decided.waiting)
+    assert any("waits until a majority" in text for text in decided.waiting)
 
 
 def test_the_old_set_is_left_only_when_the_new_member_has_caught_up() -> None:
@@ -104,7 +104,7 @@ def test_the_old_set_is_left_only_when_the_new_member_has_caught_up() -> None:
 
     assert decided.status.membership is not None
     assert decided.status.membership.new_members is not None
-    assert "safekeepers: member 4 catches up before the old set is left" in decided.waiting
+    assert "safekeepers: a new one (member 4) is copying the WAL, before an old one can go" in decided.waiting
 
 
 @pytest.mark.promise("A new safekeeper that loses its disk before it has joined is replaced")
@@ -324,7 +324,7 @@ def test_an_operator_that_begins_anew_keeps_a_safekeeper_that_was_made_for_a_sil
     decided = plan(world.cluster, look(world))
 
     assert [grant.name for grant in decided.status.safekeepers] == [f"demo-sk-{n}" for n in range(4)]
-    assert "safekeepers: demo-sk-3 joins if a silent member does not come back" in decided.waiting
+    assert "safekeepers: demo-sk-3 joins if the one that does not answer stays away" in decided.waiting
 
 
 def test_the_count_grows_and_shrinks_one_member_at_a_time() -> None:

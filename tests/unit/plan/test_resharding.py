@@ -130,7 +130,7 @@ def test_a_change_takes_few_rounds_and_tells_what_it_does() -> None:
     ("changes", "text"),
     [
         ({"standing": None}, "a newer engine on demo-ps-0"),
-        ({"lost_layers": 1}, "demo-ps-0, which has lost layers"),
+        ({"lost_layers": 1}, "demo-ps-0, which has lost data files"),
         ({"generation": 0}, "demo-ps-0 to answer"),
     ],
 )

@@ -103,7 +103,7 @@ def before_the_new_log(world: World) -> Request:
 BAD_REQUESTS: list[tuple[Callable[[World], Request], str]] = [
     (lambda world: world.ask(RequestKind.PREVIEW, "2030-01-01T00:00:00Z"), "is in the future, it is 2027-01-15T"),
     (lambda world: world.ask(RequestKind.RESTORE, "2027-01-15 08:00"), "has no time zone: add Z for UTC"),
-    (lambda world: world.ask(RequestKind.RESTORE, "7/0"), "7/0 is not written yet: the log ends at 0/"),
+    (lambda world: world.ask(RequestKind.RESTORE, "7/0"), "7/0 is not written yet: the WAL ends at 0/"),
     (lambda world: world.ask(RequestKind.RESTORE, "0/3E8", world.id()), "another restore has taken effect meanwhile"),
     (lambda world: world.ask(RequestKind.UNDO), "no earlier state is kept: a restore can be undone only for"),
     (in_a_left_state, "go back to that state with restore --undo first"),
@@ -213,7 +213,7 @@ def test_a_restore_before_the_records_are_read_forgets_no_time(kind: RequestKind
     world.converge()
 
     assert not world.host.status.restores[0].problem
-    assert ("a state that was left" if answers else "name a position") in refusal_of(world, left_ms)
+    assert ("a state that was left" if answers else "name an LSN") in refusal_of(world, left_ms)
     assert refusal_of(world, served_ms if answers else a_while(world)) == ""
 
 
@@ -230,7 +230,7 @@ def test_a_branch_at_a_time_does_not_wait_for_the_primary_of_a_fenced_lakebase(w
     world.reset_status(world.host, outdated)
     branch = world.declare_branch("a", at=format_time(time_ms))
     world.rounds(20)
-    assert ("name a position" in branch.status.summary) == was_restored
+    assert ("name an LSN" in branch.status.summary) == was_restored
 
 
 def test_a_time_before_the_oldest_record_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -244,7 +244,7 @@ def test_a_time_before_the_oldest_record_is_refused(monkeypatch: pytest.MonkeyPa
     for _ in range(2):
         world.ask(RequestKind.RESTORE, format_time(a_while(world)))
         world.converge()
-    assert "an earlier one may have left it: name a position" in refusal_of(world, left_ms)
+    assert "an earlier one may have left it: name an LSN" in refusal_of(world, left_ms)
 
 
 def test_the_standstill_lasts_until_connections_come_through() -> None:

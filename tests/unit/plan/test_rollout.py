@@ -201,7 +201,7 @@ def test_nothing_restarts_while_the_writer_changes() -> None:
     decided = plan(cluster(), outdated(look(world), "demo-sk-0"))
 
     assert started(decided) == []
-    assert "demo-sk-0: restart waits for the change of the writer" in decided.waiting
+    assert "demo-sk-0: restart waits for the change of the primary" in decided.waiting
 
 
 def test_a_compute_that_cannot_start_gets_what_is_declared_also_while_the_writer_changes() -> None:
@@ -219,7 +219,7 @@ def test_a_compute_that_cannot_start_gets_what_is_declared_also_while_the_writer
     decided = plan(cluster(), stuck)
 
     assert "demo-1" in started(decided)
-    assert "demo-2: restart waits for the change of the writer" in decided.waiting
+    assert "demo-2: restart waits for the change of the primary" in decided.waiting
 
 
 def test_an_ended_replica_is_started_again() -> None:
@@ -237,6 +237,24 @@ def test_an_ended_replica_is_started_again() -> None:
         decided = plan(cluster(), replace(observed, members={**observed.members, "demo-2": member}))
         assert started(decided) == expected
         assert bool(expected) != any("demo-2: crashed at startup" in text for text in decided.waiting)
+
+
+@pytest.mark.parametrize(
+    ("end", "times", "expected"),
+    [
+        ("killed by SIGKILL", 1, "killed, restarting"),
+        ("exit status 137: its last line", 2, "killed 2 times in a row, restarting"),
+        ("killed by SIGSEGV", 1, "crashed at startup (killed by SIGSEGV), restarting"),
+    ],
+)
+def test_a_kill_is_no_crash_at_startup(end: str, times: int, expected: str) -> None:
+    """Regression: a drill said "crashed at startup 1 times" of the primary that it had killed under load."""
+    observed = ended(look(ready()), "demo-2")
+    member = replace(observed.members["demo-2"], quick_ends=times, ended_ms=1, exit=end)
+
+    decided = plan(cluster(), replace(observed, members={**observed.members, "demo-2": member}))
+
+    assert f"demo-2: {expected}" in decided.waiting
 
 
 def test_an_ended_primary_is_not_started_before_a_replica_has_its_term() -> None:

@@ -26,7 +26,7 @@ def with_page_server(observed: Observed, **changes: object) -> Observed:
     [
         ({"disk": "", "running": False}, "its page server's disk is gone"),
         ({"disk": "another"}, "its page server has another disk"),
-        ({"running": False, "quick_ends": 5}, "its page server crashed at startup 5 times"),
+        ({"running": False, "quick_ends": 5}, "its page server has ended soon after its start 5 times"),
     ],
 )
 def test_a_lost_owner_is_followed_by_the_next_generation(changes: dict[str, object], text: str) -> None:

@@ -129,13 +129,17 @@ def _available(draft: Draft, log: Log) -> Condition:
     stored = draft.stored
     report = draft.compute(stored.primary)
     if stored.upgrade is not None:
-        return Condition.of("Available", False, "Upgrading", f"writes wait for PostgreSQL {stored.upgrade.to_major}")
+        return Condition.of(
+            "Available", False, "Upgrading", f"writes wait for the upgrade to PostgreSQL {stored.upgrade.to_major}"
+        )
     if stored.is_fenced:
-        return Condition.of("Available", False, "Fenced", "there has been no writer since the lakebase was fenced")
+        return Condition.of(
+            "Available", False, "Fenced", "there is no primary, since the lakebase was fenced to stop all writes"
+        )
     if not stored.primary:
-        return Condition.of("Available", False, "NoPrimary", "there has been no primary yet")
+        return Condition.of("Available", False, "NoPrimary", "PostgreSQL has not started yet")
     if stored.failover is not None:
-        text = f"term {stored.failover.term} goes to {stored.failover.target}"
+        text = f"{stored.failover.target} is becoming the primary"
         return Condition.of("Available", False, "FailoverInProgress", text)
     if report is None:
         # Clients may still reach a primary that the operator cannot reach, so the safekeepers' view decides.
@@ -145,13 +149,15 @@ def _available(draft: Draft, log: Log) -> Condition:
         why = f": {report.start_error[:REASON_CHARACTERS]}" if cannot_start(report) else ""
         return Condition.of("Available", False, "PrimaryStarting", f"{stored.primary} is {report.state}{why}")
     elif not report.quorum:
-        return Condition.of("Available", False, "NoQuorum", f"{stored.primary} has no majority of safekeepers")
+        return Condition.of(
+            "Available", False, "NoQuorum", f"{stored.primary} reaches no majority of the safekeepers, so commits wait"
+        )
     if draft.observed.endpoints.read_write != stored.primary:
-        text = "the read-write endpoint does not point at the primary yet"
+        text = "the read-write address does not lead to the primary yet"
         return Condition.of("Available", False, "EndpointElsewhere", text)
     probe = draft.observed.read_write_probe
     if probe.failures > 1 or probe.now is False:
-        text = "no connection comes through the read-write endpoint"
+        text = "connections to the read-write address do not reach the primary"
         return Condition.of("Available", False, "EndpointUnreachable", text)
     return Condition.of("Available", True, "PrimaryServes", f"{stored.primary} accepts writes")
 
@@ -174,8 +180,10 @@ def _write_quorum(draft: Draft, log: Log) -> Condition:
         if draft.stored.bootstrap.log_created or (
             draft.stored.identity is None and draft.observed.safekeepers and not draft.borrows
         ):
-            return Condition.of("WriteQuorum", False, "NoMajority", "no safekeeper has reported the log: commits wait")
-        return Condition.of("WriteQuorum", False, "NoLog", "there is no log yet")
+            return Condition.of(
+                "WriteQuorum", False, "NoMajority", "no safekeeper answers with this database's WAL: commits wait"
+            )
+        return Condition.of("WriteQuorum", False, "NoLog", "the WAL is still being set up")
     answering, known = len(log.acceptors), len(all_members(log.configuration))
     if log.majority_answers():
         text = f"{answering} of {known} safekeepers answer"
@@ -185,7 +193,7 @@ def _write_quorum(draft: Draft, log: Log) -> Condition:
 
 def _page_service(draft: Draft) -> Condition:
     if not draft.stored.shards:
-        return Condition.of("PageService", False, "NoShards", "there are no shards yet")
+        return Condition.of("PageService", False, "NoShards", "the page servers are still being set up")
     silent = [page_server(draft.name, shard.shard) for shard in draft.stored.shards if not _serves(draft, shard)]
     lost = [
         name for name, last in sorted(draft.observed.page_servers.items()) if last.report and last.report.lost_layers
@@ -193,12 +201,12 @@ def _page_service(draft: Draft) -> Condition:
     if on_demand := page_service_in_sleep(draft, are_silent=bool(silent)):
         return on_demand
     if silent:
-        text = f"{', '.join(silent)}: reads of pages that are not cached wait"
+        text = f"{', '.join(silent)}: no answer, so queries wait if they need data that is not cached"
         return Condition.of("PageService", False, "PageServersSilent", text)
     if lost:
-        text = f"{', '.join(lost)}: objects are gone from object storage; see its status"
+        text = f"{', '.join(lost)}: data files are missing from object storage; its log names them"
         return Condition.of("PageService", False, "LayersLost", text)
-    return Condition.of("PageService", True, "AllShardsServe", f"{len(draft.stored.shards)} shards")
+    return Condition.of("PageService", True, "AllShardsServe", "all page servers answer")
 
 
 def _serves(draft: Draft, shard: ShardGrant) -> bool:
@@ -208,9 +216,7 @@ def _serves(draft: Draft, shard: ShardGrant) -> bool:
     return last.now is not None or last.silent_ms < draft.spec.failover.detection
 
 
-_NEW_KEYS = (
-    "; members read their keys only when they start: if the keys have changed, restart page servers and safekeepers"
-)
+_NEW_KEYS = "; if the keys have changed, restart page servers and safekeepers, which read them only when they start"
 _FAILED_STARTS_MIN = 2
 """Consecutive failed starts before they are reported. One may fail only because the previous process had not ended yet."""
 
@@ -266,11 +272,16 @@ def _certificates(draft: Draft) -> Condition:
     """Whether all certificates are renewed in time. Members with expired certificates cannot talk to each other."""
     overdue, signer = late(draft), draft.observed.certificates.signer
     if overdue:
-        return Condition.of("Certificates", False, "NotRenewed", f"{', '.join(overdue)}: renewal is long overdue")
+        return Condition.of(
+            "Certificates",
+            False,
+            "NotRenewed",
+            f"{', '.join(overdue)}: the renewal of the TLS certificate is long overdue",
+        )
     if signer is not None and signer.problem:
         return Condition.of("Certificates", False, "SignerUnusable", signer.problem[:MESSAGE_CHARACTERS])
     if signer is not None and is_ending(signer, draft.observed.now_ms):
-        text = "the authority that spec.certificateAuthority names ends soon, and was not renewed"
+        text = "the certificate of spec.certificateAuthority expires soon: renew it"
         return Condition.of("Certificates", False, "SignerEnds", text)
     return Condition.of("Certificates", True, "Current")
 
@@ -280,13 +291,15 @@ def _fencing_armed(draft: Draft, log: Log) -> Condition:
     stored = draft.stored
     grant = grant_of(draft, stored.primary)
     if stored.is_asleep or stored.is_waking:
-        return Condition.of("FencingArmed", True, "OnDemand", "the next writer gets a new term")
+        return Condition.of(
+            "FencingArmed", True, "OnDemand", "earlier primaries are locked out when the next one starts"
+        )
     if stored.failover is not None or grant is None:
-        return Condition.of("FencingArmed", False, "NoWriter", "no writer is in force")
+        return Condition.of("FencingArmed", False, "NoWriter", "there is no primary at present")
     if log.is_fenced(stored.term, grant.writer):
-        return Condition.of("FencingArmed", True, "MajorityFenced", f"safekeepers take WAL of term {stored.term} only")
+        return Condition.of("FencingArmed", True, "MajorityFenced", "only the present primary can commit")
     return Condition.of(
-        "FencingArmed", False, "Unconfirmed", "no majority of the safekeepers confirms the current term"
+        "FencingArmed", False, "Unconfirmed", "too few safekeepers confirm that only the present primary can commit"
     )
 
 
@@ -300,7 +313,7 @@ def _io_uring(draft: Draft) -> Condition:
 
 def _rollout(draft: Draft, differences: tuple[str, ...]) -> Condition:
     if differences and not draft.spec.paused and not draft.observed.copy:
-        text = f"not in force yet: {'; '.join(differences)}"[:MESSAGE_CHARACTERS]
+        text = f"the manifest is being applied: {'; '.join(differences)}"[:MESSAGE_CHARACTERS]
         return Condition.of("Progressing", True, "Rollout", text)
     return Condition.of("Progressing", False, "Settled")
 
@@ -316,7 +329,10 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if observed.copy:
         yield "RestoredCopy", observed.copy
     if failover is not None and failover.phase is FailoverPhase.STOPPED:
-        text = f"the log ends at {failover.end_of_log}, below the commit {failover.highest_commit_lsn_seen}"
+        text = (
+            f"the failover has stopped, since it would lose commits: the WAL that can be reached ends at "
+            f"{failover.end_of_log}, before the commit at {failover.highest_commit_lsn_seen}"
+        )
         yield "EndOfLogBelowCommit", text
     if failed_import := given_up(draft):
         advice = "there is no database yet: fix the cause, delete this lakebase and apply it again"
@@ -355,7 +371,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     yield from _failed_start(draft)
     yield from _sort_order(draft)
     if full := sorted(name for name, last in observed.safekeepers.items() if last.now and last.now.disk_full):
-        yield "DiskFull", f"{', '.join(full)}: make space; appends resume by themselves"
+        yield "DiskFull", f"{', '.join(full)}: the disk for WAL is full: make space, and writing resumes by itself"
     elif draft.kind is Kind.NAMED and any(acceptor.log.disk_full for acceptor in log.acceptors.values()):
         text = (
             "its WAL has used its share of the safekeepers' disks, so commits wait: enlarge them, or delete the branch"
@@ -365,7 +381,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         text = f"{', '.join(failed)}: a disk operation failed; it is restarted, and replaced if that does not help"
         yield "DiskFailed", text
     if wrong := [name for name, last in _engine_members(draft) if last.problem is CallProblem.TLS]:
-        text = f"{', '.join(wrong)}: its certificate is of another cluster, or not valid at present"
+        text = f"{', '.join(wrong)}: its TLS certificate belongs to another lakebase, or is not valid at present"
         yield "CertificateRefused", text
     if storage.status == "False" and storage.reason != "NotAsked":
         yield "ObjectStorageFails", storage.message
@@ -393,7 +409,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if text := failed_resharding(draft):
         yield "ReshardingFailed", text
     if small := {name: member.size_refusal for name, member in observed.members.items() if member.stays_small}:
-        text = f"{', '.join(sorted(small))}: cannot grow to the declared size; replace one after the other"
+        text = f"{', '.join(sorted(small))}: the volume cannot grow to the declared size; replace one after the other"
         why = next((small[name] for name in sorted(small) if small[name]), "")
         yield "VolumeStaysSmall", f"{text}: {why}"[:MESSAGE_CHARACTERS] if why else text
 
@@ -546,7 +562,9 @@ def _fenced(draft: Draft, log: Log) -> Condition:
     # The state that this plan puts in the place of a fenced one still has its writer.
     if draft.stored.is_fenced and draft.status.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
         return Condition.of("Fenced", True, "MajorityFenced", "no commit is acknowledged until spec.fenced is false")
-    return Condition.of("Fenced", False, "Unconfirmed", "no majority of the safekeepers confirms the fence")
+    return Condition.of(
+        "Fenced", False, "Unconfirmed", "too few safekeepers confirm the fence, so the primary may still commit"
+    )
 
 
 def _paused(draft: Draft) -> Condition:
@@ -562,7 +580,7 @@ def _ready(draft: Draft, conditions: dict[str, Condition]) -> Condition:
         if conditions[kind].status != "True":
             return Condition.of("Ready", False, conditions[kind].reason, conditions[kind].message)
     if draft.is_bootstrapping:
-        return Condition.of("Ready", False, "Bootstrap", "the declared database is not there yet")
+        return Condition.of("Ready", False, "Bootstrap", "the application's database is still being set up")
     return Condition.of("Ready", True, "Ready")
 
 

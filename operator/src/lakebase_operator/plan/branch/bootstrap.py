@@ -38,7 +38,7 @@ STATEMENT_FAILED = "statement_failed"
 """Error code: PostgreSQL rejects a declared statement, and a person has to correct it."""
 _DENIED_MS = 60_000
 """The pause before a denied import is tried again: permissions can change without any notice to the operator."""
-_WRITING = "the first pages are being written"
+_WRITING = "writing the initial data to object storage"
 
 
 def bootstrap(draft: Draft, log: Log) -> None:
@@ -178,7 +178,7 @@ def _create_log(draft: Draft, log: Log) -> None:
     for grant in missing:
         report = draft.safekeeper(grant.name)
         if report is None or report.disk != grant.disk:
-            draft.wait(f"bootstrap: waits for {grant.name}, which has no log yet")
+            draft.wait(f"bootstrap: waits for {grant.name} to set up its WAL")
             continue
         draft.do(
             CreateLog(
@@ -213,10 +213,10 @@ def _grant_shards(draft: Draft, log: Log) -> None:
     """
     description = draft.observed.description
     if description is None or draft.observed.store is not StoreAnswer.FOUND:
-        draft.wait("bootstrap: waits for object storage to name the shards")
+        draft.wait("bootstrap: waits for object storage to list the page servers")
         return
     if not log.majority_answers():
-        draft.wait("bootstrap: shards wait for a majority of the safekeepers")
+        draft.wait("bootstrap: the page servers wait for a majority of the safekeepers")
         return
     found = newest_map(draft) or StoredShardMap(0, 0, description.shards)
     for name in (page_server(draft.name, shard.shard) for shard in found.serving):
@@ -225,7 +225,7 @@ def _grant_shards(draft: Draft, log: Log) -> None:
             continue
         # Wait for a running page server's first report. Without it, the page server would be replaced and lose its cache.
         if last.silent_ms < PAGE_SERVER_SILENT_MS_MAX or is_attaching(member, last):
-            draft.wait(f"bootstrap: waits for {name} to report its generation")
+            draft.wait(f"bootstrap: waits for {name} to start")
             return
     grant_map(draft, log, found)
     draft.grant(stripe_blocks=description.stripe_blocks)
@@ -248,7 +248,7 @@ def _declare(draft: Draft, job: ObservedJob | None) -> None:
             draft.event("Imported", imported)
         return
     if held_by(draft, Work.USE_PRIMARY) or not has_primary(draft):
-        draft.wait("bootstrap: the declared database waits for the primary")
+        draft.wait("bootstrap: waits for PostgreSQL to start, to create the application's database")
         return
     failed = [outcome.message for outcome in declarations(draft) if outcome.message]
     if failed:

@@ -33,7 +33,7 @@ NOT_COMPARED = "the manifest has changed, and the operator has not acted on it y
 def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) -> None:
     """Records all differences in the draft. outdated: the members that need a restart; resized: those that change in place."""
     draft.outdated = frozenset(manifest.name for manifest in outdated)
-    found = {name: f"{name} is yet to be restarted with what is declared" for name in draft.outdated}
+    found = {name: f"{name} needs a restart for the changed manifest" for name in draft.outdated}
     found |= {name: f"{name} is yet to get the declared resources" for name in resized}
     if draft.stored.bootstrap.declared:
         found |= _missing(draft)
@@ -46,7 +46,7 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
             continue
         report = draft.compute(grant.name)
         lacks_files = grant.name in draft.unwritten and _is_manifest_change(draft, grant.name)
-        unwritten = f"{grant.name} is yet to get its changed files"
+        unwritten = f"{grant.name} is yet to get its changed configuration"
         if not (is_replica(report) or is_primary(report, draft.stored.term)):
             # A compute's settings are known only while it runs, so its line stays as it was until it is back.
             if known := draft.stored.difference_of(grant.name):
@@ -68,7 +68,7 @@ def compare(draft: Draft, outdated: Iterable[Manifest], resized: Iterable[str]) 
                 # restart.
                 found[grant.name] = text
         elif report is not None and _has_other_settings(draft, report.followed_settings):
-            found[grant.name] = f"{grant.name} is yet to take over the changed settings"
+            found[grant.name] = f"{grant.name} is yet to reload the changed settings"
         elif lacks_files:
             found[grant.name] = unwritten
     draft.differences = tuple(found[name] for name in sorted(found))
@@ -117,7 +117,7 @@ def _missing(draft: Draft) -> dict[str, str]:
     wanted, membership = draft.spec.safekeepers.count, draft.stored.membership
     present = len((membership.new_members or membership.members) if membership is not None else ())
     if present != wanted:
-        found["safekeepers"] = f"{wanted} safekeepers are declared, and {present} have a vote"
+        found["safekeepers"] = f"{wanted} safekeepers are declared, and {present} are in use"
     wanted, present, change = wanted_count(draft), len(draft.stored.shards), draft.stored.resharding
     if present != wanted:
         found["page servers"] = f"{wanted} page servers are declared, and {present} serve"

@@ -24,7 +24,7 @@ def keep_fenced(draft: Draft, log: Log) -> None:
         term = known_term(stored.term, log.term) + 1
         displace_request(draft, "the lakebase was fenced meanwhile")
         draft.grant(term=term, fenced_term=term, primary="", failover=None, unproven=(UNKNOWN_PREDECESSOR,))
-        draft.event("Fenced", f"term {term} has no writer: no commit is acknowledged any more", warning=True)
+        draft.event("Fenced", "the primary is locked out: no commit is acknowledged any more", warning=True)
         return
     fence_to_nobody(draft, log)
     if request := pending_request(draft, RequestKind.SWITCHOVER, RequestKind.FAILOVER):

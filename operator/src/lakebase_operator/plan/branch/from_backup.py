@@ -26,9 +26,7 @@ def note_borrowing(draft: Draft, _log: Log) -> None:
     if is_news or left == 0:
         draft.note(borrowing=Borrowing(bytes=left, at_ms=now_ms, problem=problem))
     if left == 0:
-        draft.event(
-            "RestoreCopied", "all layers are copied: the lakebase needs neither the backup nor its keys any more"
-        )
+        draft.event("RestoreCopied", "all data is copied: the lakebase needs neither the backup nor its keys any more")
 
 
 def reads_backup(draft: Draft) -> bool:

@@ -42,7 +42,7 @@ def keep_lakehouse(draft: Draft, _log: Log) -> None:
         for manifest in outdated:
             draft.ensure(manifest)
         if draft.differences is not None:
-            draft.differences += tuple(f"{it.name} is yet to be restarted with what is declared" for it in outdated)
+            draft.differences += tuple(f"{it.name} needs a restart for the changed manifest" for it in outdated)
 
 
 def lacks_commits(draft: Draft, log: Log) -> bool:

@@ -92,7 +92,7 @@ def _lost(draft: Draft, log: Log, grant: ShardGrant, member: ObservedMember | No
     has_begun = member is not None and member.labels.get("generation") == str(grant.generation)
     if member is not None and has_begun and not member.running and member.quick_ends >= QUICK_ENDS_MAX:
         # Its generation may have been claimed from another disk. Only a higher one helps then, and it costs only the cache.
-        return f"its page server crashed at startup {member.quick_ends} times"
+        return f"its page server has ended soon after its start {member.quick_ends} times"
     if not grant.disk:
         return "its page server's disk is gone" if has_begun and member is not None and not member.disk else ""
     if member is None or not member.disk:

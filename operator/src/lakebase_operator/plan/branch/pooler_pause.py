@@ -51,7 +51,7 @@ def pause_for_restart(draft: Draft, primary: Manifest) -> bool:
         trial = EnsureMember(primary, draft.observed.members[primary.name].instance)
         if not draft.is_done(trial):
             draft.do(trial)
-            draft.wait(f"{primary.name}: restart waits until its next start is known to be accepted")
+            draft.wait(f"{primary.name}: restart waits for a check that it can start again")
             return False
     return pause_poolers(draft)
 

@@ -108,8 +108,12 @@ def _restart_one(draft: Draft, outdated: list[Manifest]) -> None:
         elif manifest.role is Role.PROXY and not member.digest:
             # A sleep can outlast the proxy's certificate.
             draft.do(EnsureMember(manifest, member.instance))
-    lines = {name: f"{name} is yet to get its changed files" for name in pooler_names(draft) if name in draft.unwritten}
-    lines |= problems | {it.name: f"{it.name} is yet to be restarted with what is declared" for it in poolers}
+    lines = {
+        name: f"{name} is yet to get its changed configuration"
+        for name in pooler_names(draft)
+        if name in draft.unwritten
+    }
+    lines |= problems | {it.name: f"{it.name} needs a restart for the changed manifest" for it in poolers}
     if draft.differences is not None:
         draft.differences += tuple(sorted(lines.values()))
 

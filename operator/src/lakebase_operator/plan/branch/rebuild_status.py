@@ -42,7 +42,7 @@ def find_identity(draft: Draft) -> None:
         _begin(draft, main, adopted=True)
         return
     if len(found) > 1 and hint and observed.store is StoreAnswer.UNKNOWN:
-        draft.wait("bootstrap: waits for object storage to say which of the safekeepers' logs is the main one")
+        draft.wait("bootstrap: waits for object storage to say which WAL on the safekeepers is the current one")
         return
     if len(found) > 1:
         names = ", ".join(sorted(f"{cluster}/{branch}" for cluster, branch in found))
@@ -60,7 +60,7 @@ def find_identity(draft: Draft) -> None:
             _begin(draft, observed.description.identity, adopted=True)
         return
     if hint and observed.store is StoreAnswer.UNKNOWN:
-        draft.wait("bootstrap: waits for object storage, which may know this lakebase")
+        draft.wait("bootstrap: waits for object storage, to see whether this lakebase exists already")
         return
     if _old_safekeepers_are_empty(draft, hint):
         cluster, branch = observed.fresh_ids[:2]
@@ -122,7 +122,7 @@ def _old_safekeepers_are_empty(draft: Draft, hint: str) -> bool:
             f"bring that back (on Kubernetes Secret {authority(draft.name)}), or remove the disks and the log on them"
         )
     elif silent:
-        draft.wait(f"bootstrap: waits for {', '.join(silent)} to say which log it has")
+        draft.wait(f"bootstrap: waits for {', '.join(silent)} to say whose WAL it has")
     return not silent
 
 

@@ -176,10 +176,10 @@ def _computes(draft: Draft, log: Log) -> list[Manifest]:
             draft.wait(f"{grant.name}: {_why_lost(member)}; another compute takes its place")
             continue
         if (member is None or not member.instance) and has_wrong_addresses(draft, log):
-            draft.wait(f"{grant.name}: waits until the log's configuration has the safekeepers' addresses")
+            draft.wait(f"{grant.name}: waits until the safekeepers' new addresses are stored")
             continue
         if has_ended and _is_failover_better(draft, log, grant.name):
-            draft.wait(f"{grant.name}: restarts after another compute has taken over as the writer")
+            draft.wait(f"{grant.name}: restarts after another compute has taken over as the primary")
             continue
         outdated += keep_member(draft, confined(draft, render(grant, preloads)))
     return outdated
@@ -240,7 +240,7 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
         if manifest.digest != member.digest or lacks_disk or _is_due_to_start(member):
             draft.ensure(manifest)
         elif member.quick_ends:
-            draft.wait(f"{manifest.name}: crashed at startup {member.quick_ends} times ({member.exit}); restarts later")
+            draft.wait(f"{manifest.name}: {_early_end(member)}")
         return []
     if member.revision != manifest.revision:
         return [manifest]
@@ -250,6 +250,14 @@ def keep_member(draft: Draft, manifest: Manifest) -> list[Manifest]:
     elif manifest.role is Role.COMPUTE and _has_old_access_rules(draft, manifest):
         draft.unwritten.add(manifest.name)
     return []
+
+
+def _early_end(member: ObservedMember) -> str:
+    """Describes a member that has ended soon after its start. SIGKILL comes from outside, and is no crash."""
+    # Kubernetes reports a signal as a shell does: 128 and its number.
+    is_killed = member.exit.startswith(("killed by SIGKILL", "exit status 137"))
+    again = f" {member.quick_ends} times in a row" if member.quick_ends > 1 else ""
+    return f"killed{again}, restarting" if is_killed else f"crashed at startup{again} ({member.exit}), restarting"
 
 
 def _has_old_access_rules(draft: Draft, manifest: Manifest) -> bool:
@@ -337,7 +345,7 @@ def _in_order(draft: Draft, outdated: list[Manifest], unhealthy: str) -> list[Ma
 def _obstacle(draft: Draft, log: Log, first: Manifest, outdated: list[Manifest]) -> str:
     """What the restart of `first` waits for even though all members are healthy; empty if nothing."""
     if first.role is Role.SAFEKEEPER and not _is_quorum_without(draft, log, first.name):
-        return "the others, which are no quorum without it"
+        return "the other safekeepers, since too few of them work without it"
     if first.role is Role.PAGE_SERVER and not may_restart(draft, first):
         return "object storage"
     if first.role is Role.COMPUTE:

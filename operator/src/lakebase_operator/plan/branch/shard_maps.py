@@ -30,7 +30,7 @@ def adopt_stored_map(draft: Draft, log: Log) -> None:
         return
     if not {*newest.serving, *newest.joining} <= set(_granted(stored)):
         if not log.majority_answers():
-            draft.wait("page servers: the shards of the stored map wait for a majority of the safekeepers")
+            draft.wait("page servers: their start waits for a majority of the safekeepers")
             return
         text = f"the stored shard map has version {newest.version}; the status said {stored.stored_map_version}"
         draft.event("ShardsFromObjectStorage", text, warning=True)

@@ -27,7 +27,7 @@ def begin_branch(draft: Draft, host: Host) -> None:
         # They have the names that this branch needs, and their shard maps and positions would be taken for its own.
         for name in earlier:
             draft.do(RemoveMember(name, volume=True))
-        draft.wait(f"branch: waits for the members of an earlier branch {declared.name} to end")
+        draft.wait(f"branch: waits for the processes of an earlier branch {declared.name} to end")
     elif entry is None and declared.exists:
         draft.wait(
             f"branch: waits for {host.name} to find {declared.branch} in object storage, under the name {declared.name}"

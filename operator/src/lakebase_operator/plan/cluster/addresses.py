@@ -42,7 +42,7 @@ def keep_addresses(draft: Draft, log: Log) -> None:
         # Grant the old set with the right addresses, which also reverts a membership change under way. Not while the silent
         # members are a majority of the new set: they may already have left the old one.
         draft.grant(membership=Configuration(generation=known.generation + 1, members=wanted.members))
-    draft.wait("safekeepers: their addresses are being updated in the log's configuration")
+    draft.wait("safekeepers: their new addresses are being stored")
     draft.corrects_addresses = True
 
 

@@ -185,7 +185,7 @@ def _declared_entry(
     has_parent = branch.parent not in ended and any(each.name == branch.parent != branch.name for each in declared)
     if not has_parent and listed is not None:
         # Until a listed branch is made or removed, no layer of the lakebase is removed.
-        return _ended(entry, BranchState.REFUSED, f"its parent {branch.parent} went while it was made: choose another")
+        return _ended(entry, BranchState.REFUSED, f"its parent {branch.parent} was deleted meanwhile: choose another")
     problem = "" if has_parent else f"its parent {branch.parent}: {draft.name} has no such branch, or it has expired"
     return entry.but(problem=problem, failed_call=None)
 
@@ -359,8 +359,8 @@ def _unknown_restores(draft: Draft, branch: DeclaredBranch) -> Impossible | NotY
     if not draft.stored.lacks_restores:
         return None
     if not draft.spec.fenced or not newest_main(draft)[0]:
-        return NotYet("the primary to tell of earlier restores, since the status was lost")
-    why = f"the status was lost or out of date, and {draft.name} is fenced: name a position, or release it first"
+        return NotYet("the primary to report earlier restores, since the operator's record of them was lost")
+    why = f"the status was lost or out of date, and {draft.name} is fenced: name an LSN, or release it first"
     # No primary will tell, and a position must remain a way to the data.
     return None if branch.at else Impossible(why)
 

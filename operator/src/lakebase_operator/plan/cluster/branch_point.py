@@ -56,7 +56,9 @@ def obstacle(draft: Draft, log: Log) -> Impossible | NotYet | None:
     safekeepers = {name: last.now for name, last in sorted(draft.observed.safekeepers.items()) if last.now}
     full = [name for name, report in safekeepers.items() if report.disk_full]
     if full:
-        return Impossible(f"the disk of {', '.join(full)} is full and takes no further log: make space, and try again")
+        return Impossible(
+            f"the disk of {', '.join(full)} has no room for the WAL of another branch: make space, and try again"
+        )
     older = [name for name, report in safekeepers.items() if not report.checks_branches]
     for shard in draft.stored.serving_shards:
         name = page_server(draft.name, shard.shard)
@@ -81,7 +83,7 @@ def committed_now(draft: Draft, log: Log) -> Lsn | Impossible | NotYet:
             return log.commit_lsn
         known = format_lsn(log.commit_lsn)
         return Impossible(
-            f"{draft.name} is fenced, and its log may have commits after {known} that only a writer can confirm: "
+            f"{draft.name} is fenced, and may have commits after {known} that only a primary can confirm: "
             f"release it first, or make the branch at {known}"
         )
     if stored.failover is not None or log.term != stored.term or report is None or not is_primary(report, stored.term):
@@ -98,11 +100,12 @@ def find_moment(draft: Draft, log: Log, moment: Moment, purpose: str) -> FoundMo
         # Without a branch list there was no restore, and `keep_records` needs no primary.
         if draft.spec.fenced and newest_main(draft)[0]:
             return Impossible(
-                f"the status was lost or out of date, and {draft.name} is fenced, so no primary can tell of earlier "
-                "restores: name a position, or release it first"
+                f"the status was lost or out of date, and {draft.name} is fenced, so no primary can report earlier "
+                "restores: name an LSN, or release it first"
             )
         return NotYet(
-            "the primary to tell of earlier restores, since the status was lost; a restore to a position needs no wait"
+            "the primary to report earlier restores, since the operator's record of them was lost; "
+            "a restore to an LSN needs no wait"
         )
     step = FindMoment(metadata_server(draft), moment, purpose)
     calls = [applied for applied in draft.observed.outcomes if applied.step == step]
@@ -170,7 +173,5 @@ def _mistake_in(draft: Draft, log: Log, moment: Moment) -> str:
         return why_time_is_left(draft.stored, moment.unix_ms)
     written = max(acceptor.log.flush_lsn for acceptor in log.acceptors.values())
     if moment > written:
-        return (
-            f"{format_lsn(moment)} is not written yet: the log ends at {format_lsn(written)}; name an earlier position"
-        )
+        return f"{format_lsn(moment)} is not written yet: the WAL ends at {format_lsn(written)}; name an earlier LSN"
     return why_position_is_left(draft, log, moment)

@@ -23,13 +23,11 @@ def why_time_is_left(status: ClusterStatus, unix_ms: int) -> str:
     """
     named, records = format_time(unix_ms), done(status.restores)
     if any(it.lacks_earlier and unix_ms < it.left_ms for it in records):
-        return f"{named} may have been left by a restore whose record was lost with the status: name a position"
+        return f"{named} may have been left by a restore whose record was lost with the status: name an LSN"
     if (record := _restore_that_left(status, unix_ms)) is not None:
         return _advice(status, named, record, f"a time up to {format_time(record.at_ms)}" if record.at_ms else "")
     if len(records) >= RECORDS_MAX and unix_ms < records[-1].left_ms and all(it.at_ms != unix_ms for it in records):
-        return (
-            f"{named} is before the last {RECORDS_MAX} restores, and an earlier one may have left it: name a position"
-        )
+        return f"{named} is before the last {RECORDS_MAX} restores, and an earlier one may have left it: name an LSN"
     return ""
 
 
@@ -49,7 +47,7 @@ def _advice(status: ClusterStatus, named: str, record: RestoreRecord, last: str 
     text = f"{named} belongs to a state that was left by the {kind} of {format_time(record.finished_ms)}"
     if any(state.branch == record.from_branch for state in status.kept):
         return f"{text}: go back to that state with restore --undo first"
-    last = last or f"a position up to {record.lsn}"
+    last = last or f"an LSN up to {record.lsn}"
     return f"{text}, and is not kept any more: name {last}, or a moment after that {kind}"
 
 

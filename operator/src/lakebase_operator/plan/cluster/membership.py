@@ -42,7 +42,7 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
         return
     # A majority of the old set is enough: a joint configuration must be reversible when the joining member's disk is lost.
     if log.configuration is None or not log.majority_of(_old_set(log.configuration), lambda _: True):
-        draft.wait("safekeepers: membership waits for a majority of them")
+        draft.wait("safekeepers: adding or removing one waits until a majority of them answers")
         return
     # Membership changes need a writer that is not being replaced. Removing a former member does not.
     if held_by(draft, Work.CHANGE_SAFEKEEPERS) or (stored.is_fenced and is_change_due(draft)):
@@ -54,7 +54,7 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
     present = stored.membership
     if not log.majority_of(present, lambda report: report.configuration.generation >= present.generation):
         # Safekeepers accept generations only in order, so they would refuse a further one that was granted now.
-        draft.wait("safekeepers: the configuration is being set")
+        draft.wait("safekeepers: they are being told of a change among them")
         return
     if draft.borrows:
         _follow_lender(draft, log, present)
@@ -76,7 +76,7 @@ def reconcile_membership(draft: Draft, log: Log) -> None:
         if _is_quorum_without(log, present, lost[0]):
             draft.grant(membership=_joint(draft, present, [lost[0].member]))
         else:
-            draft.wait(f"safekeepers: {lost[0].name} is left out when the others are a quorum without it")
+            draft.wait(f"safekeepers: {lost[0].name} is removed as soon as enough others work without it")
     elif lost:
         _begin_replacement(draft, log, stored.membership, lost[0])
     elif is_as_declared:
@@ -137,7 +137,7 @@ def _follow_lender(draft: Draft, log: Log, present: Configuration) -> None:
     if any(draft.safekeeper(grant.name) is None for grant in joining):
         draft.wait(f"safekeepers: waits for {joining[0].name} to answer")
     elif any(not _is_quorum_without(log, present, grant) for grant in leaving):
-        draft.wait(f"safekeepers: {leaving[0].name} is left out when the others are a quorum without it")
+        draft.wait(f"safekeepers: {leaving[0].name} is removed as soon as enough others work without it")
     else:
         gone = [member.member for member in present.members if any(member.disk == grant.disk for grant in leaving)]
         joint = _joint(draft, present, gone, *joining)
@@ -224,7 +224,7 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
         draft.event("MembershipGivenUp", "the new safekeeper was lost before it had caught up", warning=True)
         return
     if not log.majority_of(joint, is_set):
-        draft.wait("safekeepers: the joint configuration is being set")
+        draft.wait("safekeepers: the old and the new ones are being told of the change")
         return
     behind = {
         member.member
@@ -235,7 +235,7 @@ def _finish_joint(draft: Draft, log: Log, joint: Configuration) -> None:
     added = {member.member for member in new_members if not _is_in(joint.members, member)}
     ready = [member for member in new_members if member.member not in behind]
     if added & behind or 2 * len(ready) <= len(new_members):
-        draft.wait(f"safekeepers: member {min(behind)} catches up before the old set is left")
+        draft.wait(f"safekeepers: a new one (member {min(behind)}) is copying the WAL, before an old one can go")
         return
     _leave_joint(draft, joint, new_members)
     numbers = ", ".join(str(member.member) for member in new_members)
@@ -267,10 +267,10 @@ def _join(draft: Draft, log: Log, present: Configuration, grant: SafekeeperGrant
         return
     if leaving is None and len(present.members) >= draft.spec.safekeepers.count:
         # An earlier operator granted this safekeeper for a silent member, and this operator has not timed that silence yet.
-        draft.wait(f"safekeepers: {grant.name} joins if a silent member does not come back")
+        draft.wait(f"safekeepers: {grant.name} joins if the one that does not answer stays away")
         return
     if leaving is not None and not _is_quorum_without(log, present, leaving):
-        draft.wait(f"safekeepers: replacing {leaving.name} waits for the others, which are no quorum without it")
+        draft.wait(f"safekeepers: replacing {leaving.name} waits for the others, since too few of them work without it")
         return
     named = grant.but(disk=report.disk)
     joint = _joint(draft, present, [leaving.member] if leaving else [], named)
@@ -295,7 +295,7 @@ def _is_needless(
 def _begin_replacement(draft: Draft, log: Log, present: Configuration, lost: SafekeeperGrant) -> None:
     """Grants a new safekeeper in place of a lost or long-silent one, if the others are a quorum without that one."""
     if not _is_quorum_without(log, present, lost):
-        draft.wait(f"safekeepers: replacing {lost.name} waits for the others, which are no quorum without it")
+        draft.wait(f"safekeepers: replacing {lost.name} waits for the others, since too few of them work without it")
         return
     is_away = not _is_lost(draft, lost)
     grant = _next_safekeeper(draft).but(is_stand_in=is_away)
@@ -309,7 +309,7 @@ def _scale(draft: Draft, log: Log, present: Configuration) -> None:
     """Grows or shrinks to the declared count, one member at a time and only while all answer. The worst placed leaves first."""
     wanted, count = draft.spec.safekeepers.count, len(present.members)
     if len(log.acceptors) < count:
-        draft.wait("safekeepers: the count changes when all of them are well")
+        draft.wait("safekeepers: their number changes when all of them are healthy")
         return
     if wanted > count:
         draft.grant(safekeepers=(*draft.stored.safekeepers, _next_safekeeper(draft)))
@@ -333,7 +333,7 @@ def _remove_former_members(draft: Draft, log: Log, present: Configuration) -> No
         if member.role is not Role.SAFEKEEPER or name in granted or is_member:
             continue
         if member.disk and _may_vote_elsewhere(draft, member):
-            draft.wait(f"safekeepers: {name} stays while the log of a branch or of a kept state has it as a member")
+            draft.wait(f"safekeepers: {name} stays while it has WAL that a branch or the undo of a restore needs")
         else:
             draft.do(RemoveMember(name, volume=True))
 

@@ -80,7 +80,7 @@ _TABLE = (
     # A branch that is being removed may still hold the name.
     _Row("the removal of another branch", lambda draft: draft.lender.removing, (Work.MAKE_NAMED_BRANCH,)),
     _Row(
-        "the change of the writer",
+        "the change of the primary",
         lambda draft: draft.stored.failover,
         (
             Work.USE_PRIMARY,
@@ -94,7 +94,7 @@ _TABLE = (
         {Work.FALL_ASLEEP: "the primary changes"},
     ),
     _Row(
-        "the first seconds of a change of the writer",
+        "the first seconds of a change of the primary",
         lambda draft: (it := draft.stored.failover) and 0 <= draft.observed.now_ms - it.started_ms < FAILOVER_MS_MAX,
         (Work.FOLLOW_BACKUPS,),
     ),
@@ -143,12 +143,12 @@ _TABLE = (
     ),
     _Row("the sleep", lambda draft: draft.stored.is_asleep, (Work.BEGIN_FAILOVER, Work.SCALE_COMPUTES)),
     _Row(
-        "a term without a writer",
+        "a new primary after the fence",
         lambda draft: draft.stored.is_fenced and not draft.stored.is_asleep,
         (Work.CHANGE_SAFEKEEPERS,),
     ),
     _Row(
-        "the fence of the log",
+        "the release of the fence",
         lambda draft: draft.spec.fenced and draft.stored.bootstrap.log_created,
         (Work.BEGIN_FAILOVER, Work.CONTINUE_FAILOVER),
     ),

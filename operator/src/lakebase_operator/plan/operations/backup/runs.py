@@ -106,7 +106,7 @@ def keep_backups(draft: Draft, log: Log) -> None:
 
 def backup_obstacle(draft: Draft) -> str:
     """What every backup waits for; empty if nothing."""
-    return held_by(draft, Work.BEGIN_BACKUP) or ("the restore to copy all layers" if reads_backup(draft) else "")
+    return held_by(draft, Work.BEGIN_BACKUP) or ("the restore to copy all data" if reads_backup(draft) else "")
 
 
 def _of_branch(state: BackupStatus, branch: str, now_ms: int) -> BackupStatus:

@@ -75,7 +75,7 @@ def _note_proof(draft: Draft) -> None:
 def _first_writer(draft: Draft, log: Log) -> None:
     """Chooses a writer when there is none: at bootstrap, after a fence, or if the safekeepers' writer is not a known compute."""
     if not is_known_as_main(draft):
-        draft.wait("a term is granted when object storage confirms that this state is the main one")
+        draft.wait("PostgreSQL starts when object storage confirms that this data is the current one")
         return
     is_new = draft.stored.term == 0 and log.term == 0
     cause = FailoverCause.FENCE_RELEASED if draft.stored.is_fenced else FailoverCause.TERM_UNKNOWN
@@ -86,7 +86,10 @@ def _first_writer(draft: Draft, log: Log) -> None:
         record(draft, log, found[0], FailoverCause.BOOTSTRAP if is_new else cause)
     else:
         ends = [f"{member.name}: {member.exit}" for member in draft.observed.members.values() if member.exit]
-        draft.wait("a term is granted when a compute answers" + (f" ({'; '.join(sorted(ends))})" if ends else ""))
+        draft.wait(
+            "waits for a compute to start, which then becomes the primary"
+            + (f" ({'; '.join(sorted(ends))})" if ends else "")
+        )
 
 
 def _hand_over(draft: Draft, log: Log) -> None:

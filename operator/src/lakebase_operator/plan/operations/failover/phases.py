@@ -135,7 +135,7 @@ def _end_of_log(draft: Draft, log: Log, failover: FailoverState, answers: tuple[
     report = draft.compute(failover.target)
     if last.last_term >= failover.term and (report is None or report.term >= failover.term):
         # The target is already elected and writing, so the answers do not show where the log ended at its election.
-        draft.wait(f"waits for {failover.target}, which has its term already", failover.topic)
+        draft.wait(f"waits for {failover.target}, which is already becoming the primary", failover.topic)
         return
     end_of_log = parse_lsn(last.flush_lsn)
     highest = max(highest_commit_lsn_seen(draft, log), parse_lsn(failover.highest_commit_lsn_seen))

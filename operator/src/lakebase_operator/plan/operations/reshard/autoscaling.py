@@ -29,7 +29,7 @@ _WORKING_PERMILLE = 250
 _REASONS = {
     ReshardCause.BUSY: f"has been busy for {MINUTES} minutes",
     ReshardCause.BEHIND: f"has been behind for {MINUTES} minutes",
-    ReshardCause.LARGE: f"has over {LARGE_BYTES >> 30} GiB of layers",
+    ReshardCause.LARGE: f"has over {LARGE_BYTES >> 30} GiB of data",
 }
 CALM = (
     "autoscale: no page server needs a split, and no merge is due (it takes an idle day, and more than autoscale.min)"

@@ -153,7 +153,7 @@ def _obstacle(draft: Draft, log: Log) -> str:
     if not log.majority_answers():
         return "a majority of the safekeepers"
     if any(shard >= next_free_shard(stored) for shard in registered_generations(log)):
-        return "the stored shard map: the safekeepers know of later shards than the status"
+        return "the list of page servers in object storage, since the operator's own is out of date"
     for grant in stored.shards:
         name, report = page_server(draft.name, grant.shard), _report(draft, grant)
         if report is None:
@@ -161,7 +161,7 @@ def _obstacle(draft: Draft, log: Log) -> str:
         if report.standing is None:
             return f"a newer engine on {name}: this one cannot split or merge"
         if report.lost_layers or report.storage_trouble is not None:
-            return f"{name}, which has lost layers" if report.lost_layers else "object storage"
+            return f"{name}, which has lost data files" if report.lost_layers else "object storage"
     return ""
 
 
@@ -206,7 +206,7 @@ def _begin(draft: Draft, change: ReshardState) -> None:
         _wait(draft, change, f"waits for {why}")
     else:
         _send(draft, MapStep.BEGIN, _parents(draft.stored, change.joining), change.joining)
-        _wait(draft, change, "the new shard map is being stored")
+        _wait(draft, change, "the new division of the data is being stored")
 
 
 def _fill(draft: Draft, log: Log, change: ReshardState) -> None:
@@ -241,7 +241,7 @@ def _why_not_ready(draft: Draft, log: Log, change: ReshardState, heir: ShardGran
         trouble = (member.start_problem or member.exit) if member is not None else ""
         return f"has not started: {trouble}" if trouble else "has not started"
     if not report.is_ready:
-        return "has lost layers" if report.lost_layers else "still fetches layers"
+        return "has lost data files" if report.lost_layers else "still downloads data"
     # The parents are the measure, not the log: a split is often wanted because the parents cannot keep up with the log.
     parents = [_report(draft, parent) for parent in _parents(draft.stored, [heir])]
     goal = min((parent.ingested_lsn for parent in parents if parent), default=max(log.commit_lsn, report.commit_lsn))
@@ -300,7 +300,7 @@ def _needs_parents(draft: Draft, change: ReshardState) -> str:
         # A compute that does not run gets the new map with its next start.
         may_read = member is not None and member.running and not member.start_problem
         if may_read and (report is None or report.shard_map_version != stored.shard_map_version):
-            return f"{grant.name}, which has not taken the new shard map"
+            return f"{grant.name}, which does not use the new page servers yet"
     if _elapsed_ms(draft, change.switched_ms or 0) < READERS_MS_MAX:
         for shard in change.leaving:
             name = page_server(draft.name, shard)

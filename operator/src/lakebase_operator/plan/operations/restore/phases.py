@@ -82,7 +82,7 @@ def drop_outdated_restore(draft: Draft, log: Log) -> None:
         return
     if newest_main(draft)[1] != restore.branch:
         draft.grant(restore=None)
-        text = f"the status is older than the log, so it does not go on to the state {restore.branch}"
+        text = f"the operator's status was out of date, so it does not go on to the state {restore.branch}"
         draft.event("RestoreDropped", text, warning=True)
 
 
@@ -190,18 +190,18 @@ def _commit(draft: Draft, log: Log, restore: RestoreState) -> None:
             _fail(draft, restore, it.outcome.message)
             return
     if not log.majority_answers():
-        # They have to fence the old log next, and only they can tell that this status is from a backup.
+        # They have to lock the old primary out next, and only they can tell that this status is from a backup.
         draft.wait("waits for a majority of the safekeepers", Topic.RESTORE)
         return
     if restore.upgrade is not None and not is_fenced_for_commit(draft, log):
         if log.majority(lambda it: it.term == stored.term and it.writer != NOBODY):
-            _fail(draft, restore, "the safekeepers have given the term to a writer")
+            _fail(draft, restore, "another primary has taken over meanwhile")
         return
     server = page_server(draft.name, successor.shards[0].shard)
     # The list's time counts if the status is lost. It moves by whole minutes, since new steps bring rounds at once.
     until_ms = max(restore.phase_started_ms, now_ms - now_ms % 60_000) + undo_for
     draft.do(SetMain(server, restore.branch, restore.from_branch, until_ms))
-    draft.wait("waits for object storage to take the new state as the main one", Topic.RESTORE)
+    draft.wait("waits for object storage to record the new state as the current one", Topic.RESTORE)
 
 
 def _may_subscribe(draft: Draft) -> bool:
@@ -214,7 +214,7 @@ def _finish(draft: Draft, restore: RestoreState) -> None:
     """Records the restore once a majority has fenced the old log. The same plan opens the endpoints."""
     left = next((state for state in draft.status.kept if state.branch == restore.from_branch), None)
     if left is not None and not left.end_of_log:
-        draft.wait("waits for a majority of the safekeepers to fence the old log", Topic.RESTORE)
+        draft.wait("waits for a majority of the safekeepers to lock the old primary out", Topic.RESTORE)
         return
     if draft.is_unprepared and restore.upgrade and draft.since_ms(restore.phase_started_ms) <= _UNSEALING_MS_MAX:
         draft.wait("waits for the new primary to admit clients", Topic.RESTORE)

@@ -137,10 +137,10 @@ def _undo(draft: Draft, request: Request) -> Impossible | NotYet | None:
         which = f"the state {request.to} is not kept" if request.to else "no earlier state is kept"
         return Impossible(f"{which}: a restore can be undone only for retention.undoFor")
     if not log_of(draft, state.branch).majority_answers():
-        return NotYet("a majority of the safekeepers that have the log of the kept state")
+        return NotYet("a majority of the safekeepers that have the WAL of the kept state")
     leaving = [name for name in draft.whole.members if name not in draft.observed.members]
     if leaving or not state.end_of_log:
-        return NotYet("the members of the state that was left to be removed")
+        return NotYet("the processes from before the last restore to be removed")
     successor = new_successor(draft, state.branch).but(bootstrap=Bootstrap(log_created=True))
     restore = RestoreState(
         kind=RestoreKind.UNDO,

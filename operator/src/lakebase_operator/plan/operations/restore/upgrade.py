@@ -75,20 +75,20 @@ def end_old_log(draft: Draft, log: Log, restore: RestoreState, upgrade: UpgradeS
     """
     term, is_running = draft.stored.term, upgrade.old_primary in draft.observed.members
     if is_term_taken(draft, log):
-        return "the safekeepers have given the term to a writer"
+        return "another primary has taken over meanwhile"
     if is_running:
         draft.do(RemoveMember(upgrade.old_primary, volume=True))
     if is_running and draft.since_ms(restore.started_ms) <= _STOP_MS_MAX:
         draft.wait(f"waits for {upgrade.old_primary} to stop", Topic.RESTORE)
     elif not log.is_fenced(term, NOBODY):
         fence_to_nobody(draft, log)
-        draft.wait("waits for a majority of the safekeepers to fence the log", Topic.RESTORE)
+        draft.wait("waits for a majority of the safekeepers to lock the old primary out", Topic.RESTORE)
     elif log.majority(lambda it: it.term == term and it.flush_lsn <= log.commit_lsn):
         # An acknowledged commit is on a majority, and so on one of these safekeepers.
         ended = upgrade.but(end_of_log=format_lsn(log.commit_lsn))
         draft.grant(restore=restore.but(upgrade=ended, at_ms=draft.observed.now_ms))
     else:
-        return f"{upgrade.old_primary} did not stop cleanly, and only a writer can confirm its last commits: try again"
+        return f"{upgrade.old_primary} did not stop cleanly, and only a running primary can confirm its last commits: try again"
     return ""
 
 
@@ -101,7 +101,7 @@ def is_fenced_for_commit(draft: Draft, log: Log) -> bool:
     if log.is_fenced(draft.stored.term, NOBODY):
         return True
     fence_to_nobody(draft, log)
-    draft.wait("waits for a majority of the safekeepers to fence the log", Topic.RESTORE)
+    draft.wait("waits for a majority of the safekeepers to lock the old primary out", Topic.RESTORE)
     return False
 
 

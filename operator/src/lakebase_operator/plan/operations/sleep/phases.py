@@ -133,11 +133,11 @@ def _reasons_to_stay(draft: Draft, log: Log) -> Iterator[Awake]:
 def _reasons_to_wake(draft: Draft, log: Log, sleep: SleepState) -> Iterator[str]:
     yield from (need.message for need in _needs(draft))
     if is_term_taken(draft, log):
-        yield "the safekeepers have given the term to a writer"
+        yield "another primary has taken over meanwhile"
     has_forgotten = log.is_fenced(draft.stored.term, NOBODY) and log.commit_lsn < parse_lsn(sleep.commit_lsn)
     if has_forgotten and not draft.stored.is_storage_asleep:
         # Page servers, and so branches and backups, get only what a safekeeper knows to be committed.
-        yield "the safekeepers need a writer to confirm the last commits"
+        yield "the safekeepers need a primary to confirm the last commits"
     # Two hundred branches that all started would keep the proxy's next pod from finding a node.
     stays = draft.stored.is_storage_asleep and shared_proxy(draft.spec, draft.observed.host)
     if is_proxy_silent(draft) and not stays:

@@ -22,10 +22,10 @@ def available_in_sleep(draft: Draft) -> Condition | None:
         text = "no client wakes the lakebase until spec.paused is false"
         return Condition.of("Available", False, "CannotWake", text)
     if draft.stored.is_waking and draft.since_ms(sleep.since_ms) > WAKING_MS_MAX:
-        return Condition.of("Available", False, "CannotWake", "no compute serves yet")
+        return Condition.of("Available", False, "CannotWake", "PostgreSQL has not started yet")
     if draft.status.is_asleep and is_proxy_silent(draft):
         return Condition.of("Available", False, "CannotWake", "the proxy that holds clients does not answer")
-    return Condition.of("Available", True, "OnDemand", "a client that connects gets a primary")
+    return Condition.of("Available", True, "OnDemand", "PostgreSQL starts when a client connects")
 
 
 def page_service_in_sleep(draft: Draft, *, are_silent: bool) -> Condition | None:

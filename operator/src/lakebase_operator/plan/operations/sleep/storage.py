@@ -79,7 +79,7 @@ def _needs(draft: Draft, log: Log, storage: StorageSleep) -> Iterator[str]:
     if _has_unmade_branch(draft):
         yield "a branch is to be made"
     if reads_backup(draft):
-        yield "layers are yet to be copied from a backup"
+        yield "data is yet to be copied from a backup"
     if wanted_count(draft) != len(stored.shards):
         yield "their number changes"
     if storage.lsn and log.commit_lsn > parse_lsn(storage.lsn):
