@@ -58,9 +58,11 @@ impl Samples {
             let value = match *value {
                 None => continue,
                 Some(value) if column.is_boolean => f64::from(value == b"t"),
-                Some(value) => text(value)
-                    .parse()
-                    .map_err(|_| format!("column {:?} is no number: name it in `labels`", column.name))?,
+                Some(value) => text(value).parse().map_err(|_| {
+                    let advice =
+                        "convert an interval or a time with `extract(epoch from …)`, or name a text in `labels`";
+                    format!("column {:?} is no number: {advice}", column.name)
+                })?,
             };
             if self.values.len() == SERIES_MAX {
                 return Err(format!("it returns more than {SERIES_MAX} series"));
