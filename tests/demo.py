@@ -1,9 +1,10 @@
-"""`make demo`: shows a lakebase with the commands that a user has, `lakebase-operator local` alone.
+"""`make demo`: shows a lakebase with the commands that a user has, those of `lakebase` alone.
 
 The demo kills the primary under load; it comes back as a replica. The clients, those of `drill`, remember their commits.
 The demo checks every claim before it prints it. Ctrl-C stops and removes everything.
 """
 
+import os
 import subprocess
 import sys
 import time
@@ -39,7 +40,7 @@ def tell(text: str) -> None:
 
 def wait(what: str) -> Status:
     """Shows on a terminal what the block waits for."""
-    return _console.status(f"[dim]waits for {what}[/]")
+    return _console.status(f"[dim]waiting for {what}[/]")
 
 
 class Shown(LocalLakebase):
@@ -47,17 +48,19 @@ class Shown(LocalLakebase):
 
     def show(self, *arguments: str, timeout_seconds: float = 300) -> None:
         """Prints a command and runs it."""
-        tell(f"[cyan]$ lakebase-operator local {' '.join(arguments)}[/]")
+        tell(f"[cyan]$ lakebase {' '.join(arguments)}[/]")
         self.command(*arguments, timeout_seconds=timeout_seconds)
 
     def show_up(self) -> None:
         """Prints and runs `up`, which reports its own progress."""
-        tell(f"[cyan]$ lakebase-operator local up -f {MANIFEST} --ui[/]")
+        tell(f"[cyan]$ lakebase up -f {MANIFEST} --ui[/]")
         self.command("up", "-f", str(self.manifest_file), "--ui", timeout_seconds=300, output=None)
 
 
 def main() -> int:
     """Runs the demo."""
+    # The commands then give their advice as `lakebase VERB`, as they do for a user.
+    os.environ["LAKEBASE_COMMAND"] = "lakebase"
     with Shown(up=False) as lakebase:
         lakebase.manifest_file.write_text((Path(__file__).parent.parent / MANIFEST).read_text())
         load = Load("app")
@@ -71,13 +74,15 @@ def main() -> int:
         acknowledged, lost = load.verify(target)
         assert not lost, f"lost: {lost[:10]}"
         say(f"{acknowledged:,} commits were acknowledged to clients. All are there: [green]0 lost[/].")
-    tell("Everything was stopped and removed. One of your own: [cyan]docs/guides/local.md[/]")
+    tell("Everything was stopped and removed. To start your own: [cyan]docs/guides/local.md[/]")
     return 0
 
 
 def begin(lakebase: Shown, load: Load) -> LocalTarget:
     """Creates the lakebase from the manifest, and a table in it."""
-    say("From a manifest to a database: one primary, two read replicas, three safekeepers, two page servers.")
+    say(
+        "From a manifest to a database: a primary, two read replicas, three safekeepers for WAL, two page servers for tables."
+    )
     lakebase.show_up()
     with wait("the replicas"):
         lakebase.wait_ready()
@@ -126,7 +131,7 @@ def roles(before: ClusterStatus, after: ClusterStatus, now: ClusterStatus) -> Ta
         was_primary = grant.name == before.primary
         cells = ["[green]primary[/]" if grant.name == status.primary else "replica" for status in (before, after, now)]
         if was_primary:
-            cells[1:] = ["[red]dead[/]", "replica, made anew"]
+            cells[1:] = ["[red]dead[/]", "replica, restarted"]
         table.add_row("", grant.name, *cells)
     return table
 
@@ -150,7 +155,7 @@ def lose_a_page_server(lakebase: Shown, load: Load) -> None:
         lakebase.wait_page_server(0, before)
         wait_commits(load)
         lakebase.wait_ready()
-    tell("Another one serves its pages, from object storage and the log.")
+    tell("A new one has taken over, with the data from object storage and the WAL. Commits go on.")
 
 
 if __name__ == "__main__":

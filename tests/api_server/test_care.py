@@ -380,7 +380,7 @@ def test_page_servers_come_and_go_with_all_their_objects(lakebase: Lakebase) -> 
     """No other member restarts."""
     others = lakebase.pods("compute") | lakebase.pods("safekeeper")
 
-    assert "-> 2: " in lakebase.command("reshard", "2")
+    assert "2 page servers serve" in lakebase.command("reshard", "2")
 
     wait_for("only the new ones have objects", lambda: page_servers(lakebase) == {"demo-ps-1", "demo-ps-2"}, 60)
     lakebase.wait_ready()

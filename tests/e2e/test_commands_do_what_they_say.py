@@ -16,7 +16,10 @@ FENCED_SECONDS = 5.0
 @pytest.mark.promise("`kubectl lakebase` fences, fails over, queries and reports as it says")
 def test_status_psql_and_logs_work(lakebase: Lakebase) -> None:
     """The commands need neither a pod name nor a password."""
-    assert lakebase.command("status").startswith("lakebase demo  Ready")
+    shown = lakebase.command("status", "--verbose")
+    assert f"connect     postgresql://app@demo-rw.{lakebase.namespace.name}:5432/app\n" in shown
+    assert "\nlakebase demo  Ready" in shown
+    wait_for("the primary's figures", lambda: " connection" in lakebase.command("status").partition("\n")[0])
     assert "PostgreSQL 17" in lakebase.command("psql", text="SELECT version()")
     lines = lakebase.command("logs").splitlines()
     assert {line.partition("  ")[0] for line in lines} >= lakebase.pods().keys()
@@ -26,7 +29,7 @@ def test_status_psql_and_logs_work(lakebase: Lakebase) -> None:
 def test_status_watch_redraws_until_ctrl_c(lakebase: Lakebase) -> None:
     """Runs on a terminal, where each frame replaces the previous frame."""
     with on_terminal(lambda theirs: lakebase.spawn("status", "--watch", output=theirs)) as watching:
-        wait_for("three pictures", lambda: watching.count(f"lakebase {lakebase.name}") >= 3)
+        wait_for("three pictures", lambda: watching.count("computes") >= 3)
         assert watching.interrupt() == 130
 
 
@@ -71,7 +74,7 @@ def test_forced_failover_replaces_a_healthy_primary(lakebase: Lakebase) -> None:
     said = lakebase.command("failover", "--force")
 
     assert lakebase.primary() != old
-    assert f"-> {lakebase.primary()}, term" in said
+    assert f"{lakebase.primary()} is the primary now" in said
     assert lakebase.succession(old)["cause"] == "Forced"
     writer.wait_goes_on(len(writer.acknowledged()))
     lakebase.wait_ready()

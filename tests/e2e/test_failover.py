@@ -57,7 +57,7 @@ def test_switchover_promotes_the_requested_replica(lakebase: Lakebase) -> None:
 
     said = lakebase.command("switchover", "--to", target)
 
-    assert f"-> {target}, term" in said
+    assert f"{target} is the primary now" in said
     assert lakebase.primary() == target
     writer.wait_goes_on(len(writer.acknowledged()))
     assert writer.longest_pause_ms() < 15_000

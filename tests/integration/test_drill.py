@@ -118,7 +118,7 @@ def test_drill_fails_on_a_lost_commit(lakebase: LocalLakebase) -> None:
         shown, said = drill.communicate(timeout=DRILL_SECONDS)
 
     assert drill.returncode == 1, said
-    assert "acknowledged commits lost: 1 of " in shown
+    assert shown.startswith("demo has FAILED the drill: it lost 1 of ")
     assert f"the first with the id {row}" in said
     assert branch_names(lakebase.directory) == []
 
@@ -183,7 +183,7 @@ def test_drill_names_the_rule_that_it_needs_and_lets_a_lakebase_sleep(shared: Lo
     after = shared.settled()
 
     assert "acknowledged commits lost: 0 of " in shown
-    assert ("restarted in the same term" in shown) == (spares == 0)
+    assert bool(re.search("primary killed: .*, until it was restarted", shown)) == (spares == 0)
     assert re.search(r"write a page\s+drill-\w+-\d+ ", shown)
     assert (after.term, after.phase) == (before.term, "Asleep")
 

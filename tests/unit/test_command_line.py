@@ -84,7 +84,7 @@ def test_file_errors_are_reported_in_one_line(
         "File name too long": ["local", "status", "--dir", "x" * 300],
         "No such file or directory": ["crds", "/nowhere"],
         "/nowhere does not exist: name a kubeconfig file": ["run"],
-        "there are no members yet": ["local", "kill", "random", *without],
+        "nothing has started yet": ["local", "kill", "random", *without],
         "manifest.json is missing: run `lakebase-operator local up -f FILE --dir ": ["local", "dsn", *without],
         "remove the file, and run `lakebase-operator local up -f FILE --dir ": ["local", "dsn", *damaged],
     }

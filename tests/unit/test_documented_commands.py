@@ -21,7 +21,7 @@ END_OF_COMMAND = re.compile(r"[;&()\n]|\s\|\s|\|\|")
 def verbs(command: click.Command, name: str) -> Iterator[tuple[str, set[str]]]:
     """Yields each verb of a Python program with its options."""
     if isinstance(command, Verb) and not command.hidden:
-        options = [param for param in command.params if isinstance(param, click.Option)]
+        options = [param for param in command.params if isinstance(param, click.Option) and not param.hidden]
         yield name, {spelling for option in options for spelling in (*option.opts, *option.secondary_opts)}
     inner = command.commands if isinstance(command, click.Group) else command.forms if isinstance(command, Verb) else {}
     for word, form in inner.items():

@@ -95,7 +95,7 @@ def test_fence_is_confirmed_despite_an_invalid_manifest() -> None:
     before = ClusterStatus(observed_generation=3, refused_generation=4, term=7, conditions=fenced)
 
     assert confirmation(before, 5, release=False) == ""
-    assert "term 7" in confirmation(before.model_copy(update={"refused_generation": 5}), 5, release=False)
+    assert "fenced: " in confirmation(before.model_copy(update={"refused_generation": 5}), 5, release=False)
     # No release is confirmed while the status still says Fenced.
     assert confirmation(before, 4, release=True) == ""
     assert unconfirmed(before).endswith("the manifest is refused: spec.postgres.hba: no method")

@@ -96,7 +96,7 @@ def test_a_branch_is_declared_with_only_what_was_asked_for(cluster: Cluster) -> 
 
     assert cluster.spec("pr-1") == {"cluster": "demo", "at": "2026-12-22T07:00:00Z", "expiresAfter": "7d"}
     assert cluster.spec("pr-2") == {"cluster": "demo", "parent": "pr-1", "onCreateSQL": ["SELECT 1", "SELECT 2"]}
-    assert "made of demo as of 2026-12-22T07:00:00Z (position 0/30), expires at 2026-12-29T07:00:00Z" in shown
+    assert "a copy of demo as of 2026-12-22 07:00:00 UTC, expires at 2026-12-29 07:00:00 UTC" in shown
     assert "Service pr-1-rw, login in Secret pr-1-app; `kubectl lakebase psql pr-1 -n shop`" in shown
 
 
@@ -116,7 +116,7 @@ def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster
         "--name theirs": "theirs is the name of a branch of other",
         "--name theirs --delete": "demo has no branch theirs",
         "--name new --from gone": "demo has no branch gone",
-        "--name new --from old": "branch old has expired at 2026-12-29T07:00:00Z",
+        "--name new --from old": "branch old has expired at 2026-12-29 07:00:00 UTC",
         "--name old --extend 1d": "branch old has expired",
         "--name new --at soon": "--at: 'soon' is no moment",
         "--name new --at ''": "--at: '' is no moment",
@@ -146,12 +146,12 @@ def test_an_expired_branch_gives_up_its_name(cluster: Cluster) -> None:
     assert metadata(cluster.objects[f"{BRANCHES}/pr-1"])["uid"] != uid
 
 
-@pytest.mark.parametrize(("waiting", "why"), [(["pr-1-0: no node"], "pr-1-0: no node"), ([], "its phase is Creating")])
+@pytest.mark.parametrize(("waiting", "why"), [(["pr-1-0: no node"], "pr-1-0: no node"), ([], "starting storage")])
 def test_a_branch_that_is_not_ready_in_time_stays_declared(cluster: Cluster, waiting: list[str], why: str) -> None:
     """It may only be waiting for a node."""
     cluster.fate = {"phase": "Creating", "waiting": waiting}
 
-    assert f"stays declared: {why}" in cluster.type("branch demo --name pr-1 --timeout 0.01", 1)
+    assert f"keeps starting: {why}" in cluster.type("branch demo --name pr-1 --timeout 0.01", 1)
     assert cluster.spec("pr-1")
 
 
@@ -185,8 +185,8 @@ def test_other_verbs_take_the_name_of_a_branch(cluster: Cluster, monkeypatch: py
         main(["psql", "pr-1"])
 
     assert (run[run.index("--") - 1], run[run.index("env") + 1]) == ("pr-1-0", "PGDATABASE=shop")
-    assert cluster.type("status pr-1").startswith("branch pr-1  Ready  primary pr-1-0")
-    assert cluster.type("status old", 1) == "branch old  Expired\nit expired at 2026-12-29T07:00:00Z\n"
+    assert cluster.type("status pr-1").startswith("pr-1 is healthy")
+    assert cluster.type("status old", 1).startswith("old has expired\n")
     for verb in ("psql", "logs", "switchover"):
         assert "branch old has expired" in cluster.type(f"{verb} old", 1)
     assert "`fence` works only on a lakebase" in cluster.type("fence pr-1", 1)
@@ -222,7 +222,7 @@ def test_restore_without_a_terminal_only_shows_what_would_be_lost(cluster: Clust
     """The request travels in the annotation, and the time for an undo comes from the manifest."""
     shown = cluster.type("restore demo --to '2026-12-22 08:00 UTC'", 1)
 
-    assert "demo goes back to 2026-12-22 08:00:00 UTC (position 0/30)" in shown
+    assert "demo goes back to 2026-12-22 08:00:00 UTC (LSN 0/30)" in shown
     assert "kept for 2h: `kubectl lakebase restore demo --undo`" in shown
     assert "add --yes" in shown
     assert json.loads(annotations(cluster.objects[DEMO])[naming.ANNOTATION_REQUEST])["kind"] == "preview"

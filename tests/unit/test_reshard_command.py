@@ -39,7 +39,7 @@ def test_the_command_waits_for_the_status_of_its_own_manifest(changes: dict[str,
     [
         ({"last_resharding": FAILED}, "given up: no node"),
         ({"declared_shards": 3}, "3 page servers were declared meanwhile"),
-        ({"declared_shards": 0}, "this operator cannot change page servers"),
+        ({"declared_shards": 0}, "operator is too old to change page servers"),
         ({"refused_generation": 5}, "the manifest has a mistake"),
         ({"conditions": (Condition(type="Paused", status="True", reason="Declared"),)}, "is paused"),
     ],

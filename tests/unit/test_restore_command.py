@@ -106,7 +106,7 @@ class Scene(Person):
     def type(self, line: str) -> None:
         """Runs the command."""
         options = lakebase().commands["restore"].make_context("restore", shlex.split(line)).params
-        del options["root"]
+        del options["root"], options["branch"]
         restore(
             scripted(lambda: self.status, lambda: next(reversed(self.requests), None), self._write), self, **options
         )
@@ -145,16 +145,16 @@ def test_a_restore_goes_to_the_moment_that_was_shown(capsys: pytest.CaptureFixtu
     assert (done.kind, done.to, done.from_branch, done.asked_ms) == ("restore", asked.to, "present", NOW_MS)
     shown = capsys.readouterr()
     assert shown.out.splitlines() == [
-        "demo goes back to 2026-12-22 07:50:00 UTC (position 0/3000000). "
+        "demo goes back to 2026-12-22 07:50:00 UTC (LSN 0/3000000). "
         "The last commit that stays is of 2026-12-22 07:49:59 UTC.",
         "Lost: about 1,234 transactions (12 MiB of WAL), the newest of 2026-12-22 07:59:59 UTC, "
         "and all that is committed until it is done.",
         "The present state is kept for 1d: `lakebase restore --undo` returns to it.",
-        "demo is restored to 2026-12-22 07:49:59 UTC (position 0/3000000). It took 2.1 s; writes stood still for 120 ms.",
-        "Not in the database: the commits after 0/3000000, up to 0/3D00000.",
+        "demo is restored to 2026-12-22 07:49:59 UTC (LSN 0/3000000). It took 2.1 s; writes stood still for 120 ms.",
+        "Not in the database: the commits after LSN 0/3000000, up to 0/3D00000.",
         "The state before is kept until 2026-12-23 08:00:00 UTC: `lakebase restore --undo` returns to it.",
     ]
-    assert "starting the members of the new state" in shown.err
+    assert "starting PostgreSQL on the restored data" in shown.err
 
 
 def test_a_restore_returns_only_when_clients_reach_the_primary(capsys: pytest.CaptureFixture[str]) -> None:
@@ -227,7 +227,7 @@ def test_a_slow_restore_goes_on_and_keeps_a_second_one_out() -> None:
     )
 
     assert scene.failure("--to 0/1 -y --timeout 9").endswith(
-        "goes on: starting the members of the new state; demo-3: no node"
+        "goes on: starting PostgreSQL on the restored data; demo-3: no node"
     )
     assert "a restore of demo is under way" in scene.failure("--to 0/1 -y")
     assert scene.kinds() == ["preview", "restore"]

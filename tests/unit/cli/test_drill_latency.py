@@ -30,5 +30,5 @@ def test_only_calls_between_the_readings_count(calls: tuple[int, int, int], mean
 @pytest.mark.parametrize("after", [(5, 5, 0), (1, 1, 0), (1, 90, 0)])
 def test_idle_or_restarted_member_has_no_latency(after: tuple[int, int, int]) -> None:
     """The difference would be meaningless."""
-    with pytest.raises(CommandFailed, match="restarted, or was idle"):
+    with pytest.raises(CommandFailed, match="restarted or was idle"):
         between("disk", reading(5, 5, 0), reading(*after))

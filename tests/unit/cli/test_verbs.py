@@ -226,7 +226,7 @@ def test_only_a_failover_replaces_a_pending_request(scene: Scene) -> None:
     assert scene.request() == WAITING
 
     scene.operator = lambda asked: {"lastRequest": asked, "failovers": [record("Forced", asked)]}
-    assert "Forced" in scene.type("failover", "--force")
+    assert "is the primary now" in scene.type("failover", "--force")
 
 
 def test_a_replaced_switchover_says_so(scene: Scene) -> None:
@@ -296,7 +296,7 @@ def test_cancel_withdraws_only_what_has_not_begun(scene: Scene) -> None:
 def test_fence_and_reshard_change_only_their_field(scene: Scene) -> None:
     """The other settings of the page servers stay."""
     scene.operator = lambda _: {"conditions": [{"type": "Fenced", "status": "True", "reason": "MajorityFenced"}]}
-    assert scene.type("fence").startswith("fenced in term 3")
+    assert scene.type("fence").startswith("fenced: no client can write")
     scene.write(shards=[SHARD])
     assert scene.type("reshard", "1") == "1 page server serves\n"
 
@@ -310,7 +310,7 @@ def test_reshard_says_what_it_waited_for(scene: Scene) -> None:
     scene.operator = lambda _: {"declaredShards": 3, "waiting": ["for a node"]}
     scene.pause()
 
-    assert "not done in time, but still declared: for a node" in scene.type("reshard", "3 --timeout 2", 1)
+    assert "not done in time, but the change goes on: for a node" in scene.type("reshard", "3 --timeout 2", 1)
 
 
 def test_branches_are_created_extended_listed_and_deleted(scene: Scene) -> None:
@@ -328,7 +328,7 @@ def test_restore_shows_the_answer_to_its_preview(scene: Scene) -> None:
     answer = {"branch": "present", "lsn": "0/30", "newestLsn": "0/40"}
     scene.operator = lambda asked: {"restoreAnswer": {"request": asked, **answer}}
 
-    assert "demo goes back to position 0/30" in scene.type("restore", "--to 0/30", 1)
+    assert "demo goes back to LSN 0/30" in scene.type("restore", "--to 0/30", 1)
 
 
 def test_backup_waits_for_its_turn_and_reports_the_run(scene: Scene) -> None:
@@ -356,7 +356,7 @@ def test_a_failover_replaces_an_unreadable_request(scene: Scene) -> None:
     scene.api.write(f"{SHOP}/lakebaseclusters/demo", {"metadata": {"annotations": annotations}})
     scene.operator = lambda asked: {"lastRequest": asked, "failovers": [record("Forced", asked)]}
 
-    assert "Forced" in scene.type("failover", "--force")
+    assert "is the primary now" in scene.type("failover", "--force")
 
 
 @pytest.mark.parametrize("scene", ["local"], indirect=True)
@@ -731,7 +731,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "dsn": (Scene.write, "", "postgresql://app:secret@"),
     "status": (Scene.write, "--json", '"primary": "demo-0"'),
     "logs": (play_log, "", "demo-0 ready"),
-    "branch": (play_branch, "", "dev Made demo"),
+    "branch": (play_branch, "", "dev running demo"),
     "branch create": (Scene.write, "dev", "branch dev is ready"),
     "branch list": (play_branch, "--json", '"atMs": 0, "expiresMs": 0, "aloneBytes": 9'),
     "branch extend": (play_branch, "dev 1d", "branch dev expires at"),
@@ -739,7 +739,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "branch diff": (play_available_branch, "dev", "-CREATE TABLE parent; +CREATE TABLE own;"),
     "branch delete": (play_branch, "dev", "branch dev is deleted"),
     "history": (play_history, "--json", '"atMs": 2000, "lsn": "0/20", "transaction": null, "what": "restore point a"'),
-    "restore": (play_restore, "--to 0/30 --yes", "demo is restored to position 0/30"),
+    "restore": (play_restore, "--to 0/30 --yes", "demo is restored to LSN 0/30"),
     "upgrade": (play_upgrade, "--to 18 --yes", "demo runs PostgreSQL 18. Writes stood still for 7.0 s."),
     "backup": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
     "backup create": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
@@ -752,10 +752,10 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "lakehouse sync": (play_mirror, "--json", '"table": "public.t\\u001b", "state": "current"'),
     "lakehouse verify": (play_mirror, "", "public.t?: equal, 1,000 rows"),
     "export": (play_export, "", "--cluster=c --branch=present|the copy is on volume claim out"),
-    "switchover": (play_failover, "", "demo-0, term 3 -> demo-1, term 4"),
-    "failover": (play_failover, "--force", "demo-0, term 3 -> demo-1, term 4"),
+    "switchover": (play_failover, "", "demo-1 is the primary now, in place of demo-0"),
+    "failover": (play_failover, "--force", "demo-1 is the primary now, in place of demo-0"),
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
-    "fence": (lambda scene: scene.write(**FENCED), "", "fenced in term 3"),
+    "fence": (lambda scene: scene.write(**FENCED), "", "fenced: no client can write"),
     "drill": (play_drill, "--seconds 1", "conditional writes: honoured acknowledged commits lost: 0 of"),
     "reshard": (lambda scene: scene.write(shards=[SHARD]), "1", "1 page server serves"),
     "reconnect": (play_pooler, "", f"{naming.pooler('demo', 0)} {RECONNECTED}"),

@@ -1,61 +1,100 @@
-"""The progress that `up` shows while it waits."""
+"""What commands show while they wait."""
 
-from io import StringIO
+import os
+import pty
+from contextlib import redirect_stderr, redirect_stdout
 
 import pytest
-from rich.console import Console
 
-from lakebase_operator.api.status import ClusterStatus, Condition, MemberCounts
-from lakebase_operator.cli.views.progress import Progress, members
+from lakebase_operator.api.status import ClusterStatus, Condition
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.terminal_line import LINE
+from lakebase_operator.cli.views.progress import Progress, start_stage
 
-BEGINS = ClusterStatus()
-WAITS = ClusterStatus(
-    waiting=("bootstrap: waits for demo-sk-0 to answer", "another thing"),
-    members=MemberCounts(safekeepers="1/3", page_servers="0/2"),
+NO_PRIMARY = Condition.of("Available", False, "NoPrimary", "PostgreSQL has not started yet")
+STORAGE = (Condition.of("WriteQuorum", True, "AllMembers"), Condition.of("PageService", True, "AllShardsServe"))
+WAITS = ClusterStatus(waiting=("bootstrap: waits for demo-sk-0 to answer", "another thing"), conditions=(NO_PRIMARY,))
+STARTS = ClusterStatus(summary="NoPrimary: PostgreSQL has not started yet", conditions=(NO_PRIMARY, *STORAGE))
+
+
+class Log(Person):
+    """A person whose clock the test sets, and whose remarks it reads."""
+
+    def __init__(self) -> None:
+        self.elapsed, self.lines = 0.0, list[str]()
+        super().__init__(0)
+
+    def seconds(self) -> float:
+        return self.elapsed
+
+    def remark(self, text: str) -> None:
+        self.lines.append(text.strip())
+
+
+def logged(*statuses: ClusterStatus, seconds: float = 3) -> list[str]:
+    """Returns the log of a start that has each status for so many seconds."""
+    log = Log()
+    progress = Progress(log)
+    for status in statuses:
+        log.elapsed += seconds
+        progress.show(start_stage(status), status)
+    return log.lines
+
+
+def with_condition(status: ClusterStatus, condition: Condition) -> ClusterStatus:
+    """Returns the status with one more condition."""
+    return status.model_copy(update={"conditions": (*status.conditions, condition)})
+
+
+def test_a_healthy_start_logs_each_stage_once_and_no_reasons() -> None:
+    """Regression: `NoPrimary` and the like made a healthy start read like an outage."""
+    restarting = with_condition(WAITS, Condition.of("Degraded", True, "SafekeeperMissing", "demo-sk-0: missing"))
+
+    assert logged(WAITS, restarting, STARTS, WAITS) == ["3 s  starting storage", "9 s  starting PostgreSQL"]
+
+
+def test_a_slow_stage_says_what_it_waits_for() -> None:
+    """The next stage is judged by its own time."""
+    assert logged(WAITS, WAITS, STARTS, STARTS, seconds=20) == [
+        "20 s  starting storage",
+        "40 s  starting storage: waits for demo-sk-0 to answer",
+        "60 s  starting PostgreSQL",
+        "80 s  starting PostgreSQL: PostgreSQL has not started yet",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("trouble", "expected"),
+    [
+        (Condition.of("ObjectStorage", False, "NoAccess", "no credentials"), "object storage fails: no credentials"),
+        (Condition.of("Degraded", True, "CannotStart", "demo-0: no image"), "demo-0: no image"),
+    ],
 )
-GOES_ON = ClusterStatus(members=MemberCounts(safekeepers="3/3", page_servers="1/2", replicas="0/2"))
-
-
-def shown(*statuses: ClusterStatus, is_terminal: bool) -> tuple[str, Progress]:
-    """Returns the output for these statuses, and the object that wrote it."""
-    output = StringIO()
-    console = Console(
-        file=output, force_terminal=is_terminal, force_interactive=is_terminal, color_system=None, width=100
-    )
-    with Progress(console) as progress:
-        for status in statuses:
-            progress.show(status)
-    return output.getvalue(), progress
-
-
-def test_a_log_gets_a_line_for_each_new_thing() -> None:
-    """Each line has the time since the start. Repeated lines would fill the log."""
-    text, progress = shown(BEGINS, WAITS, WAITS, GOES_ON, WAITS, is_terminal=False)
-
-    assert text == "   0 s  bootstrap: waits for demo-sk-0 to answer\n"
-    assert progress.waits_for == "bootstrap: waits for demo-sk-0 to answer"
-
-
-def test_progress_includes_the_error_of_object_storage() -> None:
+def test_an_error_is_shown_at_once(trouble: Condition, expected: str) -> None:
     """Missing credentials are the most frequent reason why a new lakebase does not start, and no other output names them."""
-    refused = Condition(type="ObjectStorage", status="False", reason="NoAccess", message="no credentials")
-    text, progress = shown(WAITS.model_copy(update={"conditions": (refused,)}), is_terminal=False)
-
-    assert text == "   0 s  bootstrap: waits for demo-sk-0 to answer (no credentials)\n"
-    assert progress.waits_for.endswith("(no credentials)")
+    assert logged(with_condition(WAITS, trouble)) == [f"3 s  starting storage: {expected}"]
 
 
-def test_a_terminal_has_one_line_that_is_gone_at_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Later output replaces the line."""
+def test_a_terminal_has_one_line_that_gives_way_to_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A line that wraps, or has a line break, could not be erased."""
     monkeypatch.setenv("TERM", "xterm")
-    text, _ = shown(WAITS, GOES_ON, is_terminal=True)
+    ours, theirs = pty.openpty()
+    person = Log()
+    with (
+        os.fdopen(theirs, "w") as terminal,
+        redirect_stdout(terminal),
+        redirect_stderr(terminal),
+        LINE.during_command(),
+    ):
+        person.progress("first")
+        person.progress("two\nlines " * 20)
+        person.tell_json("result")
+        person.progress("last")
+    shown = b""
+    while shown.count(b"\r\x1b[K") < 5:
+        shown += os.read(ours, 4096)
+    os.close(ours)
 
-    assert "0 s  safekeepers 3/3, page servers 1/2, replicas 0/2  bootstrap: waits" in text
-    assert text.count("\n") <= 1
-    assert "\x1b[2K" in text.rpartition("replicas")[2]
-
-
-def test_members_of_which_none_is_known_yet_are_not_counted() -> None:
-    """The counts `0/0` would look as if all members were there."""
-    assert members(BEGINS) == ""
-    assert members(WAITS) == "safekeepers 1/3, page servers 0/2"
+    _, first, long, result, last, end = shown.decode().split("\r\x1b[K")
+    assert (first, result, last, end) == ("   0 s  first", '"result"\r\n', "   0 s  last", "")
+    assert (len(long), "\n" in long, person.lines) == (79, False, [])

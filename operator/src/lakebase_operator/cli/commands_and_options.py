@@ -250,6 +250,8 @@ def _data(on: _Platform) -> list[Verb]:
             ),
             option("-y --yes", "", "do not ask"),
             _TIMEOUT,
+            # A branch cannot be restored in place. The option leads to the message that names the way.
+            *([option("--branch", "NAME", "", hidden=True)] if on.is_local else []),
             exclusive=["--to --before --undo"],
             needs="--to --before --undo",
         ),

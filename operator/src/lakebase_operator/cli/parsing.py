@@ -151,7 +151,11 @@ def _split(command: click.Command, ctx: click.Context, words: list[str]) -> tupl
         name, equals, text = word.partition("=")
         if name not in known and word[:2] in known:
             name, equals, text = word[:2], "=", word[2:]
-        longer = [each for each in known if each.startswith(name)] if re.match("--.", name) else []
+        longer = (
+            [each for each in known if each.startswith(name) and not known[each].hidden]
+            if re.match("--.", name)
+            else []
+        )
         names = [name] if name in known else [each for each in longer if each == _spelling(known[each], each)]
         has_value = bool(rest) and not _OPTION.fullmatch(rest[0])
         if passes_on and operands and "-n" in known and not _is_plugins(word, has_value):

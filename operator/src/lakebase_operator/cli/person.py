@@ -10,13 +10,14 @@ from pydantic.alias_generators import to_camel
 from rich.console import Console, RenderableType
 from rich.text import Text
 
+from lakebase_operator.cli.terminal_line import LINE
 from lakebase_operator.platform.point_in_time_parser import read_moment
 from lakebase_operator.platform.user_messages import CommandFailed
 
 ANSWER_SECONDS = 30.0
 """An operator that runs answers within a second. After this long without any answer, a command gives up."""
 _QUIET_SECONDS = 2.0
-"""Progress is shown only after this long, since most branches and restores are done by then."""
+"""A log gets progress only after this long, since most branches and restores are done by then."""
 _SHOWN_MAX = 8
 """This many recent lines of progress are not repeated. While members start, the operator alternates between a few."""
 
@@ -48,27 +49,38 @@ class Person:
 
     def tell(self, shown: RenderableType) -> None:
         """Prints a result."""
+        LINE.erase()
         Console(highlight=False).print(Text(shown) if isinstance(shown, str) else shown, soft_wrap=True)
 
     def tell_json(self, shown: object) -> None:
         """Prints a result for programs. Dataclasses get keys as in the status: `atMs`."""
+        LINE.erase()
         print(json.dumps(shown, indent=2, default=_fields))
 
     def remark(self, text: str) -> None:
         """Prints something that is no result."""
+        LINE.erase()
         print(text, file=sys.stderr, flush=True)
 
     def progress(self, text: str) -> None:
-        """Prints what the command waits for, unless it has said so lately."""
-        seconds = self.seconds() - self._began_at
-        if text and text not in self._shown and seconds >= _QUIET_SECONDS:
+        """Shows what the command waits for, as `step` does. A log gets nothing of a short wait."""
+        if text and (LINE.is_enabled or self.seconds() - self._began_at >= _QUIET_SECONDS):
+            self.step(text)
+
+    def step(self, text: str) -> None:
+        """Shows what the command does: in a terminal on one line that changes, in a log unless it has said so lately."""
+        line = f"{self.seconds() - self._began_at:4.0f} s  {text}"
+        if LINE.is_enabled:
+            LINE.show(line)
+        elif text not in self._shown:
             self._shown.append(text)
-            self.remark(f"{seconds:4.0f} s  {text}")
+            self.remark(line)
 
     def confirm(self, question: str) -> None:
         """Returns if the person answers yes. Raises: CommandFailed, also if there is no terminal to ask at."""
         if not sys.stdin or not sys.stdin.isatty():
             raise CommandFailed("nothing was changed, since there is no terminal to ask at: add --yes to go on")
+        LINE.erase()
         print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             raise CommandFailed("nothing was changed")

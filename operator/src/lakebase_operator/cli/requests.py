@@ -7,6 +7,7 @@ from lakebase_operator.api.point_in_time import format_time
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Target
+from lakebase_operator.cli.terminal_line import LINE
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.user_messages import CommandFailed
 
@@ -72,6 +73,8 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
                 request = Request(str(uuid.uuid4()), RequestKind.WAKE_STORAGE, asked_ms=person.now_ms())
                 submit(target, person, request)
         if not is_stopping and not status.are_pages_on_demand:
+            # `psql` and `export` go on with programs that write to the terminal themselves.
+            LINE.erase()
             return status
         if person.seconds() > deadline:
             why = "; ".join(status.waiting) or "does the operator run?"

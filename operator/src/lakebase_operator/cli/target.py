@@ -7,6 +7,7 @@ from typing import Protocol
 
 from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.branches import over
@@ -33,6 +34,20 @@ class FoundBranch:
     def is_over(self) -> bool:
         """Whether the branch has no data, and never will again."""
         return self.status is not None and self.status.phase in ENDED_PHASES
+
+
+@dataclass(frozen=True)
+class BranchUse:
+    """What only the platform knows of a branch that has data."""
+
+    phase: str | None
+    """That of the branch's own status, or `DOWN`; None if it cannot be read."""
+    disk_bytes: int | None = None
+    """What deleting the branch frees on this machine; None on Kubernetes."""
+
+
+DOWN = "Down"
+"""The phase of the branches of a lakebase that was stopped."""
 
 
 @dataclass(frozen=True)
@@ -88,6 +103,10 @@ class Branches(Protocol):
 
     def find(self, name: str) -> FoundBranch | None:
         """Returns the declared branch of this name."""
+        ...
+
+    def use(self, entry: BranchEntry) -> BranchUse:
+        """Returns whether a branch of the lakebase's status runs, and what it takes of this machine."""
         ...
 
     def create(self, branch: Branch) -> None:

@@ -15,6 +15,7 @@ from lakebase_operator.platform.point_in_time_parser import read_duration_ms
 NEVER = 0
 LIFETIME_MS_MAX = 3650 * 86_400_000
 _SECONDS_MAX = 31_536_000
+_NAME_CHARACTERS_MAX = 40
 _PORT_MAX = 65534
 """The read-only endpoint takes the next port."""
 
@@ -83,11 +84,22 @@ def keep(text: str) -> str:
 
 
 def branch_name(text: str) -> str:
-    """The rules are those of a lakebase's name."""
+    """The rules are those of a lakebase's name. A refusal suggests a similar name."""
     try:
         return naming.check_cluster_name(text)
     except ValueError as error:
-        raise ValueError(str(error).removeprefix("cluster name ")) from error
+        problem, similar = str(error).removeprefix("cluster name "), _similar_name(text)
+        raise ValueError(f"{problem}; try {similar}" if similar else problem) from error
+
+
+def _similar_name(text: str) -> str:
+    """Returns a valid name with the text's letters and digits; empty if it has none."""
+    name = "-".join(re.findall("[a-z0-9]+", text.lower()))
+    name = f"b-{name}" if name[:1].isdecimal() else name
+    name = name[:_NAME_CHARACTERS_MAX].rstrip("-")
+    while name.endswith(naming.MEMBER_ENDS):
+        name = "".join(name.rsplit("-", 1))
+    return name
 
 
 def transaction(text: str) -> int:

@@ -1,10 +1,12 @@
-"""Loads and runs the function of a verb. Imports nothing of the rest of the operator until then."""
+"""Loads and runs the function of a verb. Imports none of the operator's models until then."""
 
 import atexit
 import gc
 from collections.abc import Callable
 from importlib import import_module
 from typing import Any
+
+from lakebase_operator.cli.terminal_line import LINE
 
 
 def load(name: str) -> Callable[..., Any]:
@@ -19,7 +21,8 @@ def exit_status(program: str, run: Callable[[], int | None]) -> int:
     atexit.register(gc.freeze)
     try:
         try:
-            return run() or 0
+            with LINE.during_command():
+                return run() or 0
         except Exception as error:  # noqa: BLE001  # `report` raises unexpected errors again.
             return load("errors:report")(program, error)
     except KeyboardInterrupt:

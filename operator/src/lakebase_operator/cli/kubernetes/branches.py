@@ -6,12 +6,14 @@ from typing import cast
 
 from lakebase_operator import naming
 from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.api.manifest import ManifestError, parse_branch
 from lakebase_operator.api.quantities import format_duration
 from lakebase_operator.cli.kubernetes.gitops import warn_if_managed
 from lakebase_operator.cli.kubernetes.session import Session
-from lakebase_operator.cli.target import FoundBranch
+from lakebase_operator.cli.target import BranchUse, FoundBranch
 from lakebase_operator.plan.branch.endpoints import SETTLE_MS
+from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.kubernetes.api import ApiFailed
 from lakebase_operator.platform.kubernetes.custom_resources import read_status
 from lakebase_operator.platform.kubernetes.ownership import is_controlled
@@ -44,6 +46,18 @@ class KubernetesBranches:
         self._uids[name] = str(meta["uid"])
         created_ms = int(datetime.fromisoformat(str(meta["creationTimestamp"])).timestamp() * 1000)
         return FoundBranch(host_of(found), created_ms, None if stored is None else stored.status)
+
+    def use(self, entry: BranchEntry) -> BranchUse:
+        try:
+            found = self.find(entry.name)
+        except StatusUnreadable:
+            return BranchUse(None)
+        except ApiFailed as error:
+            # The right to read the lakebase is enough for the rest of the list.
+            if error.status == HTTPStatus.FORBIDDEN:
+                return BranchUse(None)
+            raise
+        return BranchUse(found.status.phase if found is not None and found.status is not None else "")
 
     def create(self, branch: Branch) -> None:
         self._create(branch, {})
@@ -81,7 +95,7 @@ class KubernetesBranches:
         while (found := self._session.get(BRANCH, name)) is not None and metadata(found)["uid"] == uid:
             if self._person.seconds() > deadline:
                 raise CommandFailed(f"branch {name} is marked for deletion, but is still there: does the operator run?")
-            self._person.progress(f"removing the members of {name}")
+            self._person.progress(f"deleting branch {name}")
             self._person.pause()
 
     def read(self, name: str) -> Branch:

@@ -1,12 +1,17 @@
 """The branches of a lakebase on this machine, and Branch manifests in files."""
 
-from collections.abc import Sequence
+import os
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from functools import cached_property
 from graphlib import CycleError, TopologicalSorter
+from pathlib import Path
 
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
-from lakebase_operator.cli.target import FoundBranch
+from lakebase_operator.cli.target import DOWN, BranchUse, FoundBranch
 from lakebase_operator.cli.verbs.branch import await_ready
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.branch_homes import is_deleted
@@ -17,11 +22,14 @@ from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import FileDamaged
 from lakebase_operator.platform.local.operator_version import check_operator_version
 from lakebase_operator.platform.local.passwords import Passwords
+from lakebase_operator.platform.local.running import is_stopped
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.password_check import is_serving
 from lakebase_operator.platform.user_messages import CommandFailed
 
 _POLL_SECONDS = 0.03
+_BLOCK_BYTES = 512
+"""The unit of `st_blocks`."""
 
 
 def check_branches(directory: Directory, lakebase: str, manifests: Sequence[Branch]) -> list[Branch]:
@@ -69,7 +77,7 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             while await_ready(branches, person, name, seconds).not_in_force or not _is_serving(own):
                 if person.seconds() > deadline:
                     raise CommandFailed(
-                        f"branch {name} is not as declared after {seconds:g} s: see {own.status_command}"
+                        f"branch {name} does not match its manifest after {seconds:g} s: see {own.status_command}"
                     )
                 person.pause()
         except CommandFailed:
@@ -111,6 +119,21 @@ class LocalBranches:
         is_current = status is not None and status.observed_generation >= self.generations.get(name, 0)
         return FoundBranch(stored.manifest.spec.cluster, stored.created_ms, status if is_current else None)
 
+    def use(self, entry: BranchEntry) -> BranchUse:
+        """Counts the branch's own files, its WAL at the safekeepers, and its objects if those are files, too."""
+        own, found = self._directory.of_branch(entry.name), self.find(entry.name)
+        phase = found.status.phase if found is not None and found.status is not None else ""
+        logs = (self._directory.root / "volumes").glob(f"*/data/logs/*/{entry.branch}")
+        size = _disk_bytes([own.home, *own.volumes(), *logs])
+        if self._directory.settings().object_storage_url.startswith("file://"):
+            size += entry.alone_bytes or 0
+        return BranchUse(DOWN if self._is_stopped else phase, size)
+
+    @cached_property
+    def _is_stopped(self) -> bool:
+        """Asked once for a list, since it may look at every process of the machine."""
+        return is_stopped(self._directory)
+
     def create(self, branch: Branch) -> None:
         create_branch(self._directory, branch)
 
@@ -151,6 +174,18 @@ class LocalBranches:
         login, port = Passwords(own.secrets).application(), own.endpoint(READ_WRITE)
         uri = f"postgresql://{join_address(own.loopback, port)}/" if login is None else login.at(port).uri
         return f"  {own.command('psql')}\n{uri}"
+
+
+def _disk_bytes(directories: Iterable[Path]) -> int:
+    """Returns what the files take of the disk, as `du` does: a compute's files have holes."""
+    blocks = 0
+    for directory in directories:
+        for parent, _, names in os.walk(directory):
+            for path in (parent, *(f"{parent}/{name}" for name in names)):
+                # A running member removes files at any time.
+                with suppress(FileNotFoundError):
+                    blocks += os.lstat(path).st_blocks
+    return blocks * _BLOCK_BYTES
 
 
 def _is_serving(directory: Directory) -> bool:

@@ -25,7 +25,7 @@ def _member(directory: Directory, selector: str) -> str:
     notes = {path.name: MemberNote.read(path) for path in directory.members.iterdir()}
     known = sorted(name for name, note in notes.items() if note is not None)
     if not known:
-        raise NotReady(f"there are no members yet: {directory.status_command} shows what it waits for")
+        raise NotReady(f"nothing has started yet: {directory.status_command} shows what it waits for")
     if selector == "primary":
         return read_primary(directory)
     if selector == "random":

@@ -13,14 +13,14 @@ from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
-from rich.console import Console
-
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
-from lakebase_operator.cli.views.progress import Progress
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.terminal_line import LINE
+from lakebase_operator.cli.views.progress import APPLYING, STARTING_STORAGE, Progress, cause, start_stage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX, IMPORT_JOB
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
@@ -73,6 +73,13 @@ _START_SECONDS = 30.0
 _START_FAILS_SECONDS = 30.0
 # `up` gives up once the operator or the local proxy has exited after this many starts.
 _STARTS_MAX = 3
+
+
+class _Starter(Person):
+    """`up` logs its progress to stdout, so that stderr has nothing but an error."""
+
+    def remark(self, text: str) -> None:
+        print(text, flush=True)
 
 
 def bring_up(
@@ -137,8 +144,10 @@ def bring_up(
                 _start(directory, ui)
                 # Release the claim on the setup: from here on, a second `up` adopts the running processes.
                 claim.close()
-                with Progress(Console(highlight=False)) as progress:
-                    _wait_available(directory, generation, timeout_seconds, progress)
+                try:
+                    _wait_available(directory, generation, timeout_seconds, Progress(_Starter(_POLL_SECONDS)))
+                finally:
+                    LINE.erase()
         except BaseException as error:
             clean_up(directory, error, is_new=is_new, was_there=was_there)
             raise
@@ -153,7 +162,10 @@ def bring_up(
         print(f"  {other.message}")
     apply_branches(directory, wish.branches, timeout_seconds)
     if failed := _failed_entries(directory):
-        print(f"{invocation.program()}: available, but not all is as declared: {failed}", file=sys.stderr)
+        print(
+            f"{invocation.program()}: available, but a role or a database of the manifest has failed: {failed}",
+            file=sys.stderr,
+        )
     if foreground:
         _run_in_foreground(directory)
     return 1 if failed else 0
@@ -191,12 +203,12 @@ def _settings(
         if known.name != declared.metadata.name:
             raise NotReady(
                 f"{directory.root} holds the lakebase {known.name}, not {declared.metadata.name}: "
-                "choose another --dir, or end that one with `down --delete-data`"
+                f"choose another --dir, or delete that one with `{directory.command('down --delete-data')}`"
             )
         if object_storage is None:
             url = known.object_storage_url
         elif known.object_storage_url != url:
-            raise NotReady(f"this lakebase keeps its pages in {known.object_storage_url}; it cannot be moved to {url}")
+            raise NotReady(f"this lakebase keeps its data in {known.object_storage_url}; it cannot be moved to {url}")
     pgbouncer, loopback = pgbouncer_for(directory, declared), loopback_for(directory, ipv6=ipv6)
     return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer, loopback=loopback)
 
@@ -261,7 +273,7 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
             )
         raise NotReady(
             f"in use by another program on {directory.loopback}: port {text}. End it: "
-            "a lakebase keeps its ports, by which clients find it"
+            "a lakebase cannot change its ports, since clients know them"
         )
 
 
@@ -364,7 +376,7 @@ def print_ui(directory: Directory) -> None:
     """`ui`: prints the address of the operator's page. Raises: NotReady."""
     address = ui_address(directory)
     if not address:
-        raise NotReady(f"the page is off: {directory.up} with --ui has the operator serve it")
+        raise NotReady(f"the page is off: run {directory.up} with --ui to turn it on")
     print(address)
 
 
@@ -386,6 +398,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
     # A stopped operator's status may be out of date. The new operator rewrites it when anything changes.
     old = None if daemons_run(directory) else read_status(directory)
     may_start_at, has_ui = time.monotonic(), bool(ui_address(directory))
+    stage = APPLYING if old is None and _bootstrap(directory).declared else STARTING_STORAGE
     while True:
         stored = read_status(directory)
         status = stored.status if stored is not None else ClusterStatus()
@@ -400,8 +413,10 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
             and (not has_ui or _is_listening(directory, directory.ports.all()[UI]))
         ):
             return
-        # Do not show what the previous generation was waiting for.
-        progress.show(status if status.observed_generation >= generation else ClusterStatus())
+        # Neither what the previous generation waited for is news, nor that all was well before `down`.
+        is_news = status.observed_generation >= generation and (stored != old or not status.holds("Available"))
+        stage = start_stage(status) if is_news else stage
+        progress.show(stage, status if is_news else None)
         # A missing supervisor alone is no error: a running operator would start another.
         if running_supervisor(directory.supervisor) is None and not left_behind(directory.supervisor):
             raise NotReady("everything was stopped by another command")
@@ -417,9 +432,9 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         if time.monotonic() > deadline:
             within, see = f"within {timeout_seconds:g} s", f"{directory.status_command} shows its state"
             if is_current and missing:
-                lacks = f"not all that is declared is in force {within}: {'; '.join(missing)}"
+                lacks = f"not all of the manifest was applied {within}: {'; '.join(missing)}"
                 raise NotReady(f"available, but {lacks}; it goes on, and {see}")
-            why = progress.waits_for or last_line(directory.logs / "operator.log")
+            why = progress.waits_for or cause(status) or last_line(directory.logs / "operator.log")
             raise NotReady(f"not available {within}: {why}; {see}")
         for _ in range(1 if is_usable or status.holds("Available") else _QUIET_POLLS):
             time.sleep(_POLL_SECONDS)
@@ -538,7 +553,7 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
         return
     if not is_new:
         if interrupted and begun:
-            print(f"interrupted: what runs goes on; `{invocation.command()} down` stops it", file=sys.stderr)
+            print(f"interrupted: the lakebase keeps running; `{directory.command('down')}` stops it", file=sys.stderr)
         return
     if begun and not interrupted and not isinstance(error, _ImportFailed):
         # The lakebase keeps running in the background, and may still become available.
@@ -566,13 +581,13 @@ def print_how_to_connect(directory: Directory) -> None:
     """Prints how to connect."""
     status = present_status(directory)
     if status.holds("Fenced"):
-        print(f"  fenced: nobody writes until `{invocation.command()} fence --release`")
+        print(f"  fenced: no client can write until `{invocation.command()} fence --release`")
         return
     option = "" if directory.root == Path(".lakebase").resolve() else f" --dir {quote(str(directory.root))}"
     print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")
     for condition in status.conditions:
         if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):
-            print(f"  {condition.reason}: {condition.message}")
+            print(f"  warning: {condition.message} ({condition.reason})")
     if status.holds("Paused"):
         print("  paused: other changes of the manifest are carried out when spec.paused is false")
     print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')

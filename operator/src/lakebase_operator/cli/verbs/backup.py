@@ -32,7 +32,8 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
             person.remark(last.warning)
         if state.complete_ms < last.at_ms - last.took_ms:
             raise CommandFailed(
-                f"the backup may lack the newest commits, since members are behind or away: see `{lakebase.command('status')}`"
+                f"the backup may lack the newest commits, since a page server or a safekeeper is behind or down: "
+                f"see `{lakebase.command('status')}`"
             )
         if prove:
             verification = _await_run(lakebase, person, RequestKind.VERIFY, deadline).last_proven
@@ -41,7 +42,7 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
             if verification.warning:
                 person.remark(verification.warning)
     except KeyboardInterrupt:
-        person.remark(f"what has begun goes on without this command: `{lakebase.command('status')}` shows it")
+        person.remark(f"the backup goes on in the background: `{lakebase.command('status')}` shows it")
         raise
 
 
@@ -52,7 +53,9 @@ def list_backups(lakebase: Target, person: Person, *, as_json: bool) -> None:
     if declared is None:
         raise _no_place(lakebase)
     if identity is None:
-        raise CommandFailed(f"{lakebase.name} is not made yet: `{lakebase.command('status')}` shows what it waits for")
+        raise CommandFailed(
+            f"{lakebase.name} has not started yet: `{lakebase.command('status')}` shows what it waits for"
+        )
     person.tell(lakebase.list_backups(declared, identity.cluster, as_json=as_json))
 
 

@@ -14,7 +14,9 @@ from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.target import Branches, FoundBranch, Target
 from lakebase_operator.cli.values import LIFETIME_MS_MAX, NEVER
 from lakebase_operator.cli.verbs.history import find_target
-from lakebase_operator.cli.views.branches import branch_tree, origin_text, over
+from lakebase_operator.cli.views.branch_list import ListedBranch, branch_table
+from lakebase_operator.cli.views.branches import origin_text, over
+from lakebase_operator.cli.views.progress import STARTING_STORAGE, Progress, cause, start_stage
 from lakebase_operator.platform.user_messages import CommandFailed, time_text
 from lakebase_operator.view_model import from_status
 
@@ -63,11 +65,13 @@ def by_options(
 def list_branches(target: Target, person: Person, *, as_json: bool) -> None:
     """Prints the tree of branches."""
     host = target.named(target.host_name)
-    rows = from_status(host.name, host.read_status()).branches
+    status = host.read_status()
+    uses = {entry.name: host.branches.use(entry) for entry in status.branches}
+    rows = [ListedBranch.of(row, uses[row.name]) for row in from_status(host.name, status).branches]
     if as_json:
-        person.tell_json(rows)
+        person.tell_json([row.as_json() for row in rows])
     elif rows:
-        person.tell(branch_tree(rows))
+        person.tell(branch_table(rows))
     else:
         person.tell(f"{host.name} has no branches: `{host.command('branch create')} NAME` makes one")
 
@@ -82,7 +86,7 @@ def create(target: Target, person: Person, *, name: str, timeout: float, **makin
     if name == host.name:
         raise CommandFailed(f"{name} is the name of the lakebase: choose another name")
     if name == parent:
-        raise CommandFailed(f"--from: {parent} cannot be made of itself: choose another name")
+        raise CommandFailed(f"--from: {parent} cannot be its own parent: choose another name")
     if parent != host.name:
         _living(host, parent)
     lifetime_ms = EXPIRES_AFTER_MS if making["expires_after"] is None else making["expires_after"]
@@ -138,7 +142,7 @@ def reset(target: Target, person: Person, *, name: str, timeout: float) -> None:
     found, parent = _living(host, name), parent_of(host, name)
     # The old branch goes first, so nothing that is known now may stand in the way of the new one.
     if not (status := parent.read_status()).holds("Available"):
-        raise CommandFailed(f"nothing was changed, since {parent.name} is not available: {status.summary}")
+        raise CommandFailed(f"nothing was changed, since {parent.name} is not available: {cause(status)}")
     manifest = host.branches.read(name)
     spec = manifest.spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, exclude={"at"})
     if manifest.spec.expires_after is not None:
@@ -155,7 +159,7 @@ def parent_of(host: Target, name: str) -> Target:
     _living(host, name)
     spec = host.branches.read(name).spec
     if spec.id:
-        raise CommandFailed(f"branch {name} was taken up by spec.id, so its parent is unknown: make a new branch")
+        raise CommandFailed(f"branch {name} was adopted with spec.id, so its parent is unknown: make a new branch")
     parent = spec.parent
     if parent and ((found := host.branches.find(parent)) is None or found.is_over):
         raise CommandFailed(f"the parent of {name}, branch {parent}, is deleted or has expired")
@@ -164,7 +168,7 @@ def parent_of(host: Target, name: str) -> Target:
 
 def await_ready(branches: Branches, person: Person, name: str, seconds: float) -> ClusterStatus:
     """Returns a declared branch's status once clients can connect. Raises: CommandFailed; the branch stays declared."""
-    began_at = person.seconds()
+    began_at, progress = person.seconds(), Progress(person)
     while True:
         found, waited = branches.find(name), person.seconds() - began_at
         if found is None:
@@ -178,21 +182,14 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
             raise CommandFailed(f"branch {name} does not open: {failed}")
         if status is None and waited > min(seconds, ANSWER_SECONDS):
             raise CommandFailed(
-                f"branch {name} is declared, but the operator has not answered: does it run, and can its release branch?"
+                f"branch {name} was requested, but the operator has not answered: check that it runs, and is up to date"
             )
-        waits_for = "waits for the operator" if status is None else _waits_for(status)
+        stage = STARTING_STORAGE if status is None else start_stage(status)
+        progress.show(f"branch {name}: {stage}", status)
         if waited > seconds:
-            raise CommandFailed(f"branch {name} is not ready after {seconds:g} s, but stays declared: {waits_for}")
-        # A condition alone, such as NoPrimary, would read like an outage of the lakebase.
-        person.progress(f"making {name}: {waits_for.removeprefix('branch: ')}")
+            why = progress.waits_for or stage
+            raise CommandFailed(f"branch {name} is not ready after {seconds:g} s, and keeps starting: {why}")
         person.pause()
-
-
-def _waits_for(status: ClusterStatus) -> str:
-    """The trouble that keeps a branch from starting, such as a missing image; otherwise the next step."""
-    trouble = (known.message for known in status.conditions if (known.type, known.status) == ("Degraded", "True"))
-    reasons = (*trouble, *status.waiting, status.summary)
-    return next(filter(None, reasons), f"its phase is {status.phase or 'unknown'}")
 
 
 def _failed_statement(found: FoundBranch) -> str:
@@ -216,7 +213,7 @@ def make_branch(host: Target, person: Person, branch: Branch, seconds: float, *,
     try:
         status = await_ready(host.branches, person, name, seconds)
     except KeyboardInterrupt:
-        person.remark(f"branch {name} is made without this command: `{deletion}` deletes it")
+        person.remark(f"branch {name} is still being created in the background: `{deletion}` deletes it")
         raise
     except CommandFailed:
         if (found := host.branches.find(name)) is not None and (found.is_over or _failed_statement(found)):
@@ -247,6 +244,7 @@ def _existing(host: Target, name: str) -> FoundBranch:
     for entry in host.read_status().branches:
         if (entry.name, entry.state) == (name, BranchState.UNCLAIMED):
             raise CommandFailed(
-                f"branch {name} is unclaimed: first declare a Branch of that name with spec.id {entry.branch}"
+                f"branch {name} is unclaimed (it has data, but no manifest): "
+                f"first apply a Branch of that name with spec.id {entry.branch}"
             )
     raise CommandFailed(f"{host.name} has no branch {name}: `{host.command('branch')}` lists its branches")

@@ -6,7 +6,7 @@ from lakebase_operator.api.status import ClusterStatus, FailoverCause, FailoverR
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.requests import follow, submit
 from lakebase_operator.cli.target import Target
-from lakebase_operator.cli.views.status import finished_change
+from lakebase_operator.cli.views.progress import Progress
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.view_model import finished
@@ -19,7 +19,7 @@ def switchover(target: Target, person: Person, *, to: str) -> None:
     """Returns when another compute has become the primary. Raises: CommandFailed."""
     request = Request(str(uuid.uuid4()), RequestKind.SWITCHOVER, to, asked_ms=person.now_ms())
     record = carry_out(target, person, request)
-    person.tell(finished_change(finished(record)))
+    person.tell(_closing(record))
     if to not in ("", record.to.primary):
         person.remark(f"{to} failed to take over, and {record.to.primary} is the primary")
 
@@ -27,7 +27,7 @@ def switchover(target: Target, person: Person, *, to: str) -> None:
 def failover(target: Target, person: Person, *, to: str, accept_lost_commits: bool) -> None:
     """Returns when there is a primary in a new term. Raises: CommandFailed."""
     request = Request(str(uuid.uuid4()), RequestKind.FAILOVER, to, accept_lost_commits, person.now_ms())
-    person.tell(finished_change(finished(carry_out(target, person, request))))
+    person.tell(_closing(carry_out(target, person, request)))
 
 
 def carry_out(target: Target, person: Person, request: Request) -> FailoverRecord:
@@ -35,14 +35,26 @@ def carry_out(target: Target, person: Person, request: Request) -> FailoverRecor
     target.check_running()
     before = target.read_status()
     submit(target, person, request)
-    deadline = person.seconds() + _REQUEST_SECONDS
+    deadline, progress = person.seconds() + _REQUEST_SECONDS, Progress(person)
     for status, is_taken in follow(target, person, request):
         if record := _outcome(target, request, before, status, is_taken=is_taken):
             return record
         if person.seconds() > deadline:
             why = "; ".join(status.waiting) or "does the operator run?"
-            raise CommandFailed(f"not done within {_REQUEST_SECONDS:g} s, but still asked for: {why}")
+            raise CommandFailed(f"not done within {_REQUEST_SECONDS:g} s, but the request stays in force: {why}")
+        progress.show("changing the primary", status)
     raise AssertionError("`follow` yields for ever")
+
+
+def _closing(record: FailoverRecord) -> str:
+    old, new = record.source.primary, record.to.primary
+    what = f"{new} was restarted as the primary" if old == new else f"{new} is the primary now"
+    what += f", in place of {old}" if old not in ("", new) else ""
+    took = f"It took {finished(record).total_ms / 1000:.1f} s"
+    if record.acknowledged_commits_lost == 0:
+        return f"{what}. {took}, and no acknowledged commit was lost."
+    seen = f"the WAL ends at {record.end_of_log}, and the newest known commit was at {record.highest_commit_lsn_seen}"
+    return f"{what}. {took}.\nAcknowledged commits may be lost: {seen}."
 
 
 def _outcome(

@@ -32,8 +32,8 @@ def confirmation(status: ClusterStatus, generation: int, *, release: bool) -> st
     if release and status.sleep is not None and not status.primary:
         return "" if status.holds("Fenced") else "released: the lakebase is asleep, and a connection wakes it"
     if release:
-        return f"{status.primary} is the primary in term {status.term}" if status.holds("Available") else ""
-    return f"fenced in term {status.term}: nobody writes until --release" if status.holds("Fenced") else ""
+        return f"released: {status.primary} is the primary, and accepts writes" if status.holds("Available") else ""
+    return "fenced: no client can write until you run `fence --release`" if status.holds("Fenced") else ""
 
 
 def unconfirmed(status: ClusterStatus) -> str:
@@ -42,7 +42,7 @@ def unconfirmed(status: ClusterStatus) -> str:
     if status.holds("Paused"):
         reasons = ["the lakebase is paused, and nothing is done: set spec.paused to false", *reasons]
     why = "; ".join(reasons) or "does the operator run, and a majority of the safekeepers?"
-    return f"declared, but not confirmed within {FENCE_SECONDS:g} s: {why}"
+    return f"requested, but not confirmed within {FENCE_SECONDS:g} s: {why}"
 
 
 def refusal(status: ClusterStatus) -> str:

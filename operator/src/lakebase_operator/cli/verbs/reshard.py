@@ -1,12 +1,10 @@
 """`reshard`: sets `spec.pageServers.shards`, and shows the progress of the change."""
 
-from rich.console import Console
-
 from lakebase_operator.api.cluster import PageServers
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
-from lakebase_operator.cli.views.progress import Progress
+from lakebase_operator.cli.views.progress import cause
 from lakebase_operator.platform.user_messages import CommandFailed
 
 
@@ -14,15 +12,15 @@ def reshard(target: Target, person: Person, *, count: int, timeout: float) -> No
     """Waits until this many page servers serve. The change goes on if the command is interrupted. Raises: CommandFailed."""
     target.check_running()
     deadline, text = person.seconds() + timeout, ""
-    with Progress(Console(highlight=False)) as progress:
-        for each in counts_to_declare(target.declared_spec().page_servers, target.read_status(), count):
-            generation = target.declare_shards(each)
-            while not (text := confirmation(status := target.read_status(), generation, each)):
-                if person.seconds() > deadline:
-                    why = "; ".join(status.waiting) or "does the operator run?"
-                    raise CommandFailed(f"not done in time, but still declared: {why}")
-                progress.show(status)
-                person.pause()
+    for each in counts_to_declare(target.declared_spec().page_servers, target.read_status(), count):
+        generation = target.declare_shards(each)
+        while not (text := confirmation(status := target.read_status(), generation, each)):
+            if person.seconds() > deadline:
+                why = "; ".join(status.waiting) or "does the operator run?"
+                raise CommandFailed(f"not done in time, but the change goes on: {why}")
+            if status.waiting:
+                person.step(cause(status))
+            person.pause()
     person.tell(text)
 
 
@@ -32,15 +30,17 @@ def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
     Raises: CommandFailed if waiting would not help.
     """
     if status.refused_generation >= generation:
-        raise CommandFailed("declared, but the manifest has a mistake: its event ManifestRefused says which")
+        raise CommandFailed("the number is set, but the manifest has a mistake: its event ManifestRefused says which")
     if status.observed_generation < generation:
         return ""
     if status.resharding is None and len(status.shards) == count:
         return f"{count} page servers serve" if count > 1 else "1 page server serves"
     if status.holds("Paused"):
-        raise CommandFailed("declared, but the lakebase is paused: set spec.paused to false")
+        raise CommandFailed("the number is set, but the lakebase is paused: set spec.paused to false")
     if not status.declared_shards:
-        raise CommandFailed("declared, but this operator cannot change page servers: start the newer one")
+        raise CommandFailed(
+            "the number is set, but the running operator is too old to change page servers: start the newer one"
+        )
     if status.declared_shards != count:
         raise CommandFailed(f"{status.declared_shards} page servers were declared meanwhile")
     last = status.last_resharding

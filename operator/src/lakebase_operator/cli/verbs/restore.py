@@ -9,11 +9,12 @@ from contextlib import suppress
 from lakebase_operator.api.branch_status import KeptState, RestoreAnswer, RestoreKind, RestoreRecord
 from lakebase_operator.api.point_in_time import Time, format_time, parse_moment
 from lakebase_operator.api.quantities import format_duration, parse_lsn
-from lakebase_operator.api.status import ClusterStatus, Topic
+from lakebase_operator.api.status import ClusterStatus, RestorePhase, RestoreState, Topic
 from lakebase_operator.cli.person import ANSWER_SECONDS, Person
 from lakebase_operator.cli.requests import follow, submit, withdraw
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.history import find_target
+from lakebase_operator.cli.views.progress import Progress, cause
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.point_in_time_parser import EXAMPLES
 from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
@@ -21,6 +22,7 @@ from lakebase_operator.view_model import STATE_CHARACTERS, restore_doing
 
 _COUNT_SECONDS = 3.0
 """An undo waits this long for the number of transactions that it loses. It must also work when no page server answers."""
+_SWITCHING = "switching clients to the new primary"
 
 
 def restore(
@@ -29,8 +31,12 @@ def restore(
     """Returns when the restore or the undo is done. Raises: CommandFailed."""
     if lakebase.name != lakebase.host_name:
         lakebase.check_running()
-        instead = f"{lakebase.command('branch')} --name NAME --at MOMENT"
-        raise CommandFailed(f"{lakebase.name} is a branch, which cannot be restored: branch from it with `{instead}`")
+        host, name = lakebase.named(lakebase.host_name), lakebase.name
+        raise CommandFailed(
+            f"{name} is a branch, which cannot be restored in place. "
+            f"`{host.command('branch create')} NAME --from {name} --at MOMENT` makes a new branch with its earlier data, "
+            f"and `{host.command('branch reset')} {name}` gives it its parent's present data"
+        )
     status, serving = present_state(lakebase)
     if undo is None:
         typed = (to or "") if before is None else before
@@ -65,7 +71,9 @@ def present_state(lakebase: Target) -> tuple[ClusterStatus, str]:
         kind = "a restore" if status.restore.word == "restore" else f"an {status.restore.word}"
         raise CommandFailed(f"{kind} of {lakebase.name} is under way: wait for it with `{lakebase.command('status')}`")
     if status.identity is None:
-        raise CommandFailed(f"{lakebase.name} is not made yet: `{lakebase.command('status')}` shows what it waits for")
+        raise CommandFailed(
+            f"{lakebase.name} has not started yet: `{lakebase.command('status')}` shows what it waits for"
+        )
     return status, status.identity.branch
 
 
@@ -94,7 +102,7 @@ def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: f
     if answer.problem:
         raise CommandFailed(f"cannot restore {lakebase.name}: {answer.problem}")
     parsed = parse_moment(moment)
-    position = f"position {answer.lsn}"
+    position = f"LSN {answer.lsn}"
     target = f"{time_text(parsed.unix_ms)} ({position})" if isinstance(parsed, Time) else position
     last = f" The last commit that stays is of {time_text(answer.commit_ms)}." if answer.commit_ms else ""
     wal = f"{size_text(max(0, parse_lsn(answer.newest_lsn) - parse_lsn(answer.lsn)))} of WAL"
@@ -111,7 +119,7 @@ def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: f
 def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: str) -> str:
     """Shows what an undo would lose. Returns the kept state to return to."""
     kept = _kept_state(lakebase, status, typed)
-    end = f" (position {kept.end_of_log})" if kept.end_of_log else ""
+    end = f" (LSN {kept.end_of_log})" if kept.end_of_log else ""
     person.tell(f"{lakebase.name} returns to the kept state {_kept_text(kept)}{end}.")
     person.tell(_undo_loss(lakebase, person, _record_of_leaving(status, kept) or _last_done(status)))
     if kept.slots:
@@ -179,13 +187,14 @@ def _await_answer(lakebase: Target, person: Person, request: Request, seconds: f
     Raises: CommandFailed if another request has taken its place.
     """
     began_at = heard_at = person.seconds()
+    progress = Progress(person)
     for status, _ in follow(lakebase, person, request):
         now = person.seconds()
         if _mentions(status, request.id):
             return status
-        if waits := _waits(status):
+        if _waits(status):
             heard_at = now
-            person.progress(waits)
+        progress.show("finding the point in time", status)
         if now - began_at > seconds or now - heard_at > ANSWER_SECONDS:
             return status
     raise AssertionError("`follow` ends only with an error")
@@ -202,15 +211,17 @@ def _await_record(
         withdraw(lakebase, person, request)
         if not _mentions(status := lakebase.read_status(), request.id):
             raise CommandFailed(f"the request is withdrawn: {_silence(status)}")
+    progress = Progress(person)
     while (record := next((each for each in status.restores if each.request == request.id), None)) is None:
         if status.restore_answer is not None and status.restore_answer.request == request.id:
             raise CommandFailed(f"the {kind} is refused, and nothing was changed: {status.restore_answer.problem}")
         if status.restore is None or status.restore.request != request.id:
-            raise CommandFailed(f"the status no longer tells of this {kind}: look at `{lakebase.command('status')}`")
-        doing = "; ".join(filter(None, (restore_doing(status.restore), _waits(status))))
+            raise CommandFailed(f"the outcome of this {kind} is unknown: look at `{lakebase.command('status')}`")
+        stage = _stage(status.restore)
         if person.seconds() > deadline:
+            doing = "; ".join(filter(None, (stage, _waits(status))))
             raise CommandFailed(f"not done within {seconds:g} s, but the {kind} goes on: {doing}")
-        person.progress(doing)
+        progress.show(stage, status)
         person.pause()
         status = lakebase.read_status()
     if status.reopening is not None and not record.problem:
@@ -218,13 +229,26 @@ def _await_record(
     return status, next((each for each in status.restores if each.request == request.id), record)
 
 
+def _stage(state: RestoreState) -> str:
+    if state.upgrade is not None and state.phase is RestorePhase.BRANCH:
+        return restore_doing(state)
+    if state.phase in (RestorePhase.COMMIT, RestorePhase.FENCE):
+        return _SWITCHING
+    data = "restored" if state.upgrade is None else "upgraded"
+    return (
+        f"preparing the {data} data"
+        if state.phase is RestorePhase.BRANCH
+        else f"starting PostgreSQL on the {data} data"
+    )
+
+
 def _await_clients(lakebase: Target, person: Person, kind: str, deadline: float) -> ClusterStatus:
     """Returns the first status in which clients reach the new primary. Raises: CommandFailed."""
     while (status := lakebase.read_status()).reopening is not None or not status.holds("Available"):
         if person.seconds() > deadline or status.holds("Fenced"):
-            why = status.summary or f"look at `{lakebase.command('status')}`"
+            why = cause(status) or f"look at `{lakebase.command('status')}`"
             raise CommandFailed(f"the {kind} has taken effect, but clients may not be able to connect: {why}")
-        person.progress("waiting until clients reach the new primary")
+        person.progress(_SWITCHING)
         person.pause()
     return status
 
@@ -240,17 +264,17 @@ def _waits(status: ClusterStatus) -> str:
 def _silence(status: ClusterStatus) -> str:
     if waits := _waits(status):
         return f"the operator still {waits}"
-    return "the operator has not answered: does it run, and is its release one that can restore?"
+    return "the operator has not answered: check that it runs, and is up to date"
 
 
 def _closing(lakebase: Target, status: ClusterStatus, record: RestoreRecord) -> str:
     done = "is restored to" if record.kind is RestoreKind.RESTORE else "is back at"
-    target = f"{time_text(record.at_ms)} (position {record.lsn})" if record.at_ms else f"position {record.lsn}"
+    target = f"{time_text(record.at_ms)} (LSN {record.lsn})" if record.at_ms else f"LSN {record.lsn}"
     still = f"; writes stood still for {record.standstill_ms} ms" if record.standstill_ms else ""
     took = f"It took {record.milliseconds / 1000:.1f} s{still}."
     lines = [f"{lakebase.name} {done} {target}. {took}"]
     if record.lost_after_lsn and record.end_of_log:
-        lines.append(f"Not in the database: the commits after {record.lost_after_lsn}, up to {record.end_of_log}.")
+        lines.append(f"Not in the database: the commits after LSN {record.lost_after_lsn}, up to {record.end_of_log}.")
     if status.bootstrap.warning:
         lines.append(status.bootstrap.warning)
     for kept in status.kept:

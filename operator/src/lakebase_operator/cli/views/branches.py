@@ -28,15 +28,19 @@ def past(moment: Moment) -> list[RenderableType]:
 
 def origin_text(origin: Origin) -> str:
     """Says where a branch comes from, and how long it stays."""
-    at = f"{origin.at} (position {origin.lsn})" if origin.at else f"position {origin.lsn}"
-    parts = [f"made of {origin.parent} as of {at}" if origin.lsn else f"made of {origin.parent}"]
-    parts.append(f"expires at {origin.expires}" if origin.expires else "never expires")
-    return ", ".join([*parts, f"holds {origin.holds_alone} alone"] if origin.holds_alone else parts)
+    at = f" as of {_spaced(origin.at) or f'LSN {origin.lsn}'}" if origin.lsn else ""
+    expiry = f"expires at {_spaced(origin.expires)}" if origin.expires else "never expires"
+    return f"a copy of {origin.parent}{at}, {expiry}"
+
+
+def _spaced(time: str) -> str:
+    """Writes a time of the status as `time_text` does."""
+    return time.replace("T", " ").replace("Z", " UTC")
 
 
 def branch_tree(branches: tuple[BranchRow, ...]) -> RenderableType:
     """Renders one line for each branch, indented below its parent. Lines are never cut, so that names can be copied."""
-    rows = [("branch", "state", "of", "as of", "expires", "holds alone"), *map(_cells, branches)]
+    rows = [("branch", "state", "of", "as of", "expires", "in object storage"), *map(_cells, branches)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
     styles = ["dim", *(_STYLES.get(branch.state, _BUSY) for branch in branches)]
@@ -91,5 +95,5 @@ def over(name: str, status: ClusterStatus) -> str:
         return f"branch {name} is refused: {why}"
     # A branch whose data was removed by hand has expired before its time.
     expires = status.origin.expires if status.origin is not None else ""
-    when = f" at {expires}" if expires and expires in why else ""
+    when = f" at {_spaced(expires)}" if expires and expires in why else ""
     return f"branch {name} has expired{when}, and its data is removed: make a new branch, which may have the same name"

@@ -1,57 +1,65 @@
-"""Shows the progress of `up`: elapsed time, healthy members, and what the operator waits for. Makes no estimates.
-
-On a terminal this is one line, updated in place and erased at the end; otherwise a new line for each change.
-"""
-
-import time
-from contextlib import ExitStack
-
-from rich.console import Console
-from rich.status import Status
-from rich.text import Text
+"""Says in a few plain words what a command waits for. The operator's own reasons appear only if something is wrong or slow."""
 
 from lakebase_operator.api.status import ClusterStatus
+from lakebase_operator.cli.person import Person
+
+STARTING_STORAGE = "starting storage"
+APPLYING = "applying the manifest"
+_SLOW_SECONDS = 15.0
+"""A healthy stage takes a few seconds. After this long, the line also says what the operator waits for."""
+_PASSING = frozenset({"SafekeeperMissing", "AgentUnreachable", "ReplicaBehind"})
+"""The reasons of `Degraded` that every restart has for a moment."""
+_TOPICS = ("bootstrap: ", "branch: ", "restore: ")
 
 
-class Progress(ExitStack):
-    """A context manager that shows the progress of one command."""
+class Progress:
+    """Follows the stages of one wait."""
 
-    def __init__(self, console: Console) -> None:
-        """Starts the clock."""
-        super().__init__()
-        self._console = console
-        self._line = self.enter_context(Status("", console=console)) if console.is_interactive else None
-        self._began_at = time.monotonic()
-        self._shown = ""
+    def __init__(self, person: Person) -> None:
+        self._person = person
+        self._stage, self._since = "", person.seconds()
         self.waits_for = ""
-        """What the operator last waited for; empty until it reports something."""
+        """The last known cause of the wait; empty until the operator reports one."""
 
-    def show(self, status: ClusterStatus) -> None:
-        """Updates the display; writes only if something has changed."""
-        news = status.waiting[0] + _trouble(status) if status.waiting else self.waits_for
-        seconds = f"{time.monotonic() - self._began_at:4.0f} s"
-        if self._line is None:
-            if news != self.waits_for:
-                self._console.print(Text(f"{seconds}  {news}"), soft_wrap=True)
-        elif (text := "  ".join(part for part in (seconds, members(status), news) if part)) != self._shown:
-            self._shown = text
-            self._line.update(Text(text, overflow="ellipsis", no_wrap=True))
-        self.waits_for = news
+    def show(self, stage: str, status: ClusterStatus | None) -> None:
+        """Shows a stage. status: None while the operator has written none about this change."""
+        now = self._person.seconds()
+        if stage != self._stage:
+            self._stage, self._since = stage, now
+        trouble = ""
+        if status is not None:
+            trouble = _trouble(status)
+            self.waits_for = trouble or cause(status) or self.waits_for
+        why = self.waits_for if now - self._since >= _SLOW_SECONDS else trouble
+        self._person.progress(f"{stage}: {why}" if why else stage)
+
+
+def start_stage(status: ClusterStatus) -> str:
+    """Returns how far the start of a lakebase or a branch is."""
+    if not status.holds("Available"):
+        has_storage = status.holds("WriteQuorum") and status.holds("PageService")
+        return "starting PostgreSQL" if has_storage else STARTING_STORAGE
+    if not status.bootstrap.declared:
+        return "setting up roles and databases"
+    return APPLYING if status.not_in_force else "starting PostgreSQL"
+
+
+def cause(status: ClusterStatus) -> str:
+    """Returns what the operator waits for, or else why the lakebase is not ready; empty if the status does not say."""
+    if status.waiting:
+        text = status.waiting[0]
+        for topic in _TOPICS:
+            text = text.removeprefix(topic)
+        return text
+    # The summary begins with a condition's reason, which is for programs.
+    return next(iter(status.not_in_force or ()), "") or status.summary.partition(": ")[2] or status.summary
 
 
 def _trouble(status: ClusterStatus) -> str:
-    """Returns the object storage error, if any. Wrong keys, permissions or addresses are the usual reason for a stuck start."""
-    found = next((condition for condition in status.conditions if condition.type == "ObjectStorage"), None)
-    return f" ({found.message})" if found is not None and found.status == "False" and found.reason != "NotAsked" else ""
-
-
-def members(status: ClusterStatus) -> str:
-    """Formats the counts of healthy and desired members, omitting kinds with no desired members."""
-    counts = {
-        "safekeepers": status.members.safekeepers,
-        "page servers": status.members.page_servers,
-        "replicas": status.members.replicas,
-        "spares": status.members.spares,
-        "poolers": status.members.poolers,
-    }
-    return ", ".join(f"{kind} {count}" for kind, count in counts.items() if count and not count.endswith("/0"))
+    """Returns an error that waiting is unlikely to mend, such as a missing image or wrong keys for object storage."""
+    found = {condition.type: condition for condition in status.conditions}
+    store, degraded = found.get("ObjectStorage"), found.get("Degraded")
+    if store is not None and store.status == "False" and store.reason != "NotAsked":
+        return f"object storage fails: {store.message}"
+    is_lasting = degraded is not None and degraded.status == "True" and degraded.reason not in _PASSING
+    return degraded.message if degraded is not None and is_lasting else ""

@@ -20,6 +20,7 @@ from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
 from lakebase_operator.cli.verbs.drill import cache_disk, latency
 from lakebase_operator.cli.verbs.drill.load import CLIENTS, ROLE, Load
 from lakebase_operator.cli.verbs.drill.report import Fault, Report, picture
+from lakebase_operator.cli.views.progress import Progress
 from lakebase_operator.plan.model import Request, RequestKind
 from lakebase_operator.platform.user_messages import CommandFailed
 from lakebase_operator.view_model import finished
@@ -67,7 +68,7 @@ def _check_ready(target: Target) -> None:
     if not status.shards:
         raise CommandFailed(f"{target.name} has no page servers yet, and a drill needs a branch: {advice}")
     if status.phase not in ("Ready", "Asleep"):
-        why = f" ({status.summary})" if status.summary else ""
+        why = f" ({status.summary.partition(': ')[2] or status.summary})" if status.summary else ""
         raise CommandFailed(f"{target.name} is {status.phase}{why}, and a drill needs a healthy lakebase: {advice}")
 
 
@@ -98,7 +99,7 @@ def _throw_away(target: Target, person: Person, branch: Branch) -> Generator[Non
     """Declares the branch, and deletes it after the block: also after an error, Ctrl-C or SIGTERM."""
     name, before = branch.metadata.name, signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        person.remark(f"making the branch {name}; no member of {target.name} is stopped")
+        person.step(f"making the branch {name}; {target.name} itself keeps running")
         target.branches.create(branch)
         yield
     finally:
@@ -120,18 +121,20 @@ class _Exercise:
     ) -> None:
         self._host, self._branch, self._person, self._load = host, branch, person, load
         self._report, self._deadline = report, deadline
+        self._progress, self._stage = Progress(person), "waiting for the clients and the replicas"
 
     def run(self, seconds: int) -> list[str]:
         """Causes the faults while the clients write, and returns the ids of the lost commits."""
         report = self._report
         self._await_clients()
         self._await_complete()
-        self._person.remark(f"{CLIENTS} clients write")
+        self._begin(f"{CLIENTS} clients write")
         with self._measuring():
             self._write_for(seconds)
         for kind, cause in (("kill", self._kill), ("fence", self._fence)):
             report.faults.append(self._survive(kind, cause))
             self._write_for(seconds)
+        self._begin("checking the commits, the bucket and the disks")
         report.acknowledged_commits, lost = self._load.verify(self._branch)
         report.acknowledged_commits_lost = len(lost)
         report.io_uring = all(each.read_status().holds("IoUring") for each in (self._host, self._branch))
@@ -164,13 +167,17 @@ class _Exercise:
         return Fault(kind, self._load.longest_pause_ms(since), changes[-1] if changes else None)
 
     def _kill(self, primary: str) -> None:
-        self._person.remark(f"killing {primary}")
+        self._begin(f"killing the primary {primary}")
         self._branch.kill_compute(primary)
 
     def _fence(self, primary: str) -> None:
-        self._person.remark(f"fencing {primary} while it runs")
+        self._begin(f"forcing a failover while the primary {primary} runs")
         request = Request(str(uuid.uuid4()), RequestKind.FAILOVER, asked_ms=self._person.now_ms())
         failover.carry_out(self._branch, self._person, request)
+
+    def _begin(self, stage: str) -> None:
+        self._stage = stage
+        self._person.step(stage)
 
     def _await_clients(self) -> None:
         deadline = self._person.seconds() + _FIRST_COMMITS_SECONDS
@@ -185,20 +192,21 @@ class _Exercise:
             counts = (status.members.replicas, status.members.spares or "0/0")
             return status.phase == "Ready" and all(len(set(count.split("/"))) == 1 for count in counts)
 
-        return self._await("all members of the branch", is_complete)
+        return self._await("the branch to be complete again", is_complete)
 
     def _await(self, what: str, is_done: Callable[[ClusterStatus], bool]) -> ClusterStatus:
         while not is_done(status := self._branch.read_status()):
             if self._person.seconds() > self._deadline:
                 why = "; ".join(status.waiting) or status.summary or self._load.last_error
                 raise CommandFailed(f"--timeout has passed while the drill waited for {what}: {why}")
-            self._person.progress("; ".join(status.waiting))
+            self._progress.show(self._stage, status)
             self._person.pause()
         return status
 
     def _write_for(self, seconds: int) -> None:
         until = self._person.seconds() + seconds
         while self._load.count() and self._person.seconds() < until:
+            self._begin(f"{CLIENTS} clients write")
             self._person.pause()
 
     @contextmanager

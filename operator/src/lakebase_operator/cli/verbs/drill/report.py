@@ -15,10 +15,11 @@ _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
 _BAR_CHARACTERS = 24
 _STEPS = {
     "detect": "the loss is noticed",
-    "fence": "the old one cannot write",
-    "promote": "a compute takes over",
-    "switch": "clients follow",
+    "fence": "the old primary is locked out",
+    "promote": "the new primary starts",
+    "switch": "clients are sent to it",
 }
+_FAULTS = {"kill": "primary killed", "fence": "forced failover"}
 _CONDITIONAL_WRITES = {
     True: ("honoured", _GOOD),
     False: ("IGNORED: the bucket let an object be created twice", _BAD),
@@ -65,12 +66,14 @@ class Report:
 def picture(report: Report) -> RenderableType:
     """Renders a report."""
     parts: list[RenderableType] = [
-        Text(f"branch {report.branch} of {report.lakebase} was ready after {report.branch_ms / 1000:.1f} s")
+        _verdict(report),
+        Text(f"It ran on the branch {report.branch}, which was ready after {report.branch_ms / 1000:.1f} s."),
     ]
     for fault in report.faults:
         change = fault.failover
-        how = "restarted in the same term" if change is None else f"{change.source} -> {change.target}"
-        parts += [Text(), Text.assemble((fault.kind, "bold"), f": no commit for {fault.pause_ms / 1000:.2f} s, {how}")]
+        how = "it was restarted" if change is None or change.source == change.target else f"{change.target} took over"
+        pause = f": no commit for {fault.pause_ms / 1000:.2f} s, until {how}"
+        parts += [Text(), Text.assemble((_FAULTS[fault.kind], "bold"), pause)]
         parts += [] if change is None else [steps(change)]
     io_uring = ("in use", _GOOD) if report.io_uring else ("not in use, which costs more CPU per commit", _BUSY)
     lost = report.acknowledged_commits_lost
@@ -87,6 +90,17 @@ def picture(report: Report) -> RenderableType:
             "acknowledged commits lost: ", (str(lost), _BAD if lost else _GOOD), f" of {report.acknowledged_commits:,}"
         ),
     )
+
+
+def _verdict(report: Report) -> Text:
+    failed = f"{report.lakebase} has FAILED the drill"
+    if lost := report.acknowledged_commits_lost:
+        return Text(f"{failed}: it lost {lost:,} of {report.acknowledged_commits:,} acknowledged commits.", style=_BAD)
+    if report.conditional_writes is False:
+        return Text(f"{failed}: its bucket ignores conditional writes, so data could be overwritten.", style=_BAD)
+    pause = max((fault.pause_ms for fault in report.faults), default=0) / 1000
+    passed = f"{report.lakebase} has passed the drill"
+    return Text(f"{passed}: no commit was lost, and writes paused for at most {pause:.2f} s.", style=_GOOD)
 
 
 def steps(change: Change) -> Table:

@@ -65,9 +65,9 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
     elif verb := _INTERRUPTED.get(migration.step):
         health.next = f"unless `migrate {verb}` still runs, run it again with the same options"
     elif migration.step is Step.KEEPING:
-        health.next = "`migrate finish` ends the way back, and `migrate back` takes it"
+        health.next = "`migrate back` moves the writes back to the source, and `migrate finish` gives up that option"
         slot = stream.read_slot(sides.control, migration.name_back)
-        _note_slot(health, slot, "the lakebase", "`migrate finish` ends the way back")
+        _note_slot(health, slot, "the lakebase", "`migrate finish` stops keeping the source current")
         if slot is not None and not slot.is_lost and not slot.is_read:
             health.problems.append("the source does not read the changes at present: see its log")
     elif sides.is_restored:
