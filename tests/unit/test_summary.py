@@ -15,6 +15,7 @@ from lakebase_operator.api.status import Condition
 from lakebase_operator.api.survival import Survives
 from lakebase_operator.cli.views.summary import summary_text
 from lakebase_operator.plan.model import Observed, Stored
+from lakebase_operator.plan.reports import ComputeReport, LastReport
 from lakebase_operator.platform.kubernetes.access import access_to
 from lakebase_operator.summary.explanations import EXPLANATIONS, NORMAL
 from lakebase_operator.summary.overview import summarize
@@ -65,7 +66,7 @@ def test_asleep() -> None:
     assert lines[0] == "demo is asleep"
     assert lines[3] == (
         "  computes    none since today 10:00 UTC: PostgreSQL was stopped because nobody used it. "
-        "The next connection starts it again."
+        "The next connection starts it again, with all its data."
     )
 
 
@@ -78,7 +79,7 @@ def test_failing_over() -> None:
         "demo is failing over",
         "  now         The primary, demo-0, has stopped or does not answer, and demo-1 is becoming the primary. Until then "
         "clients cannot write, and sessions on the old primary end. Acknowledged commits are kept.",
-        "  to do       Nothing: it normally takes seconds. Clients reconnect to the same address.",
+        "  to do       Nothing. This normally takes seconds, and clients then reconnect to the same address.",
         "",
     ]
     assert "demo-0 (old primary, not running), demo-1 (becoming the primary)" in lines[6]
@@ -88,14 +89,14 @@ def test_failing_over() -> None:
 
 def test_bucket_away() -> None:
     """`Degraded` repeats the condition `ObjectStorage`, and the summary does not."""
-    error = "demo-ps-0: connection refused"
+    error = "demo-ps-0: 6f1d4c1e-0000-4000-8000-000000000001/shards/0/layers/1: connection refused"
     store = Condition.of("ObjectStorage", False, "TakesNothing", error)
 
     assert shown(seen(store, Condition.of("Degraded", True, "ObjectStorageFails", error), phase="Degraded")) == (
         "demo works, but needs attention   PostgreSQL 18.6, 4.1 GiB, 12 connections\n"
         "  problem     Object storage, which holds the data files, cannot be reached. Queries and commits go on, and nothing "
         "is lost. But WAL piles up on the local disks, and commits will wait once those are full.\n"
-        f"  detail      {error}\n"
+        "  detail      demo-ps-0: …: connection refused\n"
         "  to do       Bring object storage back; uploads then resume by themselves. Until then, do not restart the lakebase "
         f"or its page servers.\n\n{ROWS}"
     )
@@ -107,10 +108,10 @@ def test_disk_filling() -> None:
 
     assert shown(replace(seen(), measured=Measured(free_bytes=free))) == (
         "demo works, but needs attention\n"
-        "  problem     The disk for WAL is nearly full on demo-sk-0: it has room for 400 MiB more. Commits still work. "
+        "  problem     Disk space for WAL is running out on demo-sk-0: there is room for 400 MiB more. Commits still work. "
         "They will wait when there is no room left, but nothing is lost.\n"
-        "  to do       Free some space on that disk. WAL also piles up while object storage is away, or a replication slot "
-        f"is not read.\n\n{ROWS}"
+        "  to do       Free some space on the disk of the lakebase's directory. WAL also piles up while object storage is away, "
+        f"or a replication slot is not read.\n\n{ROWS}"
     )
 
 
@@ -167,6 +168,15 @@ def test_a_primary_that_has_just_ended_is_not_called_healthy() -> None:
     assert (summary.health, summary.notices[0].text) == ("needs attention", "Not running: demo-0 (primary).")
 
 
+def test_a_silent_primary_is_reported_unless_its_metrics_answered() -> None:
+    """On a busy machine, the one poll of `status` may come back too late."""
+    well = observations.well()
+    situation = seen(observed=replace(well, computes={**well.computes, "demo-0": LastReport[ComputeReport]()}))
+
+    assert summarize(situation).health == "is healthy"
+    assert summarize(replace(situation, measured=Measured())).health == "needs attention"
+
+
 def test_failing_metric_queries_are_named() -> None:
     """Regression: only an alert of Prometheus told of them."""
     text = shown(replace(seen(), measured=Measured(failed_queries=("shop_orders",))))
@@ -196,7 +206,7 @@ def test_a_terminal_gets_wrapped_sentences_but_whole_commands_and_no_escape_code
     """Messages quote other programs."""
     command = "lakebase backup --dir " + "/a path" * 20
     situation = seen(Condition.of("BackedUp", False, "BackupFailed", "\x1b[2Jgone\nfor good"))
-    situation = replace(situation, access=replace(situation.access, command=lambda _: command))
+    situation = replace(situation, access=replace(situation.access, command=command.format))
 
     lines = summary_text(summarize(situation), 80).plain.splitlines()
 

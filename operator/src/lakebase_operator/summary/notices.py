@@ -1,5 +1,6 @@
 """Finds what needs attention or is under way, from the conditions, the members and the measurements."""
 
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -22,6 +23,8 @@ _ROOM_BYTES_LOW = 2 << 30
 _STARTING_PHASES = ("", "Waiting", "Bootstrapping")
 _CHANGING_PHASES = (*_STARTING_PHASES, "Waking", "Restoring", "Upgrading", "FailingOver", "Stopped")
 _FALSE_AT_START = ("Available", "WriteQuorum", "PageService", "FencingArmed", "Pooler")
+_OBJECT_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}/[^\s:]*")
+"""The name of an object begins with UUIDs, which tell a reader nothing."""
 _PLANNED = {
     FailoverCause.SWITCHOVER: "A planned switchover is under way",
     FailoverCause.FORCED: "Somebody has forced a failover",
@@ -55,7 +58,7 @@ def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
         *_disks(situation),
         *_conditions(situation, moment),
     ]
-    found += [*(() if found else _members(situation)), *_others(situation, moment)]
+    found += [*(() if found else _unexplained(situation)), *_others(situation, moment)]
     # Several conditions may have one cause.
     first = {notice.text: notice for notice in reversed(found)}
     return tuple(sorted((it for it in found if first[it.text] is it), key=lambda it: list(Weight).index(it.weight)))
@@ -96,7 +99,9 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
         )
         if situation.now_ms - change.started_ms < FAILOVER_MS_USUAL:
             yield Notice(
-                Weight.WORK, text, advice="Nothing: it normally takes seconds. Clients reconnect to the same address."
+                Weight.WORK,
+                text,
+                advice="Nothing. This normally takes seconds, and clients then reconnect to the same address.",
             )
         else:
             advice = "It takes longer than usual. Look for the cause in the logs:"
@@ -105,7 +110,11 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
 
 def _disks(situation: Situation) -> Iterator[Notice]:
     status, spec = situation.status, situation.spec
-    free_up = "Free some space on that disk." if situation.access.up else "Raise spec.safekeepers.storage.size."
+    free_up = (
+        "Free some space on the disk of the lakebase's directory."
+        if situation.access.up
+        else "Raise spec.safekeepers.storage.size."
+    )
     advice = f"{free_up} WAL also piles up while object storage is away, or a replication slot is not read."
     if (condition := status.reason("DiskFull")) is not None:
         full = condition.member.split(", ")
@@ -118,7 +127,7 @@ def _disks(situation: Situation) -> Iterator[Notice]:
     rooms = {name: max(0, free - _RESERVE_BYTES) for name, free in situation.measured.free_bytes.items()}
     if low := sorted(name for name, room in rooms.items() if room < least):
         text = (
-            f"The disk for WAL is nearly full on {listed(low)}: it has room for {size_text(min(rooms.values()))} more. "
+            f"Disk space for WAL is running out on {listed(low)}: there is room for {size_text(min(rooms.values()))} more. "
             "Commits still work. They will wait when there is no room left, but nothing is lost."
         )
         yield Notice(Weight.PROBLEM, text, advice=advice)
@@ -128,6 +137,9 @@ def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
     for condition in moment.conditions:
         if condition.type == "Pooler" and condition.reason == "SomePoolersServe":
             yield Notice(Weight.PROBLEM, "Not all poolers serve. Clients use the others.", condition.message)
+        elif (condition.type, condition.reason) == ("Fenced", "Unconfirmed"):
+            text = "The database is being fenced to stop all writes, but the primary may still commit."
+            yield Notice(Weight.PROBLEM, text, advice="If this lasts, bring the safekeepers back.")
         elif not condition.is_good and not _is_covered(condition, moment.phase):
             # A later operator may know further reasons.
             unknown = Explanation(f"The condition {condition.type} is {condition.status}: {condition.reason}.")
@@ -146,22 +158,24 @@ def _is_covered(condition: Condition, phase: str) -> bool:
 
 def _notice(situation: Situation, words: Explanation, message: str) -> Notice:
     command = situation.access.command(words.verb) if words.verb else ""
-    return Notice(words.weight, words.text, message if words.quotes else "", words.advice, command)
+    return Notice(
+        words.weight, words.text, _OBJECT_KEY.sub("…", message) if words.quotes else "", words.advice, command
+    )
 
 
-def _members(situation: Situation) -> Iterator[Notice]:
-    """Reports members that have just ended: the conditions follow only after the time of `failover.detection`."""
-    if situation.status.sleep is not None:
-        return
-    ended = [it for it in situation.members if it.end and it.state != ASLEEP]
-    if ended:
-        yield Notice(
-            Weight.PROBLEM,
-            f"Not running: {listed([f'{it.name} ({it.role})' for it in ended])}.",
-            ended[0].end,
-            "Wait: servers are restarted or replaced automatically. The logs may say what happened:",
-            situation.access.command("logs"),
-        )
+def _unexplained(situation: Situation) -> Iterator[Notice]:
+    """Reports trouble that no condition names. They follow a member's end only after the time of `failover.detection`."""
+    status, logs = situation.status, situation.access.command("logs")
+    advice = "Wait: servers are restarted or replaced automatically. The logs may say what happened:"
+    members = situation.members if status.sleep is None else ()
+    if ended := [it for it in members if it.end and it.state != ASLEEP]:
+        text = f"Not running: {listed([f'{it.name} ({it.role})' for it in ended])}."
+        yield Notice(Weight.PROBLEM, text, ended[0].end, advice, logs)
+    elif any(it.silence for it in members if it.name == status.primary) and not situation.measured.version:
+        yield Notice(Weight.PROBLEM, f"The primary, {status.primary}, does not answer.", "", advice, logs)
+    elif status.phase in ("Degraded", "Unavailable"):
+        detail = status.summary.partition(": ")[2]
+        yield Notice(Weight.PROBLEM, "The database is not ready.", detail, "If this lasts, read the logs:", logs)
 
 
 def _others(situation: Situation, moment: Moment) -> Iterator[Notice]:
@@ -170,11 +184,8 @@ def _others(situation: Situation, moment: Moment) -> Iterator[Notice]:
         text = f"Monitoring lacks some of PostgreSQL's metrics, because these queries fail: {listed(failed)}."
         advice = "Correct your own queries in spec.postgres.metrics. The primary's log has each error:"
         yield Notice(Weight.PROBLEM, text, advice=advice, command=f"{access.command('logs')} {status.primary}")
-    if (backup := status.backup) is not None:
-        if backup.last is not None and backup.last.warning:
-            yield Notice(Weight.PROBLEM, "The last backup is complete, but has a warning.", backup.last.warning)
-        if backup.last_proven is not None and backup.last_proven.warning:
-            yield Notice(Weight.PROBLEM, "The last verification passed with a warning.", backup.last_proven.warning)
+    if (last := status.backup and status.backup.last) and last.warning:
+        yield Notice(Weight.PROBLEM, "The last backup is complete, but has a warning.", last.warning)
     if (borrowing := status.borrowing) is not None and borrowing.bytes:
         text = f"The database was restored from a backup, and {size_text(borrowing.bytes)} are yet to be copied from there."
         weight = Weight.PROBLEM if borrowing.problem else Weight.WORK

@@ -7,7 +7,7 @@ from urllib.parse import quote
 from lakebase_operator.api.branch_status import BranchState
 from lakebase_operator.api.migration_status import MIGRATION_STREAMS
 from lakebase_operator.api.point_in_time import Time, parse_moment
-from lakebase_operator.api.quantities import parse_size, size_text, spell_duration
+from lakebase_operator.api.quantities import size_text, spell_duration
 from lakebase_operator.api.slot_status import SLOTS_VALID
 from lakebase_operator.api.status import FailoverCause
 from lakebase_operator.api.survival import FAULT_TOLERANT, Survives
@@ -145,8 +145,8 @@ def _computes(situation: Situation) -> Iterator[Row]:
         return
     if status.is_asleep:
         since = f" since {when(status.sleep.since_ms, situation.now_ms)}" if status.sleep else ""
-        text = f"none{since}: PostgreSQL was stopped because nobody used it. The next connection starts it again."
-        yield Row("computes", text)
+        text = "PostgreSQL was stopped because nobody used it. The next connection starts it again, with all its data."
+        yield Row("computes", f"none{since}: {text}")
         return
     leaders = (status.failover.target if status.failover else "", status.primary)
     names = sorted((grant.name for grant in status.computes), key=lambda name: name not in leaders)
@@ -218,23 +218,26 @@ def _backup(situation: Situation) -> Iterator[Row]:
         if run is not None:
             text += f"; {what} is under way" + (f" ({run.progress})" if run.progress else "")
     yield Row("backup", text)
+    if verified is not None and verified.warning:
+        yield Row("backup", f"the verification was incomplete: {verified.warning}")
 
 
 def _branches(situation: Situation, moment: Moment) -> Iterator[Row]:
     now_ms = situation.now_ms
     if (origin := moment.origin) is not None:
-        text = origin.parent + (f" as of {when(unix_ms(origin.at), now_ms)}" if origin.at else "")
-        if origin.holds_alone:
-            text += f"; deleting this branch frees {size_text(parse_size(origin.holds_alone))} of object storage"
+        text = origin.parent + (f" as of {when(_unix_ms(origin.at), now_ms)}" if origin.at else "")
+        entries = situation.host.branches if situation.host else ()
+        if alone := next((it.alone_bytes for it in entries if it.name == situation.name), None):
+            text += f"; it has {size_text(alone)} of its own in object storage"
         yield Row("branch of", text)
-        yield Row("expires", when(unix_ms(origin.expires), now_ms) if origin.expires else "never")
+        yield Row("expires", when(_unix_ms(origin.expires), now_ms) if origin.expires else "never")
     if made := [it.name for it in moment.branches if it.state in (BranchState.MADE, BranchState.MAKING)]:
         yield Row("branches", listed(made))
     noted = [it for it in moment.branches if it.note and it.state is not BranchState.EXPIRED]
     yield from (Row("branches", f"{it.name} is {it.state.value.lower()}: {it.note}") for it in noted)
 
 
-def unix_ms(time: str) -> int:
+def _unix_ms(time: str) -> int:
     """Reads a time of the status."""
     found = parse_moment(time)
     assert isinstance(found, Time), "the status has positions in other fields"

@@ -124,6 +124,7 @@ function showNotice(item, notice) {
 
 function showRow(item, row) {
   text(item.firstChild, row.label);
+  item.classList.toggle("continues", item.previousElementSibling?.dataset.key === row.label);
   text(item.lastChild, row.text);
   item.classList.toggle("address", row.text.startsWith("postgresql://"));
 }

@@ -15,11 +15,12 @@ from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local.directory import Directory
 from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.running import is_stopped
-from lakebase_operator.platform.local.state_files import present_status
+from lakebase_operator.platform.local.state_files import present_status, read_status
 from lakebase_operator.platform.local.stopped import stopped
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.resources.site import Port, Role
 from lakebase_operator.summary.overview import Row, summarize
+from lakebase_operator.summary.situation import Measured
 from lakebase_operator.view_model import from_observed
 
 _ROW_CHARACTERS = 1000
@@ -43,7 +44,7 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
     # Imported late: the members' clients take longer to load than `--json` takes to run.
     import_aiohttp_for_members()
     from lakebase_operator.platform.local.local_platform import LocalPlatform
-    from lakebase_operator.platform.local.situation import situation
+    from lakebase_operator.platform.local.situation import measure_members, situation
     from lakebase_operator.platform.measurements import Measurements
 
     family = Family(directory)
@@ -53,16 +54,27 @@ def _observe(directory: Directory, runner: asyncio.Runner, *, watch: bool, verbo
         # Scripts parse the output by line, so rows must not wrap.
         console.width = _ROW_CHARACTERS
 
+    def figures(*, wait: bool) -> Measured:
+        if (stored := read_status(directory)) is None:
+            return Measured()
+        host = family.host(directory.branch).status if directory.branch else None
+        return measurements.latest(
+            "", stored.status, lambda: measure_members(directory, stored.status, host), wait=wait
+        )
+
     def render(*, is_first: bool) -> RenderableType:
         family.refresh()
+        has_ended = is_stopped(directory)
+        # Before the observation, whose own session would count as a connection.
+        measured = Measured() if has_ended else figures(wait=is_first)
         manifest = family.manifest(directory.branch)
         observed = runner.run(platform.observe(manifest))
-        if observed.stored is not None and is_stopped(directory):
+        if observed.stored is not None and has_ended:
             # Omit conditions and members: the summary says that nothing runs.
             status = stopped(directory, observed.stored.status).model_copy(update={"conditions": ()})
             observed = replace(observed, stored=replace(observed.stored, status=status), members={})
         is_unattended = running_supervisor(directory.supervisor) is None
-        found = situation(directory, observed, manifest.spec, measurements, wait=is_first)
+        found = situation(directory, observed, manifest.spec, measured)
         summary = summarize(replace(found, is_unattended=is_unattended))
         if not is_unattended and (address := ui_address(directory)):
             summary = replace(summary, rows=(*summary.rows, Row("web page", address)))

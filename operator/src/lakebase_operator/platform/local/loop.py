@@ -25,7 +25,7 @@ from lakebase_operator.platform.local.family import Family
 from lakebase_operator.platform.local.history import page_servers
 from lakebase_operator.platform.local.local_platform import LocalPlatform
 from lakebase_operator.platform.local.site import LocalSite
-from lakebase_operator.platform.local.situation import situation
+from lakebase_operator.platform.local.situation import measure_members, situation
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor
 from lakebase_operator.platform.local.waking import wait_for, waking
@@ -109,8 +109,12 @@ class Operator:
         return document(by_name, chosen if chosen in by_name else own, time.time_ns() // 1_000_000, self._situation)
 
     def _situation(self, name: str, snapshot: Snapshot) -> Situation:
-        directory = self._directory.of_branch(name) if snapshot.observed.host else self._directory
-        return situation(directory, snapshot.observed, snapshot.spec, self._measurements)
+        status, host = snapshot.observed.status, snapshot.observed.host
+        directory = self._directory.of_branch(name) if host else self._directory
+        measured = self._measurements.latest(
+            name, status, lambda: measure_members(directory, status, host and host.status)
+        )
+        return situation(directory, snapshot.observed, snapshot.spec, measured)
 
     def _page_servers(self, name: str) -> AbstractAsyncContextManager[Servers]:
         return page_servers(self._directory_of(name))
