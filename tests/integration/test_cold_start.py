@@ -1,23 +1,28 @@
 """A compute on an empty disk finds all state that the WAL describes, not only the pages of tables."""
 
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Literal
 
 import psycopg
 import pytest
 
+from lakebase_testing.cluster import Writer
 from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import amcheck, format_lsn, number, value
 from lakebase_testing.shared_cluster import SharedCluster
+from lakebase_testing.waiting import wait_for
+
+SETTINGS = PageServiceSettings(shards=3, stripe_blocks=16)
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[SharedCluster]:
     """With short stripes, small tables are spread over all shards."""
-    with closing(
-        SharedCluster(PageServiceSettings(shards=3, stripe_blocks=16), {"max_prepared_transactions": "10"})
-    ) as cluster:
+    with closing(SharedCluster(SETTINGS, {"max_prepared_transactions": "10"})) as cluster:
         yield cluster
 
 
@@ -88,6 +93,58 @@ def test_sequences_never_go_back(shared: SharedCluster) -> None:
                 following = number(connection, "select nextval('s')")
                 assert last < following <= last + 33
                 last = following
+
+
+# How a sequence is declared and used, and the value that PostgreSQL returns next after a clean restart.
+_SEQUENCES = {
+    "unused": ("", "1", 1),
+    "used": ("", "nextval('used')", 2),
+    "falling": ("increment -5", "nextval('falling'), nextval('falling')", -11),
+    "cached": ("cache 10", "nextval('cached')", 11),
+    "cycling": ("maxvalue 7 cycle", "nextval('cycling') from generate_series(1, 9)", 3),
+    "uncalled": ("", "nextval('uncalled'), setval('uncalled', 5, false)", 5),
+}
+
+
+def draw_until_stopped(writer: Writer, drawn: list[int]) -> None:
+    """Inserts rows with ids of the sequence `busy` until the server ends the session."""
+    with writer.connect() as connection, suppress(psycopg.OperationalError):
+        while True:
+            drawn.append(number(connection, "insert into ids values (nextval('busy')) returning id"))
+
+
+@pytest.mark.promise("A clean stop or a sleep skips no values of sequences")
+@pytest.mark.parametrize("evict", ["as_needed", "always"])
+def test_sequences_continue_after_a_clean_stop(shared: SharedCluster, evict: Literal["as_needed", "always"]) -> None:
+    """The last value may be in a buffer, in the file or in a scratch object, and a session may draw values up to the end.
+
+    Regression: each stop skipped the 32 values that PostgreSQL logs ahead.
+    """
+    drawn: list[int] = []
+    with shared.turn(replace(SETTINGS, evict=evict)):
+        writer = shared.primary()
+        with writer.connect() as connection:
+            for name, (options, use, _) in _SEQUENCES.items():
+                connection.execute(f"create sequence {name} {options}; select {use}".encode())
+            connection.execute("create sequence busy; create table ids (id bigint primary key)")
+            connection.execute("create sequence dropped; create sequence prepared; select nextval('dropped')")
+            connection.execute("create sequence newer; select nextval('newer')")
+            connection.execute("checkpoint")
+            connection.execute("drop sequence dropped")
+            connection.execute("begin; select nextval('prepared'); prepare transaction 'open'")
+            connection.execute("select nextval('newer')")
+        with ThreadPoolExecutor() as threads:
+            session = threads.submit(draw_until_stopped, writer, drawn)
+            wait_for("inserted rows", lambda: len(drawn) > 40 or session.done())
+            writer.stop_cleanly()
+            session.result()
+
+        with shared.cold_start().connect() as connection:
+            connection.execute("commit prepared 'open'")
+            expected = {name: it[2] for name, it in _SEQUENCES.items()} | {"prepared": 2, "newer": 3}
+            assert {name: number(connection, f"select nextval('{name}')") for name in expected} == expected
+            # The statement that the stop has interrupted may have drawn a value.
+            assert number(connection, "insert into ids values (nextval('busy')) returning id") - drawn[-1] in (1, 2)
 
 
 @pytest.mark.promise("A copied database has the rows of its template after a cold start, and no others")

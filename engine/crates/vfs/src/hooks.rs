@@ -386,6 +386,14 @@ unsafe extern "C" fn write(fd: c_int, buffer: *const c_void, count: size_t) -> s
         let offset = unsafe { libc::lseek(fd, 0, libc::SEEK_CUR) };
         return relations.write(server, fd, file, offset, count as u64, None, call);
     }
+    if fd_table::get(fd) == Entry::Local
+        && count > 0
+        && let Some(server) = server::get().filter(|server| server.is_checkpointer())
+        && let Some(sequences) = &server.sequences
+    {
+        // SAFETY: the caller's buffer has that many bytes.
+        sequences.log_if_stopping(server, unsafe { core::slice::from_raw_parts(buffer.cast(), count) });
+    }
     let written = within_budget(fd, None, count as u64, call);
     if written > 0 && matches!(fd_table::get(fd), Entry::Wal(_)) {
         // SAFETY: integer arguments; the descriptor is an open file.

@@ -15,7 +15,7 @@
 //! `relation.rs` (blocks), `streams.rs`, `detours.rs` and `guard.rs` (other ways to a relation file),
 //! `handover.rs` (clients' connections), `backend.rs`, `running_transactions.rs`, `shared_buffers.rs` and `activity.rs`
 //! (PostgreSQL's own state), `detail.rs` (reasons in PostgreSQL's errors), `pooled.rs` (the settings of the pooler's clients),
-//! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots),
+//! `mirror_session.rs` (the rights of the lakehouse's mirror), `slots.rs` (logical slots), `sequences.rs` (a clean stop),
 //! `skipped_replay.rs` (replicas), `slow_disk.rs` (dropped writes),
 //! `wal_budget.rs` and `temporary.rs`
 //! (the budgets of the disk), `trust.rs` (start).
@@ -48,6 +48,7 @@ mod real;
 pub mod relation;
 pub mod report;
 mod running_transactions;
+mod sequences;
 mod server;
 mod shared_buffers;
 mod skipped_replay;

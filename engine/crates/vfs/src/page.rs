@@ -1,7 +1,8 @@
 //! Reads the pages that PostgreSQL writes: their LSN, sequences, and data that is in no WAL. Knows nothing about files or the
 //! block map.
 
-use vfs_abi::blocks::Hold;
+use core::ops::Range;
+use vfs_abi::{blocks::Hold, transit::PageBytes};
 
 /// Returns 8 bytes of the data of a write, at an offset in the write.
 pub type BytesAt<'a> = &'a dyn Fn(u64) -> [u8; 8];
@@ -39,6 +40,9 @@ const XMAX_IS_MULTI: u16 = 0x1000;
 const ON_TRIAL: u16 = 0xFFFE;
 /// `SEQ_MAGIC` (sequence.c).
 const SEQUENCE_MAGIC: u32 = 0x1717;
+/// Bytes of a sequence's row: the header, `last_value`, `log_cnt` and `is_called`. And the place of `log_cnt` in it.
+const SEQUENCE_ROW_BYTES: usize = ROW_HEADER as usize + 17;
+const SEQUENCE_RESERVE: Range<usize> = 32..40;
 
 /// `pd_lsn` of the page at `start`: two words of 32 bits in the machine's byte order, the upper half first (`PageXLogRecPtr`,
 /// bufpage.h).
@@ -53,6 +57,20 @@ pub fn is_sequence(bytes_at: BytesAt<'_>, start: u64) -> bool {
     let [.., a, b] = bytes_at(start + SPECIAL_BYTES);
     let [c, d, e, f, ..] = bytes_at(start + u64::from(SEQUENCE_SPECIAL));
     u16::from_ne_bytes([a, b]) == SEQUENCE_SPECIAL && u32::from_ne_bytes([c, d, e, f]) == SEQUENCE_MAGIC
+}
+
+/// Clears `log_cnt`, the number of values that `nextval` may return without a record, and returns the place of the sequence's row.
+/// `None` if the page, the first of its file, is not that of a sequence.
+pub fn clear_sequence_reserve(page: &mut PageBytes) -> Option<Range<usize>> {
+    let bytes_at = |at: u64| -> [u8; 8] { core::array::from_fn(|index| page[at as usize + index]) };
+    let [a, b, c, d, ..] = bytes_at(PAGE_HEADER);
+    let line = u32::from_ne_bytes([a, b, c, d]);
+    let (offset, state, length) = ((line & 0x7FFF) as usize, line >> 15 & 3, (line >> 17) as usize);
+    if !is_sequence(&bytes_at, 0) || (state, length) != (LINE_NORMAL, SEQUENCE_ROW_BYTES) {
+        return None;
+    }
+    page.get_mut(offset..offset + length)?[SEQUENCE_RESERVE].fill(0);
+    Some(offset..offset + length)
 }
 
 /// Whether the first page of a write, which is of a main fork, may be left to the page service: that of a table, or of a B-tree
@@ -143,6 +161,22 @@ mod tests {
             assert_eq!(1 << 32 | 2, lsn(&bytes_at, 8192));
         }
     }
+
+    #[test]
+    fn reserve_is_cleared_only_in_the_row_of_a_sequence() {
+        for (magic, offset, length, is_cleared) in
+            [(0x1717, 8136, 41, true), (0x1718, 8136, 41, false), (0x1717, 8136, 40, false), (0x1717, 8160, 41, false)]
+        {
+            let mut written: PageBytes = page(8184, magic).try_into().unwrap();
+            written[24..28].copy_from_slice(&(offset | LINE_NORMAL << 15 | length << 17).to_ne_bytes());
+            written[8136..8177].fill(7);
+            let mut expected = written;
+            expected[8168..8176].fill(if is_cleared { 0 } else { 7 });
+            assert_eq!(is_cleared.then_some(8136..8177), clear_sequence_reserve(&mut written));
+            assert_eq!(expected, written);
+        }
+    }
+
     struct Busy(u32, bool);
 
     impl InProgress for Busy {

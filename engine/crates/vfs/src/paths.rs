@@ -51,7 +51,7 @@ pub fn classify(path: &[u8], pgdata: &[u8]) -> PathKind {
 }
 
 /// `pg_default` and `pg_global` (`DEFAULTTABLESPACE_OID`, `GLOBALTABLESPACE_OID`, pg_tablespace.dat).
-const DEFAULT_TABLESPACE: u32 = 1663;
+pub const DEFAULT_TABLESPACE: u32 = 1663;
 const GLOBAL_TABLESPACE: u32 = 1664;
 
 /// Parses `base/DATABASE/RELATION[_FORK][.SEGMENT]` and `global/RELATION[_FORK][.SEGMENT]` (`GetRelationPath`, relpath.c).

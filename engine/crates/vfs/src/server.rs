@@ -12,6 +12,7 @@ use crate::{
     real,
     relation::Relations,
     report,
+    sequences::Sequences,
     shared_buffers::SharedBuffers,
     slots::Slots,
     wal_budget::WalBudget,
@@ -38,6 +39,8 @@ pub struct Server {
     pub relations: Option<Relations>,
     /// `None` without a page service, which keeps the logical slots.
     pub slots: Option<Slots>,
+    /// `None` without a page service: PGDATA then outlives a clean stop.
+    pub sequences: Option<Sequences>,
     pub wal_budget: WalBudget,
     pub wal_lock: WalLock,
     pub own_commit: OwnCommit,
@@ -127,6 +130,11 @@ impl Server {
     /// Whether this process sends WAL, or decoded changes, to a client.
     pub fn is_wal_sender(&self) -> bool {
         self.backend_type.load(Relaxed) == self.facts.wal_sender
+    }
+
+    /// Whether this process makes the checkpoints.
+    pub fn is_checkpointer(&self) -> bool {
+        self.backend_type.load(Relaxed) == self.facts.checkpointer
     }
 
     /// Whether this process replays WAL.

@@ -1,16 +1,23 @@
-//! Reads which blocks are in PostgreSQL's shared buffers, for the agent's list of hot blocks (`vfs_abi::buffer_sample`).
+//! Reads which blocks are in PostgreSQL's shared buffers, for the agent's list of hot blocks (`vfs_abi::buffer_sample`) and for
+//! `sequences.rs`.
 #![allow(unsafe_code, reason = "reads PostgreSQL's buffer descriptors")]
 
 use core::{
     ffi::{CStr, c_void},
     sync::atomic::{AtomicPtr, AtomicU32, Ordering::Relaxed},
 };
-use vfs_abi::buffer_sample::{BlockName, BufferSample, SAMPLE_BLOCKS_MAX};
+use vfs_abi::{
+    blocks::FileKey,
+    buffer_sample::{BlockName, BufferSample, SAMPLE_BLOCKS_MAX},
+    transit::PageBytes,
+};
 
 /// Most buffers that are looked at for one sample; unused ones yield nothing.
 const LOOKS_MAX: u32 = 4 * SAMPLE_BLOCKS_MAX as u32;
 /// `BM_VALID` and `BM_PERMANENT` (buf_internals.h). Page servers have no blocks of unlogged relations.
 const VALID_AND_LOGGED: u32 = 1 << 24 | 1 << 31;
+/// `BM_DIRTY`.
+const DIRTY: u32 = 1 << 23;
 /// `BUF_USAGECOUNT_SHIFT` and `BUF_USAGECOUNT_MASK`.
 const USAGE_SHIFT: u32 = 18;
 const USAGE_MASK: u32 = 0xF;
@@ -34,6 +41,7 @@ struct Descriptor {
 pub struct SharedBuffers {
     descriptors: &'static AtomicPtr<Descriptor>,
     count: &'static AtomicU32,
+    pages: &'static AtomicPtr<PageBytes>,
     sample: &'static BufferSample,
 }
 
@@ -50,7 +58,28 @@ impl SharedBuffers {
         // SAFETY: symbols of the main program, which is never unloaded: a pointer (buf_internals.h) and a positive int.
         let (descriptors, count) =
             unsafe { (AtomicPtr::from_ptr(descriptors.cast()), AtomicU32::from_ptr(count.cast())) };
-        Ok(SharedBuffers { descriptors, count, sample })
+        // SAFETY: as above, a pointer (bufmgr.h).
+        let pages = unsafe { AtomicPtr::from_ptr(symbol(c"BufferBlocks")?.cast()) };
+        Ok(SharedBuffers { descriptors, count, pages, sample })
+    }
+
+    /// The first pages of logged relations' main forks that are newer than their files. Takes no lock.
+    ///
+    /// # Safety
+    /// This process is attached to PostgreSQL's shared memory, and no process changes a buffer while the result is in use.
+    pub unsafe fn dirty_first_pages(&self) -> impl Iterator<Item = (FileKey, &PageBytes)> {
+        (0..self.count.load(Relaxed) as usize).filter_map(|number| {
+            // SAFETY: there are that many descriptors, which stay mapped as the caller promises.
+            let Descriptor { tablespace, database, relation, fork, block, state, .. } =
+                unsafe { &*self.descriptors.load(Relaxed).add(number) };
+            let [tablespace, database, relation, fork, block, state] =
+                [tablespace, database, relation, fork, block, state].map(|word| word.load(Relaxed));
+            let is_wanted =
+                state & VALID_AND_LOGGED == VALID_AND_LOGGED && state & DIRTY != 0 && (fork, block) == (0, 0);
+            let key = FileKey { tablespace, database, relation, fork, segment: 0 };
+            // SAFETY: each descriptor has a page of the same number.
+            is_wanted.then(|| (key, unsafe { &*self.pages.load(Relaxed).add(number) }))
+        })
     }
 
     /// Takes a sample of the next buffers if the agent wants one. Takes no lock.

@@ -161,7 +161,7 @@ impl Slots {
     /// Whether the shutdown checkpoint may have begun, beside which any WAL is a PANIC. What is then not logged costs a consumer
     /// only repeats, since no VACUUM follows.
     fn is_shutting_down(&self, server: &Server) -> Result<bool, c_int> {
-        if server.backend_type.load(Relaxed) == server.facts.checkpointer {
+        if server.is_checkpointer() {
             let state = read(format_args!("global/pg_control"), CONTROL_STATE)?;
             return Ok(SHUT_DOWN.contains(&u32::from_le_bytes(state)));
         }

@@ -9,6 +9,7 @@ use crate::{
     own_commit::OwnCommit,
     real,
     relation::Relations,
+    sequences::Sequences,
     server::{Server, file_identity},
     shared_buffers::SharedBuffers,
     slots::Slots,
@@ -148,6 +149,7 @@ pub fn establish() -> Result<Server, Refusal> {
         }
     };
     let slots = relations.as_ref().map(|_| Slots::find(required)).transpose()?;
+    let sequences = relations.as_ref().map(|_| Sequences::find(required)).transpose()?;
     let pgdata = absolute_directory(pgdata)?;
     let pgdata_identity = CString::new(pgdata.as_bytes())
         .ok()
@@ -168,6 +170,7 @@ pub fn establish() -> Result<Server, Refusal> {
         agent,
         relations,
         slots,
+        sequences,
         wal_budget: WalBudget::find(required)?,
         wal_lock: WalLock::find(required)?,
         own_commit: OwnCommit::find(required)?,

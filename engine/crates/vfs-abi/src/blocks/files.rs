@@ -166,7 +166,8 @@ impl<'a> BlockMap<'a> {
         })
     }
 
-    pub(super) fn is_of_unlogged_relation(&self, slot: u32) -> bool {
+    /// Whether the file in a slot belongs to a relation with an init fork.
+    pub fn is_of_unlogged_relation(&self, slot: u32) -> bool {
         self.slot_word(slot, slot::UNLOGGED).load(Acquire) != 0
     }
 

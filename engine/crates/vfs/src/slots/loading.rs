@@ -62,7 +62,7 @@ impl Loader {
     #[inline]
     pub fn load_if_asked(&self, server: &Server) {
         if server.area.slot_load() == SlotLoad::Asked
-            && server.backend_type.load(Relaxed) == server.facts.checkpointer
+            && server.is_checkpointer()
             // SAFETY: always points to a word of this process.
             && unsafe { self.wait_event.load(Relaxed).read_volatile() } >> 24 == IDLE
         {

@@ -272,6 +272,23 @@ IS(GetXLogWriteRecPtr, XLogRecPtr (void));
 EQUAL(BTP_HAS_GARBAGE, 1 << 6);
 AT(BTPageOpaqueData, btpo_flags, 12);
 
+/* vfs/src/sequences.rs */
+#include "commands/sequence.h"
+EQUAL(PG_CONTROL_FILE_SIZE, 8192);
+EQUAL(DB_SHUTDOWNING, 3);
+EQUAL(OUR_LOCK_ControlFile, 9);
+EQUAL(RM_SEQ_ID << 16 | XLOG_SEQ_LOG << 8 | REGBUF_WILL_INIT, 0x0F0006);
+EQUAL(BM_DIRTY, 1U << 23);
+EQUAL(sizeof(xl_seq_rec), 12);
+AT(FormData_pg_sequence_data, log_cnt, 8);
+AT(FormData_pg_sequence_data, is_called, 16);
+IS(BufferBlocks, char *);
+#if OUR_MAJOR == 17
+IS(XLogRegisterBlock, void(uint8, RelFileLocator *, ForkNumber, BlockNumber, char *, uint8));
+#else
+IS(XLogRegisterBlock, void(uint8, RelFileLocator *, ForkNumber, BlockNumber, const char *, uint8));
+#endif
+
 /* vfs/src/skipped_replay */
 #include "access/nbtxlog.h"
 #include "access/visibilitymapdefs.h"

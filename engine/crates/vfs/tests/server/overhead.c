@@ -57,6 +57,8 @@ void *ShmemInitStruct(const char *name, size_t size, bool *found)
 void *MyReplicationSlot, *MyWalSnd, *my_wait_event_info, *MainLWLockArray;
 char XLogBeginInsert, XLogRegisterData, XLogSetRecordFlags, XLogInsert, XLogFlush, LWLockAcquire, LWLockRelease;
 char StartupReplicationSlots, XLOGShmemSize, XLogSetReplicationSlotMinimumLSN, XLogGetLastRemovedSegno;
+/* For sequences, likewise. */
+char XLogRegisterBlock;
 
 typedef ssize_t (*pread_function)(int, void *, size_t, off_t);
 
