@@ -2,9 +2,10 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
+from lakebase_operator import naming
 from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.branch import Branch
 from lakebase_operator.api.branch_status import BranchEntry
@@ -29,6 +30,13 @@ class FoundBranch:
     """The Unix time from which `spec.expiresAfter` counts."""
     status: ClusterStatus | None
     """The branch's own status; None until the operator has written one."""
+    uid: str = ""
+    annotations: Mapping[str, str] = field(default_factory=dict[str, str])
+
+    @property
+    def identity(self) -> str:
+        """Differs between branches of the same name, and stays over a reset. Empty if the branch's files are damaged."""
+        return self.annotations.get(naming.ANNOTATION_IDENTITY, self.uid)
 
     @property
     def is_over(self) -> bool:
@@ -114,7 +122,7 @@ class Branches(Protocol):
         ...
 
     def set_expiry(self, name: str, expires_after_ms: int | None) -> None:
-        """Changes `spec.expiresAfter`."""
+        """Changes `spec.expiresAfter`. Refuses if the name has passed to another branch since `find`."""
         ...
 
     def delete(self, name: str, seconds: float) -> None:
@@ -159,8 +167,8 @@ class Target(Protocol):
         """Returns the stored status. Raises an error for an expired or refused branch."""
         ...
 
-    def login(self) -> Login:
-        """Returns the application user's login at the read-write endpoint."""
+    def login(self, *, user: str | None = None) -> Login:
+        """Returns a user's login at the read-write endpoint; by default the application's."""
         ...
 
     def declared_spec(self) -> ClusterSpec:

@@ -45,7 +45,8 @@ class KubernetesBranches:
         meta, stored = metadata(found), read_status(found)
         self._uids[name] = str(meta["uid"])
         created_ms = int(datetime.fromisoformat(str(meta["creationTimestamp"])).timestamp() * 1000)
-        return FoundBranch(host_of(found), created_ms, None if stored is None else stored.status)
+        status = None if stored is None else stored.status
+        return FoundBranch(host_of(found), created_ms, status, self._uids[name], annotations(found))
 
     def use(self, entry: BranchEntry) -> BranchUse:
         try:
@@ -60,7 +61,7 @@ class KubernetesBranches:
         return BranchUse(found.status.phase if found is not None and found.status is not None else "")
 
     def create(self, branch: Branch) -> None:
-        self._create(branch, {})
+        self._create(branch, {"annotations": notes} if (notes := branch.metadata.annotations) else {})
 
     def _create(self, branch: Branch, meta: Object) -> Object:
         name = branch.metadata.name
@@ -87,6 +88,8 @@ class KubernetesBranches:
         if (found := self._session.get(BRANCH, name)) is not None:
             warn_if_managed(found, "spec.expiresAfter")
         changes: Object = {"spec": {"expiresAfter": expires_after_ms and format_duration(expires_after_ms)}}
+        # The API server refuses a patch with another UID than the resource's.
+        changes["metadata"] = {"uid": self._uids[name]}
         self._session.wait(self._api.merge(BRANCH, self._namespace, name, changes))
 
     def delete(self, name: str, seconds: float) -> None:
@@ -123,6 +126,7 @@ class KubernetesBranches:
                 raise CommandFailed(f"branch {name} is deleted, but its Secrets are still there: create it again later")
             self._person.pause()
         notes = {key: it for key, it in annotations(before).items() if not key.startswith(f"{naming.API_GROUP}/")}
+        notes |= branch.metadata.annotations
         owners = metadata(before).get("ownerReferences", [])
         made = self._create(branch, {"labels": labels(before), "annotations": notes, "ownerReferences": owners})
         # The operator reads them only when PostgreSQL runs, seconds later.

@@ -114,10 +114,12 @@ class LocalBranches:
         except (FileDamaged, StatusUnreadable):
             self._uids.pop(name, None)
             return FoundBranch(self.lakebase, 0, None) if own.home.exists() else None
-        self._uids[name] = stored.manifest.metadata.uid
+        meta = stored.manifest.metadata
+        self._uids[name] = meta.uid
         status = written.status if written is not None else None
         is_current = status is not None and status.observed_generation >= self.generations.get(name, 0)
-        return FoundBranch(stored.manifest.spec.cluster, stored.created_ms, status if is_current else None)
+        status = status if is_current else None
+        return FoundBranch(stored.manifest.spec.cluster, stored.created_ms, status, meta.uid, meta.annotations)
 
     def use(self, entry: BranchEntry) -> BranchUse:
         """Counts the branch's own files, its WAL at the safekeepers, and its objects if those are files, too."""
@@ -140,6 +142,8 @@ class LocalBranches:
     def set_expiry(self, name: str, expires_after_ms: int | None) -> None:
         own = self._directory.of_branch(name)
         known = read_branch(own)
+        if self._uids.get(name) not in (None, known.manifest.metadata.uid):
+            raise CommandFailed(f"another command has reset or deleted the branch {name}: try again")
         spec = known.manifest.spec.model_copy(update={"expires_after": expires_after_ms})
         change_branch(own, known, known.manifest.model_copy(update={"spec": spec}))
 

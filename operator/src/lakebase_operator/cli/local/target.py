@@ -91,10 +91,10 @@ class LocalTarget(Target):
     def read_status(self) -> ClusterStatus:
         return living(self.name, state_files.present_status(self._directory))
 
-    def login(self) -> Login:
+    def login(self, *, user: str | None = None) -> Login:
         from lakebase_operator.cli.local.logins import declared_login
 
-        return declared_login(self._directory, READ_WRITE, pooler=False, user=None)
+        return declared_login(self._directory, READ_WRITE, pooler=False, user=user)
 
     def declared_spec(self) -> ClusterSpec:
         return Family(self._directory).manifest(self._directory.branch).spec

@@ -2,6 +2,7 @@
 
 import math
 import time
+from collections.abc import Mapping
 from typing import TypedDict, Unpack
 
 from lakebase_operator import naming
@@ -76,7 +77,16 @@ def list_branches(target: Target, person: Person, *, as_json: bool) -> None:
         person.tell(f"{host.name} has no branches: `{host.command('branch create')} NAME` makes one")
 
 
-def create(target: Target, person: Person, *, name: str, timeout: float, **making: Unpack[Making]) -> None:
+def create(
+    target: Target,
+    person: Person,
+    *,
+    name: str,
+    timeout: float,
+    annotations: Mapping[str, str] | None = None,
+    superuser_access: bool = False,
+    **making: Unpack[Making],
+) -> None:
     """Returns when clients can connect to the new branch. A target that is a branch is the parent. Raises: CommandFailed."""
     target.check_running()
     host = target.named(target.host_name)
@@ -88,7 +98,7 @@ def create(target: Target, person: Person, *, name: str, timeout: float, **makin
     if name == parent:
         raise CommandFailed(f"--from: {parent} cannot be its own parent: choose another name")
     if parent != host.name:
-        _living(host, parent)
+        living_branch(host, parent)
     lifetime_ms = EXPIRES_AFTER_MS if making["expires_after"] is None else making["expires_after"]
     typed = making["at"] if making["before"] is None else making["before"]
     at = "" if typed is None else find_target(target.named(parent).page_servers, person, "--at", typed)
@@ -98,15 +108,17 @@ def create(target: Target, person: Person, *, name: str, timeout: float, **makin
         "at": at or None,
         "expiresAfter": None if lifetime_ms == NEVER else format_duration(lifetime_ms),
         "onCreateSQL": list(making["on_create_sql"]) or None,
+        **({"postgres": {"superuserAccess": True}} if superuser_access else {}),
     }
-    make_branch(host, person, branch_manifest(name, spec), timeout)
+    make_branch(host, person, branch_manifest(name, spec, annotations), timeout)
 
 
-def branch_manifest(name: str, spec: object) -> Branch:
+def branch_manifest(name: str, spec: object, annotations: Mapping[str, str] | None = None) -> Branch:
     """Returns the manifest of a new branch. Raises: CommandFailed."""
     version = f"{naming.API_GROUP}/{naming.API_VERSION}"
+    metadata = {"name": name, **({"annotations": dict(annotations)} if annotations else {})}
     try:
-        return parse_branch({"apiVersion": version, "kind": "Branch", "metadata": {"name": name}, "spec": spec})
+        return parse_branch({"apiVersion": version, "kind": "Branch", "metadata": metadata, "spec": spec})
     except ManifestError as error:
         raise CommandFailed("; ".join(error.problems)) from error
 
@@ -120,11 +132,11 @@ def delete(target: Target, person: Person, *, name: str, timeout: float) -> None
     person.tell(f"branch {name} is deleted")
 
 
-def extend(target: Target, person: Person, *, name: str, lifetime_ms: int) -> None:
+def extend(target: Target, person: Person, *, name: str, lifetime_ms: int, identity: str = "") -> None:
     """Lets a branch expire this long from now. Raises: CommandFailed."""
     target.check_running()
     host = target.named(target.host_name)
-    found = _living(host, name)
+    found = living_branch(host, name, identity)
     if lifetime_ms == NEVER:
         host.branches.set_expiry(name, None)
         person.tell(f"branch {name} never expires")
@@ -135,20 +147,22 @@ def extend(target: Target, person: Person, *, name: str, lifetime_ms: int) -> No
     person.tell(f"branch {name} expires at {time_text(found.created_ms + after_ms)}")
 
 
-def reset(target: Target, person: Person, *, name: str, timeout: float) -> None:
+def reset(target: Target, person: Person, *, name: str, timeout: float, identity: str = "") -> None:
     """Replaces a branch by one of its parent's present, with the same address, settings and expiry. Raises: CommandFailed."""
     target.check_running()
     host = target.named(target.host_name)
-    found, parent = _living(host, name), parent_of(host, name)
+    identity, parent = living_branch(host, name, identity).identity, parent_of(host, name)
     # The old branch goes first, so nothing that is known now may stand in the way of the new one.
     if not (status := parent.read_status()).holds("Available"):
         raise CommandFailed(f"nothing was changed, since {parent.name} is not available: {cause(status)}")
-    manifest = host.branches.read(name)
+    # `replace` deletes the branch that was found last.
+    found, manifest = living_branch(host, name, identity), host.branches.read(name)
     spec = manifest.spec.model_dump(mode="json", by_alias=True, exclude_defaults=True, exclude={"at"})
     if manifest.spec.expires_after is not None:
         left_ms = found.created_ms + manifest.spec.expires_after - person.now_ms()
         spec["expiresAfter"] = format_duration(max(1, math.ceil(left_ms / 1000)) * 1000)
-    host.branches.replace(branch_manifest(name, spec), timeout)
+    kept = {key: it for key, it in found.annotations.items() if key == naming.ANNOTATION_TEST_RUN}
+    host.branches.replace(branch_manifest(name, spec, kept | {naming.ANNOTATION_IDENTITY: identity}), timeout)
     origin = from_status(name, await_ready(host.branches, person, name, timeout)).origin
     person.tell(f"branch {name} is reset" if origin is None else f"branch {name} is reset: {origin_text(origin)}")
     time.sleep(host.branches.settle_seconds)
@@ -156,7 +170,7 @@ def reset(target: Target, person: Person, *, name: str, timeout: float) -> None:
 
 def parent_of(host: Target, name: str) -> Target:
     """Returns the lakebase or the branch that a branch was made of. Raises: CommandFailed if either is gone."""
-    _living(host, name)
+    living_branch(host, name)
     spec = host.branches.read(name).spec
     if spec.id:
         raise CommandFailed(f"branch {name} was adopted with spec.id, so its parent is unknown: make a new branch")
@@ -230,8 +244,11 @@ def make_branch(host: Target, person: Person, branch: Branch, seconds: float, *,
     return took
 
 
-def _living(host: Target, name: str) -> FoundBranch:
+def living_branch(host: Target, name: str, identity: str = "") -> FoundBranch:
+    """Returns a branch that has data. identity: refuses any other branch of that name. Raises: CommandFailed."""
     found = _existing(host, name)
+    if identity and found.identity != identity:
+        raise CommandFailed(f"branch {name} was deleted, and another branch has that name now")
     if found.status is not None and found.is_over:
         raise CommandFailed(over(name, found.status))
     return found
