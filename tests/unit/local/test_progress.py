@@ -63,6 +63,13 @@ def test_a_slow_stage_says_what_it_waits_for() -> None:
     ]
 
 
+def test_a_stage_that_moves_on_gets_more_time() -> None:
+    """A busy machine is no reason for details, but a large import must show how far it is."""
+    steps = [ClusterStatus(waiting=(f"bootstrap: import: {percent} %",)) for percent in range(4)]
+
+    assert logged(*steps, seconds=10) == ["10 s  starting storage", "40 s  starting storage: import: 3 %"]
+
+
 @pytest.mark.parametrize(
     ("trouble", "expected"),
     [

@@ -581,9 +581,9 @@ def print_how_to_connect(directory: Directory) -> None:
     """Prints how to connect."""
     status = present_status(directory)
     if status.holds("Fenced"):
-        print(f"  fenced: no client can write until `{invocation.command()} fence --release`")
+        print(f"  fenced: no client can write until `{directory.command('fence --release')}`")
         return
-    option = "" if directory.root == Path(".lakebase").resolve() else f" --dir {quote(str(directory.root))}"
+    option = invocation.dir_option(directory.root)
     print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")
     for condition in status.conditions:
         if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):

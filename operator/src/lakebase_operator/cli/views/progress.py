@@ -5,8 +5,10 @@ from lakebase_operator.cli.person import Person
 
 STARTING_STORAGE = "starting storage"
 APPLYING = "applying the manifest"
-_SLOW_SECONDS = 15.0
-"""A healthy stage takes a few seconds. After this long, the line also says what the operator waits for."""
+_STUCK_SECONDS = 15.0
+"""The line says what the operator waits for once that has not changed for this long."""
+_SLOW_SECONDS = 30.0
+"""Or once the stage has lasted this long, as with a large import, or a member that fails in changing ways."""
 _PASSING = frozenset({"SafekeeperMissing", "AgentUnreachable", "ReplicaBehind"})
 """The reasons of `Degraded` that every restart has for a moment."""
 _TOPICS = ("bootstrap: ", "branch: ", "restore: ")
@@ -17,7 +19,8 @@ class Progress:
 
     def __init__(self, person: Person) -> None:
         self._person = person
-        self._stage, self._since = "", person.seconds()
+        self._stage = ""
+        self._stage_since = self._cause_since = person.seconds()
         self.waits_for = ""
         """The last known cause of the wait; empty until the operator reports one."""
 
@@ -25,12 +28,12 @@ class Progress:
         """Shows a stage. status: None while the operator has written none about this change."""
         now = self._person.seconds()
         if stage != self._stage:
-            self._stage, self._since = stage, now
-        trouble = ""
-        if status is not None:
-            trouble = _trouble(status)
-            self.waits_for = trouble or cause(status) or self.waits_for
-        why = self.waits_for if now - self._since >= _SLOW_SECONDS else trouble
+            self._stage, self._stage_since, self._cause_since = stage, now, now
+        trouble = "" if status is None else _trouble(status)
+        if status is not None and (news := trouble or cause(status)) not in ("", self.waits_for):
+            self.waits_for, self._cause_since = news, now
+        is_slow = now - self._cause_since >= _STUCK_SECONDS or now - self._stage_since >= _SLOW_SECONDS
+        why = self.waits_for if is_slow else trouble
         self._person.progress(f"{stage}: {why}" if why else stage)
 
 

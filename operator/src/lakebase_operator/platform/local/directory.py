@@ -178,7 +178,7 @@ class Directory:
     def command(self, verb: str) -> str:
         """Returns the command line of a verb for this lakebase or branch, for messages."""
         branch = f" --branch {self.branch}" if self.branch else ""
-        return f"{invocation.command()} {verb}{branch} --dir {quote(str(self.root))}"
+        return f"{invocation.command()} {verb}{branch}{invocation.dir_option(self.root)}"
 
     @property
     def exists(self) -> bool:

@@ -4,6 +4,9 @@ The engine's program sets LAKEBASE_COMMAND when it hands `lakebase up` and the o
 """
 
 import os
+from contextlib import suppress
+from pathlib import Path
+from shlex import quote
 
 
 def is_short() -> bool:
@@ -14,6 +17,15 @@ def is_short() -> bool:
 def program() -> str:
     """Returns the name that error messages begin with."""
     return "lakebase" if is_short() else "lakebase-operator"
+
+
+def dir_option(root: Path) -> str:
+    """Returns ` --dir ROOT`; nothing for the directory that commands take by default."""
+    # The working directory may have been deleted.
+    with suppress(FileNotFoundError):
+        if root == Path(".lakebase").resolve():
+            return ""
+    return f" --dir {quote(str(root))}"
 
 
 def command() -> str:

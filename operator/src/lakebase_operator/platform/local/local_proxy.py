@@ -131,11 +131,11 @@ class LocalProxy(Proxy):
     def reason(self, port: Port) -> str:
         """Adds the commands that help on this machine."""
         if self._targets.is_fenced and port is Port.READ_WRITE:
-            return f"{self._title} is fenced: `lakebase-operator local fence --release` ends that"
+            return f"{self._title} is fenced: `lakebase fence --release` ends that"
         targets = self._targets.of(port)
         if targets and not any(target.socket and Path(target.socket).parent.exists() for target in targets):
             names = ", ".join(target.member for target in targets)
-            return f"{names} of {self._title} is of an earlier release: `lakebase-operator local down`, then `up`"
+            return f"{names} of {self._title} is of an earlier release: `lakebase down`, then `lakebase up`"
         return super().reason(port)
 
     def _reload_targets(self) -> None:
