@@ -235,6 +235,10 @@ def test_python_compares_a_branch_resets_it_at_its_address_and_deletes_it(lakeba
     branch.delete()
     with pytest.raises(Error, match="has no branch work"):
         branch.reset()
+    with host.branch("work"):
+        # Regression: the old object deleted the later branch of its name.
+        branch.delete()
+        assert host.find("work") is not None
 
 
 def test_what_a_killed_program_left_goes_after_its_expiry(lakebase: LocalLakebase) -> None:

@@ -1,18 +1,25 @@
 """`kubectl lakebase branch` and `restore`, and the other verbs on a branch, against an API server in memory."""
 
 import json
+import os
 import shlex
 import time
 import zipfile
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import cast
+from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
 
+import lakebase
+from lakebase._calls import Calls
+from lakebase._leftovers import Mark, delete_ended
 from lakebase_operator import naming
 from lakebase_operator.api.quantities import parse_duration
+from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.plugin import main
 from lakebase_operator.platform.kubernetes.watch_cache import annotations, metadata
 from lakebase_operator.resources.kubernetes.meta import Object
@@ -153,6 +160,53 @@ def test_a_branch_that_is_not_ready_in_time_stays_declared(cluster: Cluster, wai
 
     assert f"keeps starting: {why}" in cluster.type("branch demo --name pr-1 --timeout 0.01", 1)
     assert cluster.spec("pr-1")
+
+
+def test_python_keeps_its_branch_over_a_reset_and_spares_a_later_one(cluster: Cluster) -> None:
+    """Regression: the end of a `with` block deleted the branch that another job had made under the same name."""
+    cluster.objects[DEMO]["status"] = {"conditions": [{"type": "Available", "status": "True", "reason": "Up"}]}
+    with lakebase.kubernetes("demo", namespace="shop").branch("pr-1") as old:
+        cluster.type("branch reset demo pr-1")
+        old.extend("1d")
+        cluster.type("branch delete demo pr-1")
+        cluster.type("branch create demo pr-1")
+        later = dict(cluster.objects[f"{BRANCHES}/pr-1"])
+
+        for call in (old.reset, old.diff, old.branch, lambda: old.extend("1h"), lambda: old.dsn):
+            with pytest.raises(lakebase.Error, match="another branch has that name now"):
+                call()
+
+    assert cluster.objects[f"{BRANCHES}/pr-1"] == later
+
+
+@pytest.mark.parametrize(("name", "left"), [(None, 0), ("pr-1", 1)])
+def test_an_interrupt_deletes_only_a_branch_without_a_name(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, name: str | None, left: int
+) -> None:
+    """Nobody would know what to delete."""
+    cluster.fate = {"phase": "Creating"}
+    monkeypatch.setattr(Person, "pause", Mock(side_effect=KeyboardInterrupt))
+
+    with pytest.raises(KeyboardInterrupt):
+        lakebase.kubernetes("demo", namespace="shop").branch(name)
+
+    assert len([path for path in cluster.objects if path.startswith(BRANCHES)]) == left
+
+
+def test_branches_of_a_run_on_another_machine_go_when_its_seed_has_expired(cluster: Cluster) -> None:
+    """A program's branch without a name belongs to no run."""
+    own, calls = Mark.of("tmp-00000000", os.getpid()), Calls.kubernetes("demo", "shop")
+    seeds = {"tmp-1000000a": "tmp-1000000a", "tmp-1000000b": "tmp-1000000a"}
+    seeds |= {"tmp-2000000a": "tmp-2000000a", "tmp-2000000b": "tmp-2000000a", "tmp-30000000": ""}
+    for name, seed in seeds.items():
+        cluster.add_branch(name, EXPIRED if name == "tmp-2000000a" else READY)
+        notes = replace(own, seed=seed, boot="another").annotations if seed else {}
+        metadata(cluster.objects[f"{BRANCHES}/{name}"])["annotations"] = notes
+    cluster.objects[DEMO]["status"] = {"branches": [{"name": it, "branch": it, "state": "Made"} for it in seeds]}
+
+    delete_ended(calls, own, is_one_machine=False)
+
+    assert [named.name for named, _ in calls.unnamed()] == ["tmp-1000000a", "tmp-1000000b", "tmp-30000000"]
 
 
 def test_an_extension_counts_from_now(cluster: Cluster) -> None:

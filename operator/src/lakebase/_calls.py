@@ -4,9 +4,11 @@ import asyncio
 import logging
 import re
 import secrets
+import uuid
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Self, TypeVar
 
@@ -16,11 +18,12 @@ from lakebase_operator.cli import values
 from lakebase_operator.cli.errors import EXPECTED
 from lakebase_operator.cli.local.directories import existing
 from lakebase_operator.cli.local.target import LocalTarget
-from lakebase_operator.cli.person import Person
-from lakebase_operator.cli.target import Target, only_lakebase
+from lakebase_operator.cli.person import ANSWER_SECONDS, Person
+from lakebase_operator.cli.target import FoundBranch, Target, only_lakebase
 from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
-from lakebase_operator.naming import check_cluster_name
+from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
+from lakebase_operator.platform.login import Login
 
 _Result = TypeVar("_Result")
 
@@ -38,12 +41,24 @@ class _Program(Person):
         logging.getLogger("lakebase").info("%s", text)
 
 
+@dataclass(frozen=True)
+class Named:
+    """A lakebase, or one particular branch: a later branch of the same name has another identity."""
+
+    name: str
+    identity: str = ""
+
+
 class Calls:
     """The way to one lakebase. Every method may raise Error."""
 
     def __init__(self, connect: Callable[[], AbstractContextManager[Target]], poll_seconds: float) -> None:
         self._connect, self._poll_seconds = connect, poll_seconds
-        self.lakebase = self._run(lambda host, _: host.name)
+        self.lakebase = Named(self._run(lambda host, _: host.name))
+        self.annotations: dict[str, str] = {}
+        """What branches without a name are annotated with."""
+        self.branch_addresses: set[tuple[str, int]] = set()
+        """The host and the port of each branch whose login was asked for."""
 
     @classmethod
     def local(cls, root: Path) -> Self:
@@ -67,54 +82,115 @@ class Calls:
         _parsed("name", check_cluster_name, name)
         return cls(connect, poll_seconds=0.1)
 
-    def dsn(self, name: str) -> str:
-        """Returns the URI of the lakebase or of a branch."""
-        return self._run(lambda host, _: host.named(name).login().uri)
+    def login(self, database: Named, user: str | None = None) -> Login:
+        """Returns a login at the lakebase or at a branch; by default the application's."""
+        login = self._run(lambda host, _: _checked(host, database).login(user=user))
+        if database != self.lakebase:
+            self.branch_addresses.add((login.host, login.port))
+        return login
 
-    def exists(self, name: str) -> bool:
-        """Whether the lakebase has such a branch, with data."""
+    def is_asleep(self) -> bool:
+        """Whether the lakebase sleeps. It is an error if it is stopped."""
+
+        def is_asleep(host: Target, _: Person) -> bool:
+            host.check_running()
+            return host.read_status().is_asleep
+
+        return self._run(is_asleep)
+
+    def find(self, name: str) -> Named | None:
+        """Returns the lakebase's branch of this name, if it has data."""
         name = _parsed("name", values.branch_name, name)
-        found = self._run(lambda host, _: host.branches.find(name))
-        return found is not None and found.lakebase == self.lakebase and not found.is_over
+        found = self._run(lambda host, _: _find(host, name))
+        return None if found is None or found.is_over else Named(name, found.identity)
+
+    def unnamed(self) -> list[tuple[Named, FoundBranch]]:
+        """Returns the declared branches that were made without a name."""
+
+        def find_all(host: Target, _: Person) -> list[tuple[Named, FoundBranch]]:
+            names = [entry.name for entry in host.read_status().branches if _UNNAMED.fullmatch(entry.name)]
+            return [(Named(name, found.identity), found) for name in names if (found := _find(host, name))]
+
+        return self._run(find_all)
 
     def create(
-        self, parent: str, name: str | None, at: str | None, lifetime: str | None, sql: tuple[str, ...], timeout: float
-    ) -> str:
-        """Makes a branch, and returns its name."""
-        if name is None:
-            name, lifetime = f"tmp-{secrets.token_hex(4)}", lifetime or _UNNAMED_LIFETIME
-        name = _parsed("name", values.branch_name, name)
+        self,
+        parent: Named,
+        name: str | None,
+        *,
+        at: str | None = None,
+        lifetime: str | None = None,
+        sql: tuple[str, ...] = (),
+        superuser_access: bool = False,
+        is_temporary: bool = False,
+        timeout: float,
+    ) -> Named:
+        """Makes a branch. If the call fails or is interrupted, a branch without a name is deleted.
+
+        is_temporary: the branch is treated like one without a name.
+        """
+        is_temporary = is_temporary or name is None
+        chosen = f"tmp-{secrets.token_hex(4)}" if name is None else _parsed("name", values.branch_name, name)
+        made = Named(chosen, str(uuid.uuid4()))
+        annotations = {ANNOTATION_IDENTITY: made.identity}
+        if is_temporary:
+            lifetime, annotations = lifetime or _UNNAMED_LIFETIME, annotations | self.annotations
         lifetime_ms = None if lifetime is None else _parsed("expires_after", values.lifetime_ms, lifetime)
         at = None if at is None else _parsed("at", str, at)
-        making = branch.Making(at=at, before=None, parent=parent, expires_after=lifetime_ms, on_create_sql=sql)
+        making = branch.Making(at=at, before=None, parent=parent.name, expires_after=lifetime_ms, on_create_sql=sql)
 
         def create(host: Target, person: Person) -> None:
             host.check_running()
+            _checked(host, parent)
             # What a killed program has left stays declared after its expiry, and would count towards the limit for ever.
             for entry in host.read_status().branches:
                 if entry.state is BranchState.EXPIRED and _UNNAMED.fullmatch(entry.name):
-                    _delete(host, entry.name, timeout)
-            branch.create(host, person, name=name, timeout=timeout, **making)
+                    _delete(host, Named(entry.name), timeout)
+            branch.create(
+                host,
+                person,
+                name=made.name,
+                timeout=timeout,
+                annotations=annotations,
+                superuser_access=superuser_access,
+                **making,
+            )
 
-        self._run(create)
-        return name
+        try:
+            self._run(create)
+        except BaseException as failure:
+            if is_temporary:
+                self._abandon(made, failure)
+            raise
+        return made
 
-    def reset(self, name: str, timeout: float) -> None:
+    def _abandon(self, made: Named, failure: BaseException) -> None:
+        try:
+            if self._run(lambda host, _: _delete(host, made, ANSWER_SECONDS)):
+                failure.add_note(f"branch {made.name} was deleted, since it had no name of yours")
+        except Error as error:
+            failure.add_note(f"branch {made.name} may be left until it expires: {error}")
+
+    def reset(self, it: Named, timeout: float) -> None:
         """As `branch reset`."""
-        self._run(lambda host, person: branch.reset(host, person, name=name, timeout=timeout))
+        self._run(lambda host, person: branch.reset(host, person, name=it.name, timeout=timeout, identity=it.identity))
 
-    def diff(self, name: str, database: str | None) -> str:
+    def diff(self, it: Named, database: str | None) -> str:
         """As `branch diff`."""
-        return self._run(lambda host, _: schema_diff(host, name, database))
+        return self._run(lambda host, _: schema_diff(host, _checked(host, it).name, database))
 
-    def extend(self, name: str, duration: str) -> None:
+    def extend(self, it: Named, duration: str) -> None:
         """As `branch extend`."""
         lifetime_ms = _parsed("duration", values.lifetime_ms, duration)
-        self._run(lambda host, person: branch.extend(host, person, name=name, lifetime_ms=lifetime_ms))
+        self._run(
+            lambda host, person: branch.extend(
+                host, person, name=it.name, lifetime_ms=lifetime_ms, identity=it.identity
+            )
+        )
 
-    def delete(self, name: str, timeout: float) -> None:
+    def delete(self, it: Named, timeout: float) -> None:
         """As `branch delete`, but a missing branch is no error."""
-        self._run(lambda host, _: _delete(host, name, timeout))
+        self._run(lambda host, _: _delete(host, it, timeout))
 
     def _run(self, call: Callable[[Target, Person], _Result]) -> _Result:
         def run() -> _Result:
@@ -124,17 +200,37 @@ class Calls:
             except (*EXPECTED, OSError) as error:
                 raise Error(str(error)) from error
 
-        if not _is_in_event_loop():
-            return run()
-        # The targets run event loops of their own, and a thread can have only one.
-        with ThreadPoolExecutor(1) as thread:
-            return thread.submit(run).result()
+        return outside_event_loop(run)
 
 
-def _delete(host: Target, name: str, timeout: float) -> None:
-    if (found := host.branches.find(name)) is not None and found.lakebase == host.name:
-        host.check_running()
-        host.branches.delete(name, timeout)
+def outside_event_loop(call: Callable[[], _Result]) -> _Result:
+    """Calls a function that runs an event loop of its own. A thread can run only one."""
+    if not _is_in_event_loop():
+        return call()
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(call).result()
+
+
+def _find(host: Target, name: str) -> FoundBranch | None:
+    found = host.branches.find(name)
+    return found if found is not None and found.lakebase == host.name else None
+
+
+def _checked(host: Target, database: Named) -> Target:
+    """Raises: CommandFailed if the branch is gone, also if another one has its name."""
+    if database.name != host.name:
+        branch.living_branch(host, database.name, database.identity)
+    return host.named(database.name)
+
+
+def _delete(host: Target, it: Named, timeout: float) -> bool:
+    """Returns whether the branch was there."""
+    found = _find(host, it.name)
+    if found is None or (it.identity and found.identity != it.identity):
+        return False
+    host.check_running()
+    host.branches.delete(it.name, timeout)
+    return True
 
 
 def _parsed(argument: str, parse: Callable[[str], _Result], text: object) -> _Result:

@@ -8,27 +8,27 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
 if TYPE_CHECKING:
-    from lakebase._calls import Calls
+    from lakebase._calls import Calls, Named
 
-_TIMEOUT_SECONDS = 600.0
+TIMEOUT_SECONDS = 600.0
 
 
 def local(directory: str | os.PathLike[str] = ".lakebase") -> "Lakebase":
     """Returns the lakebase that `lakebase up` has made in a directory. Raises: Error."""
-    return Lakebase(_calls().local(Path(directory).absolute()))
+    return Lakebase(import_calls().local(Path(directory).absolute()))
 
 
 def kubernetes(name: str, *, namespace: str | None = None) -> "Lakebase":
     """Returns a LakebaseCluster, reached by the kubeconfig or the pod's service account. Raises: Error."""
-    return Lakebase(_calls().kubernetes(name, namespace))
+    return Lakebase(import_calls().kubernetes(name, namespace))
 
 
 class Database:
     """A lakebase or a branch. Every method may raise Error."""
 
-    def __init__(self, calls: "Calls", name: str) -> None:
-        self._calls = calls
-        self.name = name
+    def __init__(self, calls: "Calls", named: "Named") -> None:
+        self._calls, self._named = calls, named
+        self.name = named.name
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
@@ -36,7 +36,7 @@ class Database:
     @cached_property
     def dsn(self) -> str:
         """The application user's connection URI, with the password. On Kubernetes it works inside the cluster."""
-        return self._calls.dsn(self.name)
+        return self._calls.login(self._named).uri
 
     def branch(
         self,
@@ -45,14 +45,15 @@ class Database:
         at: str | None = None,
         expires_after: str | None = None,
         on_create_sql: Sequence[str] = (),
-        timeout: float = _TIMEOUT_SECONDS,
+        timeout: float = TIMEOUT_SECONDS,
     ) -> "Branch":
         """Makes a branch, and returns when clients can connect. The arguments are those of `lakebase branch create`.
 
-        Without a name, it gets a random one and expires after a day.
+        Without a name, it gets a random one, expires after a day, and is deleted if this call fails or is interrupted.
         """
         statements = (on_create_sql,) if isinstance(on_create_sql, str) else tuple(on_create_sql)
-        return Branch(self._calls, self._calls.create(self.name, name, at, expires_after, statements, timeout))
+        made = self._calls.create(self._named, name, at=at, lifetime=expires_after, sql=statements, timeout=timeout)
+        return Branch(self._calls, made)
 
 
 class Lakebase(Database):
@@ -63,11 +64,12 @@ class Lakebase(Database):
 
     def find(self, name: str) -> "Branch | None":
         """Returns the branch of this name; None if there is none, or it has expired."""
-        return Branch(self._calls, name) if self._calls.exists(name) else None
+        found = self._calls.find(name)
+        return None if found is None else Branch(self._calls, found)
 
 
 class Branch(Database):
-    """A writable clone. A `with` block deletes it at its end."""
+    """A writable clone. A `with` block deletes it at its end. No method touches a later branch of the same name."""
 
     def __enter__(self) -> Self:
         return self
@@ -75,24 +77,24 @@ class Branch(Database):
     def __exit__(self, *_: object) -> None:
         self.delete()
 
-    def reset(self, *, timeout: float = _TIMEOUT_SECONDS) -> None:
+    def reset(self, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Discards its writes, and brings it to its parent's present. `dsn` stays; open connections end."""
-        self._calls.reset(self.name, timeout)
+        self._calls.reset(self._named, timeout)
 
     def diff(self, database: str | None = None) -> str:
         """Returns how its schema differs from its parent's, as a unified diff; empty if they are the same."""
-        return self._calls.diff(self.name, database)
+        return self._calls.diff(self._named, database)
 
     def extend(self, duration: str) -> None:
         """Lets it expire this long from now, as in `3d`, or `never`."""
-        self._calls.extend(self.name, duration)
+        self._calls.extend(self._named, duration)
 
-    def delete(self, *, timeout: float = _TIMEOUT_SECONDS) -> None:
+    def delete(self, *, timeout: float = TIMEOUT_SECONDS) -> None:
         """Deletes it, unless it is gone already. Branches that were made of it stay."""
-        self._calls.delete(self.name, timeout)
+        self._calls.delete(self._named, timeout)
 
 
-def _calls() -> "type[Calls]":
+def import_calls() -> "type[Calls]":
     """Imports the operator, and undoes its setting of the garbage collector: this process is the user's."""
     thresholds = gc.get_threshold()
     from lakebase._calls import Calls

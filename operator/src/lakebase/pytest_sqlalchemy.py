@@ -1,0 +1,60 @@
+"""A plugin that leads SQLAlchemy's connections to the present branch: `pytest_plugins = ["lakebase.pytest_sqlalchemy"]`.
+
+An application's engine and Alembic's `env.py` take their URL from wherever they like, so the plugin listens to all engines.
+"""
+
+from collections.abc import Mapping
+from typing import Any
+
+import pytest
+from sqlalchemy import Dialect, Engine, Pool, event, exc, make_url
+from sqlalchemy.pool import ConnectionPoolEntry
+
+import lakebase
+from lakebase._run import RUN
+
+_BRANCH = "lakebase_branch"
+"""The key under which a pool's entry remembers the branch that it was led to."""
+_OF_THE_SERVER = (
+    "host",
+    "hostaddr",
+    "port",
+    "service",
+    "dsn",
+    "unix_sock",
+    "dbname",
+    "database",
+    "ssl",
+    "sslmode",
+    "sslrootcert",
+)
+"""The drivers' arguments that would lead to the configured server, or demand its certificate."""
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Listens until the run ends."""
+
+    def connect(dialect: Dialect, entry: ConnectionPoolEntry, _: object, given: Mapping[str, Any]) -> object:
+        run = config.stash[RUN]
+        if dialect.name != "postgresql" or run.is_branch_at(given.get("host"), given.get("port")):
+            return None
+        if not run.in_use:
+            raise lakebase.Error(
+                "SQLAlchemy has no branch here: ask for the fixture lakebase_branch before anything connects, "
+                "and fill the database in lakebase_seed"
+            )
+        branch = entry.info[_BRANCH] = run.in_use[-1]
+        arguments, address = dialect.create_connect_args(make_url(branch.dsn))
+        return dialect.connect(
+            *arguments, **{k: v for k, v in given.items() if k not in _OF_THE_SERVER} | dict(address)
+        )
+
+    def check_out(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
+        if _BRANCH in entry.info and config.stash[RUN].in_use[-1:] != [entry.info[_BRANCH]]:
+            # The pool then replaces the connection.
+            raise exc.DisconnectionError("this connection is to an earlier test's branch")
+
+    event.listen(Engine, "do_connect", connect)
+    event.listen(Pool, "checkout", check_out)
+    config.add_cleanup(lambda: event.remove(Engine, "do_connect", connect))
+    config.add_cleanup(lambda: event.remove(Pool, "checkout", check_out))
