@@ -261,7 +261,7 @@ def test_mistakes_in_python_are_named(lakebase: LocalLakebase, tmp_path: Path) -
     """Every refusal is the package's one exception."""
     host = local(lakebase.directory.root)
 
-    with pytest.raises(Error, match=str(tmp_path)):
+    with pytest.raises(Error, match=f"`lakebase up --dir {tmp_path}`"):
         local(tmp_path)
     with pytest.raises(Error, match=r"^name: "):
         host.branch("../Feature_1")

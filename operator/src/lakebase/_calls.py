@@ -23,6 +23,7 @@ from lakebase_operator.cli.target import FoundBranch, Target, only_lakebase
 from lakebase_operator.cli.verbs import branch
 from lakebase_operator.cli.verbs.branch_diff import schema_diff
 from lakebase_operator.naming import ANNOTATION_IDENTITY, check_cluster_name
+from lakebase_operator.platform.local.invocation import FROM_PYTHON
 from lakebase_operator.platform.login import Login
 
 _Result = TypeVar("_Result")
@@ -194,11 +195,14 @@ class Calls:
 
     def _run(self, call: Callable[[Target, Person], _Result]) -> _Result:
         def run() -> _Result:
+            before = FROM_PYTHON.set(True)
             try:
                 with self._connect() as host:
                     return call(host, _Program(self._poll_seconds))
             except (*EXPECTED, OSError) as error:
                 raise Error(str(error)) from error
+            finally:
+                FROM_PYTHON.reset(before)
 
         return outside_event_loop(run)
 

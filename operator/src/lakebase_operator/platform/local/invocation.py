@@ -5,13 +5,17 @@ The engine's program sets LAKEBASE_COMMAND when it hands `lakebase up` and the o
 
 import os
 from contextlib import suppress
+from contextvars import ContextVar
 from pathlib import Path
 from shlex import quote
+
+FROM_PYTHON = ContextVar("from_python", default=False)
+"""Set during a call of the Python API, whose user has typed no command, and knows `lakebase VERB` from the manual."""
 
 
 def is_short() -> bool:
     """Whether the user typed `lakebase VERB` and not `lakebase-operator local VERB`."""
-    return os.environ.get("LAKEBASE_COMMAND") == "lakebase"
+    return FROM_PYTHON.get() or os.environ.get("LAKEBASE_COMMAND") == "lakebase"
 
 
 def program() -> str:
