@@ -32,7 +32,7 @@ def test_a_lakebase_lives_in_a_project_like_a_virtual_environment() -> None:
         root = lakebase.directory.root
         project = root.parent
         project.mkdir(parents=True)
-        lakebase.environment["LAKEBASE_VFS"] = shutil.copy(environment().vfs, project)
+        lakebase.environment["LAKEBASE_VFS"] = str(shutil.copy(environment().vfs, project))
         give_to_postgres(project)
         run(project, "git", "init", "--quiet", "--initial-branch=main")
         lakebase.change(pooler={})
@@ -46,11 +46,12 @@ def test_a_lakebase_lives_in_a_project_like_a_virtual_environment() -> None:
         supervisor = procfs.find(running_supervisor(lakebase.directory.supervisor) or 0)
         assert supervisor is not None
         processes = [supervisor, *procfs.descendants(supervisor.pid)]
-        # This fails if a member creates a file meanwhile, which the supervisor then removes.
-        subprocess.run(
-            [*as_ordinary_user(), "git", "clean", "-xfdq"], cwd=project, env={"PATH": "/usr/bin"}, check=False
-        )
+        clean = ["git", "clean", "-xfdq"]
+        first = subprocess.run([*as_ordinary_user(), "env", "HOME=/nonexistent", *clean], cwd=project, check=False)
         wait_for("the end of all processes", lambda: not any(map(procfs.is_alive, processes)))
+        if first.returncode != 0:
+            # Git gives up a directory in which a running member has just removed a file.
+            run(project, *clean)
         assert list(root.glob("*")) == []
 
         lakebase.up()

@@ -20,7 +20,7 @@ def engine_directory() -> str | None:
     PATH may not have that directory: pipx links to commands, and a virtual environment works without being activated.
     """
     directories = (Path(sys.argv[0]).resolve().parent, Path(sys.executable).parent)
-    return next((str(directory) for directory in directories if shutil.which(directory / "lakebase")), None)
+    return next((str(directory) for directory in directories if shutil.which(f"{directory}/lakebase")), None)
 
 
 def library_of(engine: Path) -> Path:
@@ -54,7 +54,7 @@ def postgres_directories(major: int) -> list[str]:
     directories += _packaged_postgres(str(major))
     directories += [home / "postgresql" / str(major) / "bin" for home in _installations()]
     directories += _packaged_postgres("*")
-    return [str(directory) for directory in dict.fromkeys(directories) if shutil.which(directory / "postgres")]
+    return [str(directory) for directory in dict.fromkeys(directories) if shutil.which(f"{directory}/postgres")]
 
 
 def installed_pgbouncers() -> list[str]:
