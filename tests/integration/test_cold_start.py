@@ -79,7 +79,7 @@ def test_a_prepared_transaction_can_be_committed(shared: SharedCluster) -> None:
             assert value(connection, "select count(*) from pg_prepared_xacts") == 0
 
 
-@pytest.mark.promise("A sequence never returns a value twice, however often computes are lost")
+@pytest.mark.promise("A sequence that was not just copied or rewritten never returns a value twice")
 def test_sequences_never_go_back(shared: SharedCluster) -> None:
     """A sequence may skip the 32 values that PostgreSQL logs ahead, but must not return a value twice."""
     with shared.turn():
@@ -93,6 +93,44 @@ def test_sequences_never_go_back(shared: SharedCluster) -> None:
                 following = number(connection, "select nextval('s')")
                 assert last < following <= last + 33
                 last = following
+
+
+@pytest.mark.parametrize("end", ["kill_after_setval", "clean_stop"])
+def test_copied_and_rewritten_sequences_need_setval_or_a_clean_stop(shared: SharedCluster, end: str) -> None:
+    """PostgreSQL keeps `log_cnt` when it copies or rewrites a sequence, and so returns values that no record covers.
+
+    The statement with `setval` is the manual's cure.
+    """
+    cure = "select setval(format('%I.%I', schemaname, sequencename), last_value) from pg_sequences"
+    names = ("copied", "started", "logged")
+    with shared.turn():
+        writer = shared.primary()
+        with writer.connect() as connection:
+            connection.execute("create database seeded")
+            with writer.connect("seeded") as seeded:
+                seeded.execute("create sequence copied; select nextval('copied')")
+            connection.execute(f"create database {end} template seeded".encode())
+        with writer.connect(end) as copy:
+            copy.execute("create sequence started; create unlogged sequence logged; create sequence unused")
+            copy.execute("select nextval('started'), nextval('logged')")
+            copy.execute("alter sequence started start 1; alter sequence logged set logged")
+            if end == "kill_after_setval":
+                copy.execute(cure)
+            for name in names:
+                copy.execute(f"create table {name}_ids as select nextval('{name}') from generate_series(1, 5)".encode())
+            copy.execute("begin; alter sequence started restart; select nextval('started'); rollback")
+        if end == "clean_stop":
+            writer.stop_cleanly()
+
+        writer = shared.cold_start()
+
+        with writer.connect(end) as copy:
+            for name in names:
+                assert 6 < number(copy, f"select nextval('{name}')") <= (7 if end == "clean_stop" else 6 + 33), name
+            assert number(copy, "select nextval('unused')") == 1
+        with writer.connect() as connection:
+            connection.execute("drop database seeded")
+            connection.execute(f"drop database {end}".encode())
 
 
 # How a sequence is declared and used, and the value that PostgreSQL returns next after a clean restart.
