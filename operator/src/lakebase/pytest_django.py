@@ -5,11 +5,11 @@ connect to nothing but the present branch.
 """
 
 # Django has no type annotations, and pytest finds the private fixtures.
-# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnusedFunction=false
+# pyright: reportUnknownArgumentType=false, reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnusedFunction=false
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, cast
 from urllib.parse import unquote, urlsplit
 from weakref import WeakSet
 
@@ -68,7 +68,7 @@ def _lakebase_around_seed(
 
     @contextmanager
     def migrated(branch: lakebase.Branch) -> Generator[None]:
-        migrates = django_db_use_migrations and connections.settings[DEFAULT_DB_ALIAS]["TEST"]["MIGRATE"]
+        migrates = django_db_use_migrations and _databases()[DEFAULT_DB_ALIAS]["TEST"]["MIGRATE"]
         modules = settings.MIGRATION_MODULES if migrates else {app.label: None for app in apps.get_app_configs()}
         with pytestconfig.stash[_SWITCH].at(branch), django_db_blocker.unblock():
             with override_settings(MIGRATION_MODULES=modules):
@@ -111,7 +111,7 @@ def _lakebase_django_method(request: pytest.FixtureRequest, _lakebase_django_cla
     """
     is_first = not _lakebase_django_class
     _lakebase_django_class.append(request.node.name)
-    if is_first or not _is_database_class(request) or issubclass(request.cls, TestCase):
+    if is_first or not _is_database_class(request) or issubclass(cast("type", request.cls), TestCase):
         yield
         return
     with request.config.stash[_SWITCH].at(request.getfixturevalue("lakebase_branch")):
@@ -122,6 +122,11 @@ def _is_database_class(request: pytest.FixtureRequest) -> bool:
     """As in pytest-django, `databases` tells: a SimpleTestCase may have some, too."""
     cls: Any = request.cls
     return cls is not None and issubclass(cls, SimpleTestCase) and bool(cls.databases)
+
+
+def _databases() -> dict[str, dict[str, Any]]:
+    """Returns the `DATABASES` that Django's connections use, which a later assignment to the setting does not change."""
+    return cast("Any", connections).settings
 
 
 class _Switch:
@@ -175,7 +180,7 @@ class _Switch:
             connection.close()
             connection.dec_thread_sharing()
         self._address = address
-        for alias, configured in connections.settings.items():
+        for alias, configured in _databases().items():
             if DEFAULT_DB_ALIAS in (alias, configured["TEST"]["MIRROR"]):
                 # In place: the connections of all threads have this dictionary.
                 configured.update(address)
