@@ -1,23 +1,28 @@
 """A compute on an empty disk finds all state that the WAL describes, not only the pages of tables."""
 
 from collections.abc import Iterator
-from contextlib import closing
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from dataclasses import replace
+from typing import Literal
 
 import psycopg
 import pytest
 
+from lakebase_testing.cluster import Writer
 from lakebase_testing.environment import IS_SOAK
 from lakebase_testing.page_service import PageServiceSettings
 from lakebase_testing.postgres import amcheck, format_lsn, number, value
 from lakebase_testing.shared_cluster import SharedCluster
+from lakebase_testing.waiting import wait_for
+
+SETTINGS = PageServiceSettings(shards=3, stripe_blocks=16)
 
 
 @pytest.fixture(scope="module")
 def shared() -> Iterator[SharedCluster]:
     """With short stripes, small tables are spread over all shards."""
-    with closing(
-        SharedCluster(PageServiceSettings(shards=3, stripe_blocks=16), {"max_prepared_transactions": "10"})
-    ) as cluster:
+    with closing(SharedCluster(SETTINGS, {"max_prepared_transactions": "10"})) as cluster:
         yield cluster
 
 
@@ -74,7 +79,7 @@ def test_a_prepared_transaction_can_be_committed(shared: SharedCluster) -> None:
             assert value(connection, "select count(*) from pg_prepared_xacts") == 0
 
 
-@pytest.mark.promise("A sequence never returns a value twice, however often computes are lost")
+@pytest.mark.promise("A sequence that was not just copied or rewritten never returns a value twice")
 def test_sequences_never_go_back(shared: SharedCluster) -> None:
     """A sequence may skip the 32 values that PostgreSQL logs ahead, but must not return a value twice."""
     with shared.turn():
@@ -88,6 +93,96 @@ def test_sequences_never_go_back(shared: SharedCluster) -> None:
                 following = number(connection, "select nextval('s')")
                 assert last < following <= last + 33
                 last = following
+
+
+@pytest.mark.parametrize("end", ["kill_after_setval", "clean_stop"])
+def test_copied_and_rewritten_sequences_need_setval_or_a_clean_stop(shared: SharedCluster, end: str) -> None:
+    """PostgreSQL keeps `log_cnt` when it copies or rewrites a sequence, and so returns values that no record covers.
+
+    The statement with `setval` is the manual's cure.
+    """
+    cure = "select setval(format('%I.%I', schemaname, sequencename), last_value) from pg_sequences"
+    names = ("copied", "started", "logged")
+    with shared.turn():
+        writer = shared.primary()
+        with writer.connect() as connection:
+            connection.execute("create database seeded")
+            with writer.connect("seeded") as seeded:
+                seeded.execute("create sequence copied; select nextval('copied')")
+            connection.execute(f"create database {end} template seeded".encode())
+        with writer.connect(end) as copy:
+            copy.execute("create sequence started; create unlogged sequence logged; create sequence unused")
+            copy.execute("select nextval('started'), nextval('logged')")
+            copy.execute("alter sequence started start 1; alter sequence logged set logged")
+            if end == "kill_after_setval":
+                copy.execute(cure)
+            for name in names:
+                copy.execute(f"create table {name}_ids as select nextval('{name}') from generate_series(1, 5)".encode())
+            copy.execute("begin; alter sequence started restart; select nextval('started'); rollback")
+        if end == "clean_stop":
+            writer.stop_cleanly()
+
+        writer = shared.cold_start()
+
+        with writer.connect(end) as copy:
+            for name in names:
+                assert 6 < number(copy, f"select nextval('{name}')") <= (7 if end == "clean_stop" else 6 + 33), name
+            assert number(copy, "select nextval('unused')") == 1
+        with writer.connect() as connection:
+            connection.execute("drop database seeded")
+            connection.execute(f"drop database {end}".encode())
+
+
+# How a sequence is declared and used, and the value that PostgreSQL returns next after a clean restart.
+_SEQUENCES = {
+    "unused": ("", "1", 1),
+    "used": ("", "nextval('used')", 2),
+    "falling": ("increment -5", "nextval('falling'), nextval('falling')", -11),
+    "cached": ("cache 10", "nextval('cached')", 11),
+    "cycling": ("maxvalue 7 cycle", "nextval('cycling') from generate_series(1, 9)", 3),
+    "uncalled": ("", "nextval('uncalled'), setval('uncalled', 5, false)", 5),
+}
+
+
+def draw_until_stopped(writer: Writer, drawn: list[int]) -> None:
+    """Inserts rows with ids of the sequence `busy` until the server ends the session."""
+    with writer.connect() as connection, suppress(psycopg.OperationalError):
+        while True:
+            drawn.append(number(connection, "insert into ids values (nextval('busy')) returning id"))
+
+
+@pytest.mark.promise("A clean stop or a sleep skips no values of sequences")
+@pytest.mark.parametrize("evict", ["as_needed", "always"])
+def test_sequences_continue_after_a_clean_stop(shared: SharedCluster, evict: Literal["as_needed", "always"]) -> None:
+    """The last value may be in a buffer, in the file or in a scratch object, and a session may draw values up to the end.
+
+    Regression: each stop skipped the 32 values that PostgreSQL logs ahead.
+    """
+    drawn: list[int] = []
+    with shared.turn(replace(SETTINGS, evict=evict)):
+        writer = shared.primary()
+        with writer.connect() as connection:
+            for name, (options, use, _) in _SEQUENCES.items():
+                connection.execute(f"create sequence {name} {options}; select {use}".encode())
+            connection.execute("create sequence busy; create table ids (id bigint primary key)")
+            connection.execute("create sequence dropped; create sequence prepared; select nextval('dropped')")
+            connection.execute("create sequence newer; select nextval('newer')")
+            connection.execute("checkpoint")
+            connection.execute("drop sequence dropped")
+            connection.execute("begin; select nextval('prepared'); prepare transaction 'open'")
+            connection.execute("select nextval('newer')")
+        with ThreadPoolExecutor() as threads:
+            session = threads.submit(draw_until_stopped, writer, drawn)
+            wait_for("inserted rows", lambda: len(drawn) > 40 or session.done())
+            writer.stop_cleanly()
+            session.result()
+
+        with shared.cold_start().connect() as connection:
+            connection.execute("commit prepared 'open'")
+            expected = {name: it[2] for name, it in _SEQUENCES.items()} | {"prepared": 2, "newer": 3}
+            assert {name: number(connection, f"select nextval('{name}')") for name in expected} == expected
+            # The statement that the stop has interrupted may have drawn a value.
+            assert number(connection, "insert into ids values (nextval('busy')) returning id") - drawn[-1] in (1, 2)
 
 
 @pytest.mark.promise("A copied database has the rows of its template after a cold start, and no others")
