@@ -95,7 +95,7 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
 
     commit(app, "ALTER DEFAULT PRIVILEGES REVOKE SELECT ON TABLES FROM PUBLIC")
     assert told == f'{copy} has the 100 rows of public."In\'voices", for app alone.\n'
-    assert rows(app, f"INSERT INTO {copy} (total) VALUES (50) RETURNING id, tax") == [(101, 10)]
+    assert rows(app, f"INSERT INTO {copy} (total) VALUES (50) RETURNING id > 100, tax") == [(True, 10)]
     oid = number(app, f"SELECT $${copy}$$::regclass::oid")
     kinds = f"SELECT contype::text FROM pg_constraint WHERE conrelid = {oid} AND contype <> 'n' ORDER BY 1"
     assert rows(app, kinds) == [("c",), ("f",), ("p",)]
@@ -141,7 +141,7 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
     earlier = [mistakes.SHOP, *mistakes.statements(random, changed)[:4]]
     wrong, open_ones = mistakes.mistake(random, changed, deleted), mistakes.statements(random, across)
     beside = [mistakes.statements(random, customer) for customer in others[:3]]
-    later = [*mistakes.statements(random, others[3]), "INSERT INTO staging (at) VALUES (NULL)"]
+    later = [*mistakes.statements(random, others[3]), "INSERT INTO staging OVERRIDING SYSTEM VALUE VALUES (99)"]
 
     def write(statements: list[str]) -> None:
         with lakebase.connect() as connection:

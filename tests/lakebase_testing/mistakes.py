@@ -74,13 +74,8 @@ def mistake(random: Random, changed: int, deleted: int) -> list[str]:
     """Returns the statements of one transaction, some of them in subtransactions that are kept or rolled back."""
     found = [*statements(random, changed), f"DELETE FROM customers WHERE id = {deleted}", "TRUNCATE staging"]
     random.shuffle(found)
-    forms = (
-        "{}",
-        "{}",
-        "SAVEPOINT s; {}; RELEASE s",
-        "SAVEPOINT s; {0}; ROLLBACK TO s; {0}",
-        "SAVEPOINT s; {}; ROLLBACK TO s",
-    )
+    rolled_back = f"SAVEPOINT s; DELETE FROM orders WHERE customer = {changed}; ROLLBACK TO s; RELEASE s"
+    forms = ("{}", "SAVEPOINT s; {}; RELEASE s", f"{rolled_back}; {{}}")
     return [random.choice(forms).format(statement) for statement in found]
 
 

@@ -160,6 +160,9 @@ def _split(command: click.Command, ctx: click.Context, words: list[str]) -> tupl
         has_value = bool(rest) and not _OPTION.fullmatch(rest[0])
         if passes_on and operands and "-n" in known and not _is_plugins(word, has_value):
             names = []
+        if passes_on and set(names) == {"--branch", "--before"}:
+            # Scripts wrote `psql --b` before there was `--before`.
+            names = ["--branch"]
         if len(names) > 1:
             ctx.fail(f"{name} could mean {' or '.join(names)}")
         if not names:

@@ -14,7 +14,7 @@ from lakebase_operator.resources.kubernetes.site import PodSite
 def psql(lakebase: KubernetesTarget, *, at: str | None, before: int | None, passed_on: tuple[str, ...]) -> int:
     """Replaces this process with `kubectl exec`. psql uses the pod's Unix socket, so it needs no password."""
     if at is None and before is None:
-        become(_arguments(lakebase, passed_on))
+        return become(_arguments(lakebase, passed_on))
     with branch_for_psql(lakebase, lakebase.session.person, at, before) as branch:
         past = KubernetesTarget(lakebase.session, branch.name)
         return run_in_foreground(["kubectl", *_arguments(past, passed_on, f"PGOPTIONS={READ_ONLY}")])

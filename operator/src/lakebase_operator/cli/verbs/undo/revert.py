@@ -244,7 +244,11 @@ def _lock_tables(live: Session, plan: Sequence[Steps]) -> None:
 
 
 def _count(live: Session, steps: Steps) -> TableOutcome:
-    (counts,) = live.run(f"SELECT count(*) - count(conflict), count(conflict) FROM {steps.name}")
+    # Without a key, an updated row has two steps.
+    free = "count(*) - count(conflict)"
+    if steps.key is None:
+        free = "greatest(count(was) FILTER (WHERE conflict IS NULL), count(became) FILTER (WHERE conflict IS NULL))"
+    (counts,) = live.run(f"SELECT {free}, count(conflict) FROM {steps.name}")
     rows, stuck = map(int, counts.split("|"))
     return TableOutcome(readable(steps.table.name), rows, stuck)
 
