@@ -16,6 +16,9 @@ PROGRAMS = {"lakebase": lakebase(), "lakebase-operator": operator(), "kubectl la
 SPAN = re.compile(r"`([^`\n]+)`")
 COMMENT = re.compile(r"(?:^|(?<=\s))#.*$", re.MULTILINE)
 END_OF_COMMAND = re.compile(r"[;&()\n]|\s\|\s|\|\|")
+# In the reference: an option's row with its platform's mark, and a line that names options of another section's table.
+OPTION = re.compile(r"^\| `(-.+?)` \| ?(\*\*.+?\*\*)?", re.MULTILINE)
+OPTIONS_ELSEWHERE = re.compile(r"^\[.+\]\(#(.+)\): (.+)$", re.MULTILINE)
 
 
 def verbs(command: click.Command, name: str) -> Iterator[tuple[str, set[str]]]:
@@ -30,14 +33,23 @@ def verbs(command: click.Command, name: str) -> Iterator[tuple[str, set[str]]]:
 
 def listed(page: str, without: str = "") -> dict[str, set[str]]:
     """Returns the options under each heading of a page in docs/reference/, but for those with the mark `without`."""
+    parts = (TOP / "docs" / "reference" / page).read_text().split("\n## ")[1:]
+    sections = {heading: rest for heading, _, rest in (part.partition("\n") for part in parts)}
+    tables = {heading.lower().replace(" ", "-"): OPTION.findall(rest) for heading, rest in sections.items()}
+    del sections["Shared options"]
     found: dict[str, set[str]] = {}
-    for section in (TOP / "docs" / "reference" / page).read_text().split("\n## ")[1:]:
-        command, _, rest = section.partition("\n")
+    for command, rest in sections.items():
         if not (without and rest.lstrip().startswith(without)):
-            rows = re.findall(r"^\| `(-.+?)` \| ?(\*\*.+?\*\*)?", rest, re.MULTILINE)
-            names = " ".join(names for names, mark in rows if not without or mark != without)
-            found[command] = set(re.findall(r"(?:^|(?<= ))--?[\w-]+", names))
+            rows = OPTION.findall(rest)
+            for anchor, flags in OPTIONS_ELSEWHERE.findall(rest):
+                rows += [row for row in tables[anchor] if spellings(row[0]) & set(SPAN.findall(flags))]
+            found[command] = spellings(" ".join(names for names, mark in rows if not without or mark != without))
     return found
+
+
+def spellings(names: str) -> set[str]:
+    """Returns the options in the first cell of a row: `-f, --file FILE` has two."""
+    return set(re.findall(r"(?:^|(?<= ))--?[\w-]+", names))
 
 
 def existing() -> dict[str, set[str]]:

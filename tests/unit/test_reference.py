@@ -34,19 +34,27 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
     ("name", "line"),
     [
         ("custom-resources.md", "| `compute.replicas` | 0 to 16 | `2` |"),
-        ("custom-resources.md", "| `safekeepers.storage.size` | size: `20Gi` | `20Gi` |"),
+        ("custom-resources.md", "| `safekeepers.storage.size` | size | `20Gi` |"),
+        ("custom-resources.md", "| `objectStorage.credentials.secretName` | text | |"),
+        ("custom-resources.md", "`certificateAuthority`, `kmsKey`, as in `objectStorage`."),
+        ("custom-resources.md", "Refused with: *write 1s to 1h*."),
         ("custom-resources.md", "| `objectStorage.url` | text | required |"),
         ("chart.md", "| `images.pullPolicy` | `Always`, `IfNotPresent`, `Never` | `IfNotPresent` |"),
         ("commands.md", "| `-f, --file FILE` | manifest: a LakebaseCluster, Branches, or both |"),
         ("commands.md", "| `--dir D` | **Local only.** directory of the lakebase (.lakebase) |"),
         ("commands.md", "**On Kubernetes:** Open psql as the superuser."),
-        ("commands.md", "lakebase export [OPTIONS] DIR\nkubectl lakebase export [OPTIONS] LAKEBASE\n"),
+        ("commands.md", "Usage: `lakebase export DIR`."),
+        ("commands.md", "Usage: `kubectl lakebase export LAKEBASE`."),
+        ("commands.md", "| `--timeout S` | seconds to wait for it (3600) |"),
+        ("lakebase.md", "Needs `--safekeeper`, `--cluster`, `--branch`, `--term`, `--writer`."),
         ("commands.md", "| `--to COMPUTE` | the new primary (default: the best replica, or a spare) |"),
-        ("configuration.md", '| `disk.headroom` | size | `"256MiB"` | restart | Free space'),
-        ("configuration.md", '| `retention.lease_period` | duration | `"10min"` | restart |'),
-        ("configuration.md", '| `postgres.log` | `file`, `stderr` | `"file"` | restart |'),
-        ("configuration.md", "| `safekeepers.member` | number | required | reload |"),
-        ("configuration.md", "| `backpressure.ingest_lag_bytes` | number | `268435456` | next start |"),
+        ("configuration.md", '| `disk.headroom` | size | `"256MiB"` | Free space'),
+        ("configuration.md", '| `retention.lease_period` | duration | `"10min"` |'),
+        ("configuration.md", '| `postgres.log` | `file`, `stderr` | `"file"` |'),
+        ("configuration.md", "| `safekeepers` | array of tables | required | **Reload.**"),
+        ("configuration.md", "| `page_service.version` | number | `0` | **Next start.**"),
+        ("configuration.md", "| `tls.mode` | `required`, `off` | required |"),
+        ("configuration.md", "| `backpressure.ingest_lag_bytes` | number | `268435456` |"),
         ("metrics.md", "| `lakebase_compute_safekeeper_wait_seconds{member}` | histogram:"),
     ],
 )
@@ -60,7 +68,12 @@ def test_status_fields_that_users_are_shown_are_in_the_reference() -> None:
     sections = re.findall(
         r"^### \w+: status$(.+?)(?=^## |\Z)", COMMITTED["custom-resources.md"], re.MULTILINE | re.DOTALL
     )
-    listed = set(re.findall(r"^\| `(\S+)`", "".join(sections).replace("[]", ""), re.MULTILINE))
+    rows = re.findall(r"^\| `(\S+)` \|.*?(?:It (?:also )?has (`.+`)\. \|)?$", "".join(sections), re.MULTILINE)
+    listed = {
+        path.replace("[]", "")
+        for name, inner in rows
+        for path in (name, *(f"{name}.{field}" for field in re.findall(r"\w+", inner)))
+    }
     pages = [
         path for part in ("start", "guides", "operations", "reference") for path in (TOP / "docs" / part).glob("*.md")
     ]

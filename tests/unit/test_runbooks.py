@@ -22,6 +22,45 @@ LOGS = re.compile(r"\b(?:(?:warn|error)!|note|report::(?:line|refuse|end))\(")
 # A page server's ongoing problems are logged by name, both when they begin and when they are solved.
 REPORTED = re.compile(r'const (?:TROUBLE|FULL|NO_ROOM): &str = "(.+)";|\breport\("([^"]+)"')
 
+# Warnings that explain themselves and ask nothing of a person, as `logged` and `logged_by_the_operator` yield them.
+# Every other warning needs a row in docs/reference/log-messages.md.
+NO_ACTION_IN_ENGINE = {
+    "PostgreSQL does not have its changed settings yet: ",
+    "a reader does not take its answers; closing the connection",
+    "a safekeeper was not told what is in object storage",
+    "ask for its ballot",
+    "cannot read WAL again; a safekeeper will fetch it from another",
+    "commits and reads wait until a safekeeper gives the log, to be compared",
+    "fetch WAL from it",
+    "layer file cannot be removed",
+    "no WAL from a safekeeper",
+    "no random number can be had",
+    "not a file that a PGDATA may get from the page service: left out",
+    "old branch lists stay for now",
+    "old manifests or files stay for now",
+    "old shard maps stay for now",
+    "peer does not read its replies; closing the connection",
+    "peer: cannot ",
+    "proposer's connection ended: ",
+    "the bytes of branches cannot be counted",
+    "the files of the check stay behind",
+    "the length of pg_subscription is unknown: the branch may have some",
+    "the promotion waits for the replay of the rest of the log",
+    "this writer is fenced by its agent: the process ends",
+}
+NO_ACTION_IN_OPERATOR = {
+    "a request to cancel a statement does not reach …: …",
+    "changed passwords of declared roles go unnoticed: …",
+    "event …: not posted: …",
+    "no branch is made or removed for now: …",
+    "the route will not outlast a restart: …",
+    "the routes of branches will not outlast a restart: …",
+    "what deleted branches have left is not removed yet: …",
+    "… is damaged: waiting for a route from the operator",
+    "…: branches wait for their routes from the operator: …",
+    "…: process … is left over from an earlier run: killed",
+}
+
 
 # The constant parts of reasons that the planner composes, and the reasons that they stand for.
 COMPOSED = {
@@ -77,15 +116,20 @@ def logged(source: str) -> Iterator[str]:
         yield from (named or given for named, given in REPORTED.findall(source))
 
 
+def logged_by(crate: str) -> set[str]:
+    """Returns the warnings and errors of a crate, without those of its tests."""
+    sources = [path.read_text().partition("#[cfg(test)]\nmod ")[0] for path in (CRATES / crate).glob("src/**/*.rs")]
+    return {line for source in sources for line in logged(source)}
+
+
 @pytest.mark.parametrize("crate", sorted(path.name for path in CRATES.iterdir() if path.name not in TOOLS))
 def test_every_warning_and_error_of_the_engine_is_explained(crate: str) -> None:
     """docs/reference/log-messages.md says what to do about each line."""
     rows = re.findall(r"`([^`]+)`", (DOCS / "reference/log-messages.md").read_text())
     # In the document, `…` stands for a variable part or an omitted end of the line.
-    explained = {part.strip() for row in rows for part in row.split("…") if len(part) > 10}
-    sources = [path.read_text().partition("#[cfg(test)]\nmod ")[0] for path in (CRATES / crate).glob("src/**/*.rs")]
+    explained = {part.strip() for row in rows for part in row.split("…") if len(part.strip()) > 10}
 
-    lines = {line for source in sources for line in logged(source)}
+    lines = logged_by(crate) - NO_ACTION_IN_ENGINE
 
     assert len(lines) > 10 or crate not in {"compute", "pageserver", "safekeeper", "vfs"}
     assert sorted(line for line in lines if not any(part in line or line in part for part in explained)) == []
@@ -117,4 +161,12 @@ def test_every_warning_and_error_of_the_operator_is_explained() -> None:
     lines = set(logged_by_the_operator())
 
     assert len(lines) > 10
-    assert sorted(lines - explained) == []
+    assert sorted(lines - explained - NO_ACTION_IN_OPERATOR) == []
+
+
+def test_warnings_that_need_no_action_are_still_logged() -> None:
+    """A warning whose text changes must be judged again, and its old exemption must go."""
+    engine = {line for path in CRATES.iterdir() for line in logged_by(path.name)}
+
+    assert NO_ACTION_IN_ENGINE - engine == set()
+    assert NO_ACTION_IN_OPERATOR - set(logged_by_the_operator()) == set()
