@@ -1,4 +1,4 @@
-"""Names and labels of all metrics, from the tables below the headings `Metrics` in docs/."""
+"""Names and labels of all metrics, from the tables of the manual."""
 
 import re
 from collections.abc import Iterator
@@ -6,12 +6,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 TOP = Path(__file__).parents[2]
-PAGES = {
-    "lakebase_compute": "reference/compute.md",
-    "lakebase_operator": "reference/operator.md",
-    "lakebase_pageserver": "reference/pageserver.md",
-    "lakebase_safekeeper": "reference/safekeeper.md",
-}
 
 
 @dataclass(frozen=True)
@@ -38,7 +32,12 @@ class Metric:
 
 def documented() -> list[Metric]:
     """Returns all metrics of all programs."""
-    return [metric for program in PAGES for metrics, _ in rows(program) for metric in metrics]
+    text = (TOP / "docs" / "reference" / "metrics.md").read_text()
+    return [
+        Metric(program, name, frozenset(labels.split(",") if labels else ()), "histogram" in meaning)
+        for names, meaning in re.findall(r"^\| (`[^|]+)\|(.+)\|$", text, re.MULTILINE)
+        for program, name, labels in re.findall(r"`(lakebase_[a-z]+)_(\w+)(?:\{([\w,]+)\})?`", names)
+    ]
 
 
 def of_postgresql() -> dict[str, frozenset[str]]:
@@ -48,17 +47,3 @@ def of_postgresql() -> dict[str, frozenset[str]]:
     return {
         name: frozenset(re.findall(r"\w+", labels)) for names, labels in found for name in re.findall(r"\w+", names)
     }
-
-
-def rows(program: str) -> Iterator[tuple[list[Metric], str]]:
-    """Yields the rows of a program's tables: the metrics of the row, and their common description."""
-    text = (TOP / "docs" / PAGES[program]).read_text()
-    _, _, section = text.partition("\n## Metrics")
-    for row in re.findall(r"^\| (`.+)\|$", section.partition("\n## ")[0], re.MULTILINE):
-        names, _, meaning = row.partition("|")
-        metrics: list[Metric] = []
-        for name, labels in re.findall(r"`(\w+)(?:\{([\w,]+)\})?`", names):
-            of_log = {"cluster", "branch"} if meaning.strip().startswith("per log") or "shard" in labels else set[str]()
-            known = frozenset(labels.split(",") if labels else ()) | of_log
-            metrics.append(Metric(program, name, known, "histogram" in meaning))
-        yield metrics, meaning.strip()

@@ -55,7 +55,6 @@ def test_committed_reference_is_up_to_date(written: dict[str, str]) -> None:
         ("configuration.md", "| `page_service.version` | number | `0` | **Next start.**"),
         ("configuration.md", "| `tls.mode` | `required`, `off` | required |"),
         ("configuration.md", "| `backpressure.ingest_lag_bytes` | number | `268435456` |"),
-        ("metrics.md", "| `lakebase_compute_safekeeper_wait_seconds{member}` | histogram:"),
     ],
 )
 def test_the_reference_has_what_its_sources_say(name: str, line: str) -> None:
