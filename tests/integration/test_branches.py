@@ -118,8 +118,12 @@ def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: Local
     expected = {lakebase: [1, 2, 3, 4, 5], now: [1, 2, 3, 4, 6], by_time: [1, 2, 3]}
     assert {database: rows(database) for database in expected} == expected
     assert by_time.command("psql", "-Atc", "select count(*) from t").stdout == "3\n"
-    assert "child-ps-0" in child.command("status").stdout
+    assert "child-0 (primary" in child.command("status").stdout
     assert {now.name, "child"} <= set(lakebase.command("branch").stdout.split())
+    [listed] = [it for it in json.loads(lakebase.command("branch", "--json").stdout) if it["name"] == "child"]
+    # Each of the three safekeepers has a segment of its WAL.
+    assert (listed["state"], listed["diskBytes"] > 3 * 16 * 2**20) == ("Made", True)
+    assert "--from child --at MOMENT" in refusal(lakebase, "restore", "--branch", "child", "--to", time)
     parents_login = make_conninfo(lakebase.dsn(), port=now.directory.endpoint(READ_WRITE))
     with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
         psycopg.connect(parents_login)
@@ -231,6 +235,10 @@ def test_python_compares_a_branch_resets_it_at_its_address_and_deletes_it(lakeba
     branch.delete()
     with pytest.raises(Error, match="has no branch work"):
         branch.reset()
+    with host.branch("work"):
+        # Regression: the old object deleted the later branch of its name.
+        branch.delete()
+        assert host.find("work") is not None
 
 
 def test_what_a_killed_program_left_goes_after_its_expiry(lakebase: LocalLakebase) -> None:
@@ -253,7 +261,7 @@ def test_mistakes_in_python_are_named(lakebase: LocalLakebase, tmp_path: Path) -
     """Every refusal is the package's one exception."""
     host = local(lakebase.directory.root)
 
-    with pytest.raises(Error, match=str(tmp_path)):
+    with pytest.raises(Error, match=f"`lakebase up --dir {tmp_path}`"):
         local(tmp_path)
     with pytest.raises(Error, match=r"^name: "):
         host.branch("../Feature_1")

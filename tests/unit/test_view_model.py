@@ -105,6 +105,7 @@ def test_healthy_conditions_are_not_shown() -> None:
     assert well[0].startswith("lakebase demo  Ready  primary demo-0  term 1  committed to 2/5A28D0F8  safekeepers 3/3")
     assert well[1].split() == ["member", "role", "process", "state", "position", "lag"]
     assert len([line for line in well if "=" in line]) == 0
+    assert well[-1] == "Bootstrap: demo-0 started as the primary in 631 ms, term 1"
     assert "Available=False FailoverInProgress: term 2 goes to demo-1" in changing
     assert "Progressing=True Failover: phase promote" in changing
     assert "waiting  failover: demo-1 is promoting" in changing
@@ -138,7 +139,7 @@ def test_status_shows_history_restore_kept_states_and_the_tree() -> None:
         "history back to 2025-12-31 12:00:00 UTC, 1.5 GiB beside the present data",
         "restore to position 2/50 is under way: starting the members of the new state",
         "kept state 0a1b2c3d: left at 2026-01-01 11:00:00 UTC, until 2026-01-01 13:00:00 UTC",
-        "branch     state    of     as of                    expires                  holds alone",
+        "branch     state    of     as of                    expires                  in object storage",
         "orphan     Made     pr-1   1/10                     never                    -",
         "pr-1       Made     demo   2026-01-01 11:00:00 UTC  2026-01-01 13:00:00 UTC  12 MiB",
         "  audit    Made     pr-1   2/10                     never                    0 B",

@@ -2,11 +2,13 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol
 
+from lakebase_operator import naming
 from lakebase_operator.api.backup import Backup
 from lakebase_operator.api.branch import Branch
+from lakebase_operator.api.branch_status import BranchEntry
 from lakebase_operator.api.cluster import ClusterSpec
 from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.views.branches import over
@@ -28,11 +30,32 @@ class FoundBranch:
     """The Unix time from which `spec.expiresAfter` counts."""
     status: ClusterStatus | None
     """The branch's own status; None until the operator has written one."""
+    uid: str = ""
+    annotations: Mapping[str, str] = field(default_factory=dict[str, str])
+
+    @property
+    def identity(self) -> str:
+        """Differs between branches of the same name, and stays over a reset. Empty if the branch's files are damaged."""
+        return self.annotations.get(naming.ANNOTATION_IDENTITY, self.uid)
 
     @property
     def is_over(self) -> bool:
         """Whether the branch has no data, and never will again."""
         return self.status is not None and self.status.phase in ENDED_PHASES
+
+
+@dataclass(frozen=True)
+class BranchUse:
+    """What only the platform knows of a branch that has data."""
+
+    phase: str | None
+    """That of the branch's own status, or `DOWN`; None if it cannot be read."""
+    disk_bytes: int | None = None
+    """What deleting the branch frees on this machine; None on Kubernetes."""
+
+
+DOWN = "Down"
+"""The phase of the branches of a lakebase that was stopped."""
 
 
 @dataclass(frozen=True)
@@ -90,12 +113,16 @@ class Branches(Protocol):
         """Returns the declared branch of this name."""
         ...
 
+    def use(self, entry: BranchEntry) -> BranchUse:
+        """Returns whether a branch of the lakebase's status runs, and what it takes of this machine."""
+        ...
+
     def create(self, branch: Branch) -> None:
         """Declares a new branch, whose manifest has no `metadata.uid` yet. Refuses a name that is taken, also in a race."""
         ...
 
     def set_expiry(self, name: str, expires_after_ms: int | None) -> None:
-        """Changes `spec.expiresAfter`."""
+        """Changes `spec.expiresAfter`. Refuses if the name has passed to another branch since `find`."""
         ...
 
     def delete(self, name: str, seconds: float) -> None:
@@ -140,8 +167,8 @@ class Target(Protocol):
         """Returns the stored status. Raises an error for an expired or refused branch."""
         ...
 
-    def login(self) -> Login:
-        """Returns the application user's login at the read-write endpoint."""
+    def login(self, *, user: str | None = None) -> Login:
+        """Returns a user's login at the read-write endpoint; by default the application's."""
         ...
 
     def declared_spec(self) -> ClusterSpec:

@@ -13,14 +13,14 @@ from dataclasses import replace
 from pathlib import Path
 from shlex import quote
 
-from rich.console import Console
-
 from lakebase_operator.addresses import join_address
 from lakebase_operator.api.allowed_changes import check_change
 from lakebase_operator.api.cluster import LakebaseCluster
 from lakebase_operator.api.status import Bootstrap, ClusterStatus
 from lakebase_operator.cli.local.branches import apply_branches, check_branches
-from lakebase_operator.cli.views.progress import Progress
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.terminal_line import LINE
+from lakebase_operator.cli.views.progress import APPLYING, STARTING_STORAGE, Progress, cause, start_stage
 from lakebase_operator.plan.branch.bootstrap import IMPORT_ATTEMPTS_MAX, IMPORT_JOB
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import invocation, procfs
@@ -28,6 +28,7 @@ from lakebase_operator.platform.local.background import own_command, spawn_super
 from lakebase_operator.platform.local.backup_store import check_copy, check_places
 from lakebase_operator.platform.local.branches import allow_branches
 from lakebase_operator.platform.local.copied_directory import holder_of, recovery_advice, settle
+from lakebase_operator.platform.local.deleted_directory import end_deleted
 from lakebase_operator.platform.local.directory import (
     LOCAL_PROXY,
     LOOPBACK,
@@ -53,7 +54,7 @@ from lakebase_operator.platform.local.members import MemberState, Phase, WantedM
 from lakebase_operator.platform.local.operator_version import check_operator_version, operator_revision
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.pooler import pgbouncer_for, pooler_port
-from lakebase_operator.platform.local.preflight import check_free_space, claim_setup
+from lakebase_operator.platform.local.preflight import check_free_space, check_initdb, check_path, claim_setup
 from lakebase_operator.platform.local.python_members import IN_PYTHON
 from lakebase_operator.platform.local.role_passwords import RolePasswords
 from lakebase_operator.platform.local.running import is_stopped, left_behind
@@ -72,6 +73,13 @@ _START_SECONDS = 30.0
 _START_FAILS_SECONDS = 30.0
 # `up` gives up once the operator or the local proxy has exited after this many starts.
 _STARTS_MAX = 3
+
+
+class _Starter(Person):
+    """`up` logs its progress to stdout, so that stderr has nothing but an error."""
+
+    def remark(self, text: str) -> None:
+        print(text, flush=True)
 
 
 def bring_up(
@@ -95,7 +103,10 @@ def bring_up(
 
     Raises: NotReady if the machine, the directory or the manifest is unusable; CommandFailed if a branch in the file is not made.
     """
+    check_path(directory.root)
     with claim_setup(directory.root) as claim:
+        if not directory.exists:
+            end_deleted(directory)
         check_operator_version(directory)
         wish = read_wish(directory, file)
         wish = wish if lakehouse is None else wish.with_lakehouse(lakehouse)
@@ -108,8 +119,10 @@ def bring_up(
         engine = find_engine(major)
         settings = _settings(directory, wish.manifest, engine, object_storage, ipv6=ipv6)
         _check_reachable(directory.root, engine)
+        if is_new and wish.manifest.spec.bootstrap.initdb is not None:
+            check_initdb(engine.postgres_bin_dir)
         check_places(directory.root, settings.object_storage_url, wish.manifest.spec)
-        check_lakehouse(directory, settings.name, wish.manifest.spec)
+        check_lakehouse(directory, wish.manifest.spec)
         check_branches(directory, settings.name, wish.branches)
         drawn = RolePasswords(directory.secrets).check_missing(wish.manifest.spec)
         if not is_new:
@@ -131,8 +144,10 @@ def bring_up(
                 _start(directory, ui)
                 # Release the claim on the setup: from here on, a second `up` adopts the running processes.
                 claim.close()
-                with Progress(Console(highlight=False)) as progress:
-                    _wait_available(directory, generation, timeout_seconds, progress)
+                try:
+                    _wait_available(directory, generation, timeout_seconds, Progress(_Starter(_POLL_SECONDS)))
+                finally:
+                    LINE.erase()
         except BaseException as error:
             clean_up(directory, error, is_new=is_new, was_there=was_there)
             raise
@@ -147,7 +162,10 @@ def bring_up(
         print(f"  {other.message}")
     apply_branches(directory, wish.branches, timeout_seconds)
     if failed := _failed_entries(directory):
-        print(f"{invocation.program()}: available, but not all is as declared: {failed}", file=sys.stderr)
+        print(
+            f"{invocation.program()}: available, but a role or a database of the manifest has failed: {failed}",
+            file=sys.stderr,
+        )
     if foreground:
         _run_in_foreground(directory)
     return 1 if failed else 0
@@ -185,14 +203,12 @@ def _settings(
         if known.name != declared.metadata.name:
             raise NotReady(
                 f"{directory.root} holds the lakebase {known.name}, not {declared.metadata.name}: "
-                "choose another --dir, or end that one with `down --delete-data`"
+                f"choose another --dir, or delete that one with `{directory.command('down --delete-data')}`"
             )
         if object_storage is None:
             url = known.object_storage_url
         elif known.object_storage_url != url:
-            raise NotReady(f"this lakebase keeps its pages in {known.object_storage_url}; it cannot be moved to {url}")
-    elif object_storage is None and any(sign in url for sign in "@?#"):
-        raise NotReady(f"{directory.root}: no place for pages, since it has '@', '?' or '#': choose another --dir")
+            raise NotReady(f"this lakebase keeps its data in {known.object_storage_url}; it cannot be moved to {url}")
     pgbouncer, loopback = pgbouncer_for(directory, declared), loopback_for(directory, ipv6=ipv6)
     return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer, loopback=loopback)
 
@@ -257,7 +273,7 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
             )
         raise NotReady(
             f"in use by another program on {directory.loopback}: port {text}. End it: "
-            "a lakebase keeps its ports, by which clients find it"
+            "a lakebase cannot change its ports, since clients know them"
         )
 
 
@@ -360,7 +376,7 @@ def print_ui(directory: Directory) -> None:
     """`ui`: prints the address of the operator's page. Raises: NotReady."""
     address = ui_address(directory)
     if not address:
-        raise NotReady(f"the page is off: {directory.up} with --ui has the operator serve it")
+        raise NotReady(f"the page is off: run {directory.up} with --ui to turn it on")
     print(address)
 
 
@@ -382,6 +398,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
     # A stopped operator's status may be out of date. The new operator rewrites it when anything changes.
     old = None if daemons_run(directory) else read_status(directory)
     may_start_at, has_ui = time.monotonic(), bool(ui_address(directory))
+    stage = APPLYING if old is None and _bootstrap(directory).declared else STARTING_STORAGE
     while True:
         stored = read_status(directory)
         status = stored.status if stored is not None else ClusterStatus()
@@ -396,8 +413,10 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
             and (not has_ui or _is_listening(directory, directory.ports.all()[UI]))
         ):
             return
-        # Do not show what the previous generation was waiting for.
-        progress.show(status if status.observed_generation >= generation else ClusterStatus())
+        # Neither what the previous generation waited for is news, nor that all was well before `down`.
+        is_news = status.observed_generation >= generation and (stored != old or not status.holds("Available"))
+        stage = start_stage(status) if is_news else stage
+        progress.show(stage, status if is_news else None)
         # A missing supervisor alone is no error: a running operator would start another.
         if running_supervisor(directory.supervisor) is None and not left_behind(directory.supervisor):
             raise NotReady("everything was stopped by another command")
@@ -413,9 +432,9 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         if time.monotonic() > deadline:
             within, see = f"within {timeout_seconds:g} s", f"{directory.status_command} shows its state"
             if is_current and missing:
-                lacks = f"not all that is declared is in force {within}: {'; '.join(missing)}"
+                lacks = f"not all of the manifest was applied {within}: {'; '.join(missing)}"
                 raise NotReady(f"available, but {lacks}; it goes on, and {see}")
-            why = progress.waits_for or last_line(directory.logs / "operator.log")
+            why = progress.waits_for or cause(status) or last_line(directory.logs / "operator.log")
             raise NotReady(f"not available {within}: {why}; {see}")
         for _ in range(1 if is_usable or status.holds("Available") else _QUIET_POLLS):
             time.sleep(_POLL_SECONDS)
@@ -534,7 +553,7 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
         return
     if not is_new:
         if interrupted and begun:
-            print(f"interrupted: what runs goes on; `{invocation.command()} down` stops it", file=sys.stderr)
+            print(f"interrupted: the lakebase keeps running; `{directory.command('down')}` stops it", file=sys.stderr)
         return
     if begun and not interrupted and not isinstance(error, _ImportFailed):
         # The lakebase keeps running in the background, and may still become available.
@@ -562,13 +581,13 @@ def print_how_to_connect(directory: Directory) -> None:
     """Prints how to connect."""
     status = present_status(directory)
     if status.holds("Fenced"):
-        print(f"  fenced: nobody writes until `{invocation.command()} fence --release`")
+        print(f"  fenced: no client can write until `{directory.command('fence --release')}`")
         return
-    option = "" if directory.root == Path(".lakebase").resolve() else f" --dir {quote(str(directory.root))}"
+    option = invocation.dir_option(directory.root)
     print(f"  available: {'asleep until a client connects' if status.is_asleep else f'{status.primary} is primary'}")
     for condition in status.conditions:
         if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):
-            print(f"  {condition.reason}: {condition.message}")
+            print(f"  warning: {condition.message} ({condition.reason})")
     if status.holds("Paused"):
         print("  paused: other changes of the manifest are carried out when spec.paused is false")
     print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')

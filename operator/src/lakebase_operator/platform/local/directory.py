@@ -1,6 +1,7 @@
 """The layout of a local lakebase's directory, and what is chosen once for it: its programs and ports.
 
 settings.json         programs, object storage, and which directory this is
+.gitignore            keeps all of this out of git
 mark                  distinguishes the directory from copies (`directory_fingerprint.py`)
 places.json           members that live elsewhere than on loopback, if there are any
 ports.json            every port, chosen once
@@ -45,6 +46,7 @@ from lakebase_operator.platform.local.files import (
     read_json,
     write_durably,
 )
+from lakebase_operator.platform.local.git_ignore import keep_out_of_git
 from lakebase_operator.platform.local.members import MemberFiles
 from lakebase_operator.platform.local.status_file import Store
 from lakebase_operator.resources.site import PORTS_OF, Port, Role
@@ -66,11 +68,15 @@ READ_WRITE = "read-write"
 READ_ONLY = "read-only"
 METRICS = "operator metrics"
 UI = "operator ui"
-# The longest path of a Unix socket (sun_path in unix(7), without the zero byte).
-_SOCKET_PATH_BYTES_MAX = 107
+OWN_NAMES = frozenset(
+    {".gitignore", "settings.json", "mark", "places.json", "ports.json", "manifest.json", "events.jsonl"}
+    | {"store", "supervisor", "endpoints", "members", "volumes", "checked-postgres", "certificates", "secrets"}
+    | {"jobs", "objects", "objects.new", "logs", "branches"}
+)
+"""All that a lakebase has at the top of its directory."""
 # Files that the user may put into the directory before the first `up`.
 _PREPARED = {"places.json", "ports.json"}
-# A longer name of a branch is shortened in the names of its volumes, which hold Unix sockets.
+# A longer name of a branch is shortened in the names of its volumes. Existing directories depend on this number.
 _VOLUME_NAME_CHARACTERS_MAX = 12
 _HASH_CHARACTERS = 7
 _BRANCH_PORT = "branch "
@@ -172,7 +178,7 @@ class Directory:
     def command(self, verb: str) -> str:
         """Returns the command line of a verb for this lakebase or branch, for messages."""
         branch = f" --branch {self.branch}" if self.branch else ""
-        return f"{invocation.command()} {verb}{branch} --dir {quote(str(self.root))}"
+        return f"{invocation.command()} {verb}{branch}{invocation.dir_option(self.root)}"
 
     @property
     def exists(self) -> bool:
@@ -217,15 +223,11 @@ class Directory:
 
         Raises: NotReady.
         """
-        excess = self.socket_excess(settings.name)
-        if excess > 0:
-            raise NotReady(
-                f"{self.root} is {excess} bytes too long for the Unix sockets below it: choose a shorter --dir"
-            )
         try:
             # As root, initdb and PostgreSQL run as another user, and have files below these.
             for path in (self.jobs, self.members, self.root / "volumes"):
                 make_way(path, for_others=bool(settings.engine.postgres_user))
+            keep_out_of_git(self.root, OWN_NAMES)
             for path in (self.root / "store", self.certificates, self.logs, self.endpoints):
                 path.mkdir(mode=0o755, exist_ok=True)
             self.secrets.mkdir(mode=0o700, exist_ok=True)
@@ -234,11 +236,6 @@ class Directory:
             write_durably(self.settings_file, adapter_of(Settings).dump_json(settings, indent=1).decode())
         except OSError as error:
             raise NotReady(f"{self.root} cannot be written: {error.strerror}: choose another --dir") from error
-
-    def socket_excess(self, name: str) -> int:
-        """Returns by how many bytes the Unix sockets of this lakebase or branch are too long, or else 0 or less."""
-        socket_path = self.volume(compute(name, 99)) / "data" / "run" / ".s.PGSQL.65535"
-        return len(os.fsencode(socket_path)) - _SOCKET_PATH_BYTES_MAX
 
     def settings(self) -> Settings:
         """Returns the settings. An object storage URL inside the directory is adjusted to the directory's current path.
