@@ -3,6 +3,7 @@
 An application's engine and Alembic's `env.py` take their URL from wherever they like, so the plugin listens to all engines.
 """
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,6 +16,10 @@ from lakebase._run import RUN
 
 _BRANCH = "lakebase_branch"
 """The key under which a pool's entry remembers the branch that it was led to."""
+_SEEN = "lakebase_seen"
+"""The key that a pool's entry has if it was connected while the plugin listened."""
+_DRIVER_OF_POSTGRESQL = re.compile("psycopg|pg8000|postgresql")
+"""Matches the module of a driver's connection. A pool does not tell its dialect."""
 _OF_THE_SERVER = (
     "host",
     "hostaddr",
@@ -49,12 +54,20 @@ def pytest_configure(config: pytest.Config) -> None:
             *arguments, **{k: v for k, v in given.items() if k not in _OF_THE_SERVER} | dict(address)
         )
 
-    def check_out(_connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
+    def connected(_connection: object, entry: ConnectionPoolEntry) -> None:
+        entry.info[_SEEN] = True
+
+    def check_out(connection: object, entry: ConnectionPoolEntry, _proxy: object) -> None:
+        # After this error the pool replaces the connection.
+        if _SEEN not in entry.info and _DRIVER_OF_POSTGRESQL.search(type(connection).__module__):
+            # pytest imports conftest.py, and with it the application, before it loads this plugin.
+            raise exc.DisconnectionError("this connection is to the configured database")
         if _BRANCH in entry.info and config.stash[RUN].in_use[-1:] != [entry.info[_BRANCH]]:
-            # The pool then replaces the connection.
             raise exc.DisconnectionError("this connection is to an earlier test's branch")
 
     event.listen(Engine, "do_connect", connect)
+    event.listen(Pool, "connect", connected)
     event.listen(Pool, "checkout", check_out)
     config.add_cleanup(lambda: event.remove(Engine, "do_connect", connect))
+    config.add_cleanup(lambda: event.remove(Pool, "connect", connected))
     config.add_cleanup(lambda: event.remove(Pool, "checkout", check_out))
