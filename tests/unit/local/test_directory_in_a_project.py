@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -80,18 +81,24 @@ def member(tmp_path: Path) -> Iterator[tuple[Directory, subprocess.Popen[bytes]]
 
 
 @pytest.mark.parametrize(
-    ("name", "is_old", "stays"), [("events.jsonl", False, False), ("objects", True, True), ("mine", False, True)]
+    ("name", "age_seconds", "stays"),
+    [
+        ("events.jsonl", 0, False),
+        ("objects", 3600, True),
+        ("objects", -3600, True),
+        ("mine", 0, True),
+        ("places.json", 0, True),
+    ],
 )
 def test_a_first_up_ends_a_deleted_lakebase_and_removes_only_what_that_made_again(
-    member: tuple[Directory, subprocess.Popen[bytes]], name: str, is_old: bool, stays: bool
+    member: tuple[Directory, subprocess.Popen[bytes]], name: str, age_seconds: int, stays: bool
 ) -> None:
-    """The new supervisor would adopt the process. An old file may be what an interrupted `rm` has spared."""
+    """The new supervisor would adopt the process. An old file may be what an interrupted `rm` has spared, a later one a copy."""
     directory, process = member
     shutil.rmtree(directory.root)
     directory.root.mkdir()
     (directory.root / name).touch()
-    if is_old:
-        os.utime(directory.root / name, (0, 0))
+    os.utime(directory.root / name, (0, time.time() - age_seconds))
 
     end_deleted(directory)
 

@@ -46,8 +46,9 @@ class DeletionWatch:
 
     def clear(self) -> None:
         """Removes what the killed members had created again, with the directories that lead there. Raises: NotReady, OSError."""
+        killed_at = time.time()
         with claim_setup(self._directory.root):
-            if _remove_recreated(self._directory):
+            if _remove_recreated(self._directory, killed_at):
                 for path in (path for path, before in self._way.items() if _is_unlinked(before)):
                     # A directory that is not empty is the user's.
                     with suppress(OSError):
@@ -63,11 +64,11 @@ def end_deleted(directory: Directory) -> None:
     # Each has a log in the directory as its output. The processes of a moved lakebase have the same marks, and their logs.
     if any(_is_unlinked(f"/proc/{process.pid}/fd/1") for process in left):
         procfs.kill_trees(left)
-        _remove_recreated(directory)
+        _remove_recreated(directory, time.time())
 
 
-def _remove_recreated(directory: Directory) -> bool:
-    """Empties a directory that has nothing but new files of a lakebase, and no settings. Returns whether it did."""
+def _remove_recreated(directory: Directory, killed_at: float) -> bool:
+    """Empties a directory that has nothing but what the killed members have just written. Returns whether it did."""
     before = None
     for _ in range(_PAUSES_MAX):
         found = _times_below(directory.root)
@@ -76,10 +77,14 @@ def _remove_recreated(directory: Directory) -> bool:
         if found == before:
             entries = list(directory.root.iterdir())
             is_ours = all(it.name in OWN_NAMES or it.match(".*.new") for it in entries)
-            if not is_ours or min(found.values()) < time.time() - _RECREATED_SECONDS:
+            # A later file is the user's, as of a `cp -r` that has stalled. The time of a directory also changes by `rm`.
+            has_later = any(at > killed_at and not path.is_dir() for path, at in found.items())
+            if not is_ours or has_later or min(found.values()) < time.time() - _RECREATED_SECONDS:
                 return False
             for entry in entries:
-                remove(entry)
+                # Only a user writes this file, for the next `up`.
+                if entry.name != "places.json":
+                    remove(entry)
             return True
         before = found
         time.sleep(_PAUSE_SECONDS)
