@@ -24,7 +24,7 @@ from psycopg import sql
 
 from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local import procfs
-from lakebase_operator.platform.local.directory import Directory
+from lakebase_operator.platform.local.directory import READ_WRITE, Directory
 from lakebase_operator.platform.local.members import Phase
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.supervisor import running_supervisor
@@ -127,9 +127,11 @@ def test_waiting_for_a_position_returns_at_once_on_a_primary(shared: LocalLakeba
 def test_status_shows_the_primary_and_is_readable_by_programs(shared: LocalLakebase) -> None:
     """`status` draws a picture; `--json` prints the status of the resource."""
     shared.settled()
-    picture = shared.command("status").stdout
+    picture = shared.command("status", "--verbose").stdout
     status = shared.status()
 
+    assert f"{status.primary} (primary" in picture
+    assert f"connect     postgresql://app@127.0.0.1:{shared.directory.endpoint(READ_WRITE)}/app\n" in picture
     assert f"primary {status.primary}" in picture
     assert all(name in picture for name in ("demo-0", "demo-sk-2", "demo-ps-1"))
     assert shared.command("status", "--json").stdout.startswith("{")
@@ -234,12 +236,12 @@ def test_status_watch_redraws_while_a_killed_member_comes_back(shared: LocalLake
     """`status --watch` redraws the picture on a terminal until Ctrl-C; `kill random` names the member that it killed."""
     shared.wait_ready()
     with on_terminal(lambda theirs: shared.spawn("status", "--watch", output=theirs)) as watching:
-        before = wait_for("a picture", lambda: watching.count("lakebase demo") or None)
+        before = wait_for("a picture", lambda: watching.count("survives") or None)
         said = re.fullmatch(r"(demo-\S+): process (\d+) was killed\n", shared.command("kill", "random").stdout)
         assert said is not None
         wait_for(f"another process of {said[1]}", lambda: shared.state(said[1]).pid not in (None, int(said[2])))
         shared.settled()
-        wait_for("more pictures", lambda: watching.count("lakebase demo") >= before + 3)
+        wait_for("more pictures", lambda: watching.count("survives") >= before + 3)
         assert watching.interrupt() == 130
 
 
@@ -302,6 +304,7 @@ def test_down_keeps_the_data_and_up_runs_it_with_the_engine_that_it_finds(lakeba
     dsn = lakebase.dsn()
     (lakebase.root / "bin").mkdir()
     other = Path(shutil.copy(environment().lakebase, lakebase.root / "bin")).resolve()
+    lakebase.command("psql", "-c", "create sequence ids; select nextval('ids')")
 
     with load(lakebase):
         lakebase.command("down", timeout_seconds=200)
@@ -312,6 +315,7 @@ def test_down_keeps_the_data_and_up_runs_it_with_the_engine_that_it_finds(lakeba
     assert not left
     assert dsn == lakebase.dsn()
     assert lakebase.programs() == {other}
+    assert lakebase.command("psql", "-Atc", "select nextval('ids')").stdout == "2\n"
 
 
 @pytest.mark.promise("`up` replaces expired certificates and a lost login")

@@ -91,12 +91,16 @@ def test_setting_that_needs_a_restart_costs_no_error(lakebase: LocalLakebase, re
     lakebase.change_compute(replicas=replicas)
     lakebase.up()
     size = f"{40 + replicas}MB"
+    lakebase.command("psql", "-c", f"create sequence ids_{replicas}; select nextval('ids_{replicas}')")
 
     with unnoticed(lakebase):
         lakebase.change(postgres={"parameters": {"shared_buffers": size}})
         lakebase.up()
 
     assert lakebase.command("psql", "--pooler", "-Atc", "show shared_buffers").stdout.strip() == size
+    # A clean stop skips no values. With a replica the primary changes by a switchover, which may.
+    following = lakebase.command("psql", "-Atc", f"select nextval('ids_{replicas}')").stdout
+    assert 2 <= int(following) <= (34 if replicas else 2)
 
 
 def test_pooler_keeps_its_address(lakebase: LocalLakebase) -> None:
@@ -117,4 +121,4 @@ def test_pooler_keeps_its_address(lakebase: LocalLakebase) -> None:
     assert refused.returncode == 1
     assert "has no pooler" in refused.stderr
     assert lakebase.dsn(pooler=True) == dsn
-    assert POOLER in lakebase.command("status").stdout
+    assert POOLER in lakebase.command("status", "--verbose").stdout

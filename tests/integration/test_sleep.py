@@ -12,6 +12,7 @@ import pytest
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.directory import LOOPBACK, OPERATOR, READ_WRITE
 from lakebase_testing.local import LocalLakebase
+from lakebase_testing.postgres import number
 from lakebase_testing.waiting import hold, wait_for
 
 SLEEP_SECONDS = 5
@@ -49,7 +50,7 @@ def test_commands_and_health_checks_do_not_wake(lakebase: LocalLakebase) -> None
         killed = lakebase.command("kill", "primary", check=False)
 
     assert "asleep until a client connects" in up
-    assert "asleep: " in shown
+    assert shown.startswith("demo is asleep")
     assert "no compute during sleep" in killed.stderr
     # `Ready` needs only a majority of the safekeepers, and the last one may still be starting.
     after = lakebase.wait_status("health", lambda status: status.holds("Ready") and not status.holds("Degraded"))
@@ -150,6 +151,7 @@ def test_monitoring_role_does_not_keep_it_awake(lakebase: LocalLakebase) -> None
     assert lakebase.command("psql", "--read-only", "-Atc", "table kept").stdout == "before sleep\n"
 
 
+@pytest.mark.promise("A clean stop or a sleep skips no values of sequences")
 @pytest.mark.promise("Page servers sleep, too, and every row comes back from object storage")
 def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase: LocalLakebase) -> None:
     """They go with their disks, so every row then comes from object storage. Only a client starts a compute."""
@@ -158,9 +160,11 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
     with psycopg.connect(lakebase.dsn(), autocommit=True) as connection:
         connection.execute("create table dropped as select 1")
         connection.execute("drop table dropped")
+        connection.execute("create sequence ids; select nextval('ids')")
     branch = lakebase.branch("deep")
     with psycopg.connect(branch.dsn(), autocommit=True) as connection:
         connection.execute("create table own as select 'of the branch' as note")
+        connection.execute("create sequence own_ids; select nextval('own_ids')")
 
     def wait_stopped() -> None:
         lakebase.wait_status("no page server", lambda it: it.is_storage_asleep and it.members.page_servers == "0/0")
@@ -172,9 +176,11 @@ def test_page_servers_sleep_and_wake_for_commands_branches_and_clients(lakebase:
     assert "dropped" in lakebase.command("history").stdout
     with psycopg.connect(branch.dsn()) as connection:
         assert connection.execute("table own").fetchall() == [("of the branch",)]
+        assert number(connection, "select nextval('own_ids')") == 2
     branch.delete()
     # The page servers may be asleep again by now, and start for the removal only after the command has returned.
     lakebase.wait_status("the removal of the branch", lambda it: not it.branches and not it.removing)
     wait_stopped()
     assert (lakebase.status().term, lakebase.status().removing, lakebase.status().branches) == (before.term, (), ())
+    assert lakebase.command("psql", "-Atc", "select nextval('ids')").stdout == "2\n"
     assert has_the_row(lakebase.dsn(pooler=True))
