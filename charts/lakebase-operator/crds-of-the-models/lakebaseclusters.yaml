@@ -23,7 +23,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: A PostgreSQL primary with read replicas, on storage that outlives them. The only manifest that a user writes.
+        description: A PostgreSQL primary with read replicas, on storage that outlives them.
         required:
         - spec
         properties:
@@ -1150,7 +1150,7 @@ spec:
                         * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
                         ?ms').find('[0-9.]+')) * 1.0 + 0.5) % 86400000 == 0
                   prune:
-                    description: 'False for keys that cannot delete: backups that are not kept then stay until `lakebase backup prune`
+                    description: 'False for keys that cannot delete: backups that are not kept stay until `lakebase engine backup prune`
                       removes them.'
                     type: boolean
                     default: true

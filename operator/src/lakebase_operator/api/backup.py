@@ -77,7 +77,7 @@ class Backup(Model):
     )
     """For a bucket with Object Lock: a layer is copied again when its copy has this age, such as `20d`, which renews its lock."""
     prune: bool = True
-    """False for keys that cannot delete: backups that are not kept then stay until `lakebase backup prune` removes them."""
+    """False for keys that cannot delete: backups that are not kept stay until `lakebase engine backup prune` removes them."""
     max_rate_mib: Annotated[int, Field(ge=1, le=1_000_000, strict=True)] | None = None
     """The most MiB that a backup copies each second, on average. Without it: 40 on one machine, where commits use the same disk,
     and no limit on Kubernetes.

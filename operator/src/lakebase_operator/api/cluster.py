@@ -1,4 +1,4 @@
-"""LakebaseCluster: the one manifest that a user writes, for `kubectl apply` and for `lakebase-operator local up` alike."""
+"""LakebaseCluster: the manifest of a lakebase, for `kubectl apply` and for `lakebase-operator local up` alike."""
 
 import re
 from dataclasses import dataclass
@@ -749,7 +749,7 @@ class ClusterSpec(Model):
 
 
 class LakebaseCluster(Model):
-    """A PostgreSQL primary with read replicas, on storage that outlives them. The only manifest that a user writes."""
+    """A PostgreSQL primary with read replicas, on storage that outlives them."""
 
     api_version: Literal["lakebase.dev/v1alpha1"]
     kind: Literal["LakebaseCluster"]

@@ -72,7 +72,7 @@ class Parts:
 
 
 class _PodAddresses:
-    """Addresses members by pod IP, so that a failover depends neither on DNS nor on kube-proxy being up to date."""
+    """Addresses members by pod IP, so that the operator's own calls depend neither on DNS nor on kube-proxy being up to date."""
 
     def __init__(self, objects: Objects, owner: Owner, credentials: Callable[[], Credentials | None]) -> None:
         self._objects = objects
