@@ -376,3 +376,13 @@ def test_the_status_keeps_the_first_error_of_object_storage() -> None:
     assert again.status.conditions == told_first
     assert conditions(again)["ObjectStorage"].message == "demo-ps-0: connection refused after 1.2 s"
     assert told(with_storage_trouble(known, ""))["ObjectStorage"] == ("True", "Answers")
+
+
+def test_the_cause_of_a_stores_error_survives_long_names_of_objects() -> None:
+    """Regression: the message was cut off within the second name, before the cause."""
+    key = "/".join(["0123abcd-0123-4567-89ab-0123456789ab"] * 4)
+    observed = with_storage_trouble(OBSERVED, f"object store refuses to upload {key}: /objects/{key}: Not a directory")
+
+    condition = conditions(plan(cluster(), observed))["ObjectStorage"]
+
+    assert condition.message == "demo-ps-0: object store refuses to upload …: /objects/…: Not a directory"

@@ -8,6 +8,9 @@ from pydantic.config import JsonDict
 
 from lakebase_operator.api.model import Model, rules
 
+OBJECT_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}/[^\s:]*")
+"""The name of an object in an error. It begins with UUIDs, which tell a reader nothing."""
+
 _OBJECT_STORAGE = re.compile(r"(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)")
 _ENDPOINT = re.compile(r"(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?")
 _URL_SCHEMA: JsonDict = {"pattern": f"^{_OBJECT_STORAGE.pattern}$", "maxLength": 1024}

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from lakebase_operator.api.branch_status import FirstError
+from lakebase_operator.api.object_storage import OBJECT_KEY
 from lakebase_operator.api.quantities import Lsn, format_lsn
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase, MemberCounts, ShardGrant
 from lakebase_operator.naming import page_server
@@ -249,7 +250,9 @@ def _object_storage(draft: Draft) -> Condition:
         # status.
         return known
     advice = _NEW_KEYS if troubles and trouble.is_denied else ""
-    return Condition.of("ObjectStorage", False, reason, trouble.message[:MESSAGE_CHARACTERS] + advice)
+    # The cause stands behind the names of objects, and would be cut off.
+    text = OBJECT_KEY.sub("…", trouble.message) if len(trouble.message) > MESSAGE_CHARACTERS else trouble.message
+    return Condition.of("ObjectStorage", False, reason, text[:MESSAGE_CHARACTERS] + advice)
 
 
 def _conditional_writes(draft: Draft) -> list[Condition]:

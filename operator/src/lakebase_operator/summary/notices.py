@@ -1,9 +1,9 @@
 """Finds what needs attention or is under way, from the conditions, the members and the measurements."""
 
-import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from lakebase_operator.api.object_storage import OBJECT_KEY
 from lakebase_operator.api.quantities import size_text
 from lakebase_operator.api.status import Condition, FailoverCause, FailoverPhase
 from lakebase_operator.summary.explanations import EXPLANATIONS, NORMAL, Explanation, Weight
@@ -23,8 +23,6 @@ _ROOM_BYTES_LOW = 2 << 30
 _STARTING_PHASES = ("", "Waiting", "Bootstrapping")
 _CHANGING_PHASES = (*_STARTING_PHASES, "Waking", "Restoring", "Upgrading", "FailingOver", "Stopped")
 _FALSE_AT_START = ("Available", "WriteQuorum", "PageService", "FencingArmed", "Pooler")
-_OBJECT_KEY = re.compile(r"[0-9a-f]{8}-[0-9a-f-]{27}/[^\s:]*")
-"""The name of an object begins with UUIDs, which tell a reader nothing."""
 _PLANNED = {
     FailoverCause.SWITCHOVER: "A planned switchover is under way",
     FailoverCause.FORCED: "Somebody has forced a failover",
@@ -101,7 +99,8 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
             yield Notice(
                 Weight.WORK,
                 text,
-                advice="Nothing. This normally takes seconds, and clients then reconnect to the same address.",
+                advice="Nothing yet. This normally takes seconds, and clients then reconnect to the same address. "
+                f"If it takes more than {FAILOVER_MS_USUAL // 1000} s, look for the cause in the logs.",
             )
         else:
             advice = "It takes longer than usual. Look for the cause in the logs:"
@@ -111,26 +110,31 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
 def _disks(situation: Situation) -> Iterator[Notice]:
     status, spec = situation.status, situation.spec
     free_up = (
-        "Free some space on the disk of the lakebase's directory."
+        "Free some space on the disk that holds the lakebase's directory: ./.lakebase, or the one that you named with --dir."
         if situation.access.up
         else "Raise spec.safekeepers.storage.size."
     )
-    advice = f"{free_up} WAL also piles up while object storage is away, or a replication slot is not read."
+    advice = f"{free_up} Also check that object storage works and that every replication slot is being read, or WAL piles up."
     if (condition := status.reason("DiskFull")) is not None:
         full = condition.member.split(", ")
         stops = 2 * len(full) >= len((situation.host or status).safekeepers)
         effect = "Commits wait until there is space" if stops else "Commits go on with the other copies of the WAL"
-        text = f"The disk for WAL is full on {listed(full)}. {effect}, and nothing is lost."
+        text = f"The disk is full on {_safekeepers(full)}. {effect}, and nothing is lost."
         yield Notice(Weight.OUTAGE if stops else Weight.PROBLEM, text, advice=advice)
         return
     least = min(_ROOM_BYTES_LOW, spec.safekeepers.storage.size // 5) if spec else 0
     rooms = {name: max(0, free - _RESERVE_BYTES) for name, free in situation.measured.free_bytes.items()}
     if low := sorted(name for name, room in rooms.items() if room < least):
         text = (
-            f"Disk space for WAL is running out on {listed(low)}: there is room for {size_text(min(rooms.values()))} more. "
+            f"Disk space is running out on {_safekeepers(low)}: there is room for {size_text(min(rooms.values()))} more. "
             "Commits still work. They will wait when there is no room left, but nothing is lost."
         )
         yield Notice(Weight.PROBLEM, text, advice=advice)
+
+
+def _safekeepers(names: Sequence[str]) -> str:
+    what = "a safekeeper, which stores WAL" if len(names) == 1 else "safekeepers, which store WAL"
+    return f"{listed(names)} ({what})"
 
 
 def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
@@ -158,9 +162,7 @@ def _is_covered(condition: Condition, phase: str) -> bool:
 
 def _notice(situation: Situation, words: Explanation, message: str) -> Notice:
     command = situation.access.command(words.verb) if words.verb else ""
-    return Notice(
-        words.weight, words.text, _OBJECT_KEY.sub("…", message) if words.quotes else "", words.advice, command
-    )
+    return Notice(words.weight, words.text, OBJECT_KEY.sub("…", message) if words.quotes else "", words.advice, command)
 
 
 def _unexplained(situation: Situation) -> Iterator[Notice]:
