@@ -14,6 +14,7 @@ from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.deleted_directory import end_deleted
 from lakebase_operator.platform.local.directory import Directory, Settings
+from lakebase_operator.platform.local.down import bring_down
 from lakebase_operator.platform.local.engine import Engine, NotReady
 from lakebase_operator.platform.local.members import MARK, WantedMember
 from lakebase_operator.platform.local.preflight import check_initdb, check_path
@@ -65,6 +66,17 @@ def test_git_sees_the_users_own_files_and_no_others(tmp_path: Path, monkeypatch:
     text = (tmp_path / ".gitignore").read_text()
     created(tmp_path)
     assert (offered(tmp_path), (tmp_path / ".gitignore").read_text()) == ([], text)
+
+
+def test_deleting_the_data_spares_the_users_own_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Regression: with `--dir .`, `down --delete-data` emptied the user's project."""
+    monkeypatch.chdir(tmp_path)
+    directory = created(tmp_path)
+    (tmp_path / "app.py").touch()
+
+    bring_down(directory, delete=True)
+
+    assert sorted(it.name for it in tmp_path.iterdir()) == [".gitignore", "app.py"]
 
 
 @pytest.fixture

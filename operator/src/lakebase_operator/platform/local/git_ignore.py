@@ -11,6 +11,12 @@ _HEADING = "# Written by `lakebase up`: data, keys and passwords do not belong i
 _DRAFTS = "/.*.new"
 
 
+def is_shared_with_user(root: Path) -> bool:
+    """Whether `keep_out_of_git` has found that the user works in this directory, too. Raises: OSError."""
+    path = root / ".gitignore"
+    return path.exists() and _DRAFTS in path.read_text(errors="replace").splitlines()
+
+
 def keep_out_of_git(root: Path, own: Collection[str]) -> None:
     """Adds to the directory's `.gitignore` what it lacks. own: the names of all that a lakebase puts there. Raises: OSError."""
     path = root / ".gitignore"
