@@ -68,5 +68,5 @@ def test_a_seed_that_would_not_run_is_refused() -> None:
 
     with pytest.raises(Error, match="has a `yield`"):
         call_seed(generator, "")
-    with pytest.raises(Error, match="not a str"):
+    with pytest.raises(Error, match="but returned str"):
         call_seed("CREATE TABLE orders ()", "")

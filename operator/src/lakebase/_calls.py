@@ -57,7 +57,7 @@ class Calls:
         self._connect, self._poll_seconds = connect, poll_seconds
         self.lakebase = Named(self._run(lambda host, _: host.name))
         self.annotations: dict[str, str] = {}
-        """What branches without a name are annotated with."""
+        """What branches without a name and an expiry of their own are annotated with."""
         self.branch_addresses: set[tuple[str, int]] = set()
         """The host and the port of each branch whose login was asked for."""
 
@@ -130,12 +130,14 @@ class Calls:
 
         is_temporary: the branch is treated like one without a name.
         """
+        # A test that gives its branch an expiry wants to keep it beyond the run.
+        of_run = self.annotations if is_temporary or (name is None and lifetime is None) else {}
         is_temporary = is_temporary or name is None
         chosen = f"tmp-{secrets.token_hex(4)}" if name is None else _parsed("name", values.branch_name, name)
         made = Named(chosen, str(uuid.uuid4()))
         annotations = {ANNOTATION_IDENTITY: made.identity}
         if is_temporary:
-            lifetime, annotations = lifetime or _UNNAMED_LIFETIME, annotations | self.annotations
+            lifetime, annotations = lifetime or _UNNAMED_LIFETIME, annotations | of_run
         lifetime_ms = None if lifetime is None else _parsed("expires_after", values.lifetime_ms, lifetime)
         at = None if at is None else _parsed("at", str, at)
         making = branch.Making(at=at, before=None, parent=parent.name, expires_after=lifetime_ms, on_create_sql=sql)

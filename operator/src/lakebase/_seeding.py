@@ -110,7 +110,9 @@ def make_seed(
 def call_seed(seed: object, dsn: str) -> None:
     """Calls the user's function, and awaits its result if it is `async`. Raises: Error, and whatever the function raises."""
     if not callable(seed):
-        raise Error(f"lakebase_seed must return a function that takes a connection URI, not a {type(seed).__name__}")
+        raise Error(
+            f"lakebase_seed must return a function that takes a connection URI, but returned {type(seed).__name__}"
+        )
     result = seed(dsn)
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise Error("the function that lakebase_seed returns has a `yield`, so it would never run: remove that")
