@@ -65,7 +65,7 @@ def test_asleep() -> None:
 
     assert lines[0] == "demo is asleep"
     assert lines[3] == (
-        "  computes    none since today 10:00 UTC: PostgreSQL was stopped because nobody used it. "
+        "  computes    PostgreSQL was stopped today 10:00 UTC because nobody used it. "
         "The next connection starts it again, with all its data."
     )
 
@@ -79,12 +79,20 @@ def test_failing_over() -> None:
         "demo is failing over",
         "  now         The primary, demo-0, has stopped or does not answer, and demo-1 is becoming the primary. Until then "
         "clients cannot write, and sessions on the old primary end. Acknowledged commits are kept.",
-        "  to do       Nothing. This normally takes seconds, and clients then reconnect to the same address.",
+        "  to do       Nothing yet. This normally takes seconds, and clients then reconnect to the same address. "
+        "If it takes more than 15 s, look for the cause in the logs.",
         "",
     ]
     assert "demo-0 (old primary, not running), demo-1 (becoming the primary)" in lines[6]
     assert "longer than usual" in late
     assert "waiting     failover: demo-1 is promoting" in late
+
+
+def test_a_past_failover_names_its_cause() -> None:
+    """The reader may not have seen the failure."""
+    text = shown(seen(observed=observations.changed(observations.COMMIT + 4096)))
+
+    assert "in 1.9 s; no commit was lost. Cause: the primary had stopped or did not answer" in text
 
 
 def test_bucket_away() -> None:
@@ -94,11 +102,12 @@ def test_bucket_away() -> None:
 
     assert shown(seen(store, Condition.of("Degraded", True, "ObjectStorageFails", error), phase="Degraded")) == (
         "demo works, but needs attention   PostgreSQL 18.6, 4.1 GiB, 12 connections\n"
-        "  problem     Object storage, which holds the data files, cannot be reached. Queries and commits go on, and nothing "
-        "is lost. But WAL piles up on the local disks, and commits will wait once those are full.\n"
+        "  problem     Object storage, which holds the data files, does not answer or refuses writes. Queries and commits "
+        "go on, and nothing is lost. But WAL piles up on the local disks, and commits will wait once those are full.\n"
         "  detail      demo-ps-0: …: connection refused\n"
-        "  to do       Bring object storage back; uploads then resume by themselves. Until then, do not restart the lakebase "
-        f"or its page servers.\n\n{ROWS}"
+        "  to do       Repair object storage; uploads then resume by themselves. Until then, do not restart the lakebase "
+        "or its page servers: no data would be lost, but the database would be down until object storage works "
+        f"again.\n\n{ROWS}"
     )
 
 
@@ -108,10 +117,11 @@ def test_disk_filling() -> None:
 
     assert shown(replace(seen(), measured=Measured(free_bytes=free))) == (
         "demo works, but needs attention\n"
-        "  problem     Disk space for WAL is running out on demo-sk-0: there is room for 400 MiB more. Commits still work. "
-        "They will wait when there is no room left, but nothing is lost.\n"
-        "  to do       Free some space on the disk of the lakebase's directory. WAL also piles up while object storage is away, "
-        f"or a replication slot is not read.\n\n{ROWS}"
+        "  problem     Disk space is running out on demo-sk-0 (a safekeeper, which stores WAL): there is room for 400 MiB "
+        "more. Commits still work. They will wait when there is no room left, but nothing is lost.\n"
+        "  to do       Free some space on the disk that holds the lakebase's directory: ./.lakebase, or the one that you "
+        "named with --dir. Also check that object storage works and that every replication slot is being read, or WAL "
+        f"piles up.\n\n{ROWS}"
     )
 
 

@@ -45,9 +45,10 @@ _NO_MAJORITY = Explanation(
     quotes=False,
 )
 _STORE_AWAY = Explanation(
-    "Object storage, which holds the data files, cannot be reached. Queries and commits go on, and nothing is lost. "
-    "But WAL piles up on the local disks, and commits will wait once those are full.",
-    "Bring object storage back; uploads then resume by themselves. Until then, do not restart the lakebase or its page servers.",
+    "Object storage, which holds the data files, does not answer or refuses writes. Queries and commits go on, and "
+    "nothing is lost. But WAL piles up on the local disks, and commits will wait once those are full.",
+    "Repair object storage; uploads then resume by themselves. Until then, do not restart the lakebase or its page servers: "
+    "no data would be lost, but the database would be down until object storage works again.",
 )
 _CHECK_FAILED = Explanation(
     "The installed minor release of PostgreSQL has failed Lakebase's check, and is not started.",

@@ -20,6 +20,12 @@ from lakebase_operator.view_model import Change, Moment, Restore, from_status
 STARTS = frozenset({FailoverCause.BOOTSTRAP, FailoverCause.WAKE, FailoverCause.FENCE_RELEASED})
 """Changes of the writer that are no failovers to people."""
 
+_CAUSES: dict[str, str] = {
+    FailoverCause.PRIMARY_UNREACHABLE: "the primary had stopped or did not answer",
+    FailoverCause.TARGET_UNREACHABLE: "an earlier attempt to start a new primary had failed",
+    FailoverCause.FORCED: "somebody forced the failover",
+    FailoverCause.TERM_UNKNOWN: "a server unknown to the operator had been allowed to write",
+}
 _HEALTH = {
     "": "is being created",
     "Waiting": "is being created",
@@ -144,9 +150,9 @@ def _computes(situation: Situation) -> Iterator[Row]:
     if status.phase == DOWN:
         return
     if status.is_asleep:
-        since = f" since {when(status.sleep.since_ms, situation.now_ms)}" if status.sleep else ""
-        text = "PostgreSQL was stopped because nobody used it. The next connection starts it again, with all its data."
-        yield Row("computes", f"none{since}: {text}")
+        at = f" {when(status.sleep.since_ms, situation.now_ms)}" if status.sleep else ""
+        text = f"PostgreSQL was stopped{at} because nobody used it. The next connection starts it again, with all its data."
+        yield Row("computes", text)
         return
     leaders = (status.failover.target if status.failover else "", status.primary)
     names = sorted((grant.name for grant in status.computes), key=lambda name: name not in leaders)
@@ -282,10 +288,11 @@ def change_word(change: Change) -> str:
 
 
 def change_text(change: Change) -> str:
-    """Says who became the primary, and what that has cost."""
+    """Says who became the primary, what that has cost, and the cause of a failover."""
     who = f"from {change.source} to" if change.source not in ("", change.target) else "with a restart of"
     lost = "no commit was lost" if change.acknowledged_commits_lost == 0 else "commits may have been lost"
-    return f"{who} {change.target} in {change.total_ms / 1000:.1f} s; {lost}"
+    cause = f". Cause: {_CAUSES[change.cause]}" if change.cause in _CAUSES else ""
+    return f"{who} {change.target} in {change.total_ms / 1000:.1f} s; {lost}{cause}"
 
 
 def restore_text(restore: Restore, now_ms: int) -> str:

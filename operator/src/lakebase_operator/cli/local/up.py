@@ -163,7 +163,7 @@ def bring_up(
     apply_branches(directory, wish.branches, timeout_seconds)
     if failed := _failed_entries(directory):
         print(
-            f"{invocation.program()}: available, but a role or a database of the manifest has failed: {failed}",
+            f"{invocation.program()}: PostgreSQL runs, but a role or a database in the manifest could not be set up: {failed}",
             file=sys.stderr,
         )
     if foreground:
