@@ -16,7 +16,6 @@ NOT_TYPED: Mapping[str, str] = {
     r"^kind (create|load) ": "`scripts/e2e` has made a cluster with more nodes, and brought the images to them",
     r"registry\.example\.org|LAKEBASE_REGISTRY": "needs a registry that takes our images",
     r"^kubectl wait lakebase/shop |status shop$": "needs a bucket at Amazon, and nineteen processors",
-    r"AZURE_STORAGE_ACCOUNT_KEY=|az://": "needs an account at Azure; `tests/object_store.sh` has Microsoft's emulator",
 }
 """Commands in documents that no test runs, as a pattern with the reason. `commands` returns all others."""
 
