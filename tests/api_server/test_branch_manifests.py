@@ -41,7 +41,7 @@ def test_branch_example_is_accepted(namespace: DirectNamespace, file: str) -> No
 @pytest.mark.parametrize(
     ("name", "spec", "expected"),
     [
-        ("pr-ps", {}, "ends like the names of members do"),
+        ("pr-ps", {}, "has a reserved ending"),
         ("demo", {}, "the lakebase's members have this name already"),
         ("pr", {"parent": "pr"}, "spec.parent: name another Branch"),
         ("pr", {"parent": "demo"}, "spec.parent: name another Branch"),

@@ -51,7 +51,7 @@ def example(**changes: object) -> Document:
     ("path", "value", "expected"),
     [
         ("metadata.name", "a" * 41, "1 to 40 characters a-z, 0-9 and '-'"),
-        ("metadata.name", "shop-sk", "ends like the names of members do"),
+        ("metadata.name", "shop-sk", "has a reserved ending"),
         ("spec.objectStorage.kmsKey", "$(AWS_SECRET_ACCESS_KEY)", "spec.objectStorage.kmsKey in body should match"),
         ("spec.backup.to", {"url": "gs://far/demo", "kmsKey": "alias/shop"}, "kmsKey is for s3:// only"),
         ("spec.services.rw.ipFamilyPolicy", "IPv6", 'Unsupported value: "IPv6"'),

@@ -147,8 +147,8 @@ def test_a_restore_goes_to_the_moment_that_was_shown(capsys: pytest.CaptureFixtu
     assert shown.out.splitlines() == [
         "demo goes back to 2026-12-22 07:50:00 UTC (LSN 0/3000000). "
         "The last commit that stays is of 2026-12-22 07:49:59 UTC.",
-        "Lost: about 1,234 transactions (12 MiB of WAL), the newest of 2026-12-22 07:59:59 UTC, "
-        "and all that is committed until it is done.",
+        "Lost: about 1,234 transactions (12 MiB of WAL), the last one committed at 2026-12-22 07:59:59 UTC. "
+        "Anything committed while this runs is lost too.",
         "The present state is kept for 1d: `lakebase restore --undo` returns to it.",
         "demo is restored to 2026-12-22 07:49:59 UTC (LSN 0/3000000). It took 2.1 s; writes stood still for 120 ms.",
         "Not in the database: the commits after LSN 0/3000000, up to 0/3D00000.",

@@ -187,6 +187,16 @@ def test_a_silent_primary_is_reported_unless_its_metrics_answered() -> None:
     assert summarize(replace(situation, measured=Measured())).health == "needs attention"
 
 
+def test_a_missed_poll_does_not_contradict_the_headline() -> None:
+    """Regression: `is healthy` stood above `no answer`."""
+    well = observations.well()
+    observed = replace(well, computes={**well.computes, "demo-1": LastReport[ComputeReport]()})
+    lasting = Condition.of("Degraded", True, "AgentUnreachable", "demo-1: no answer to the operator")
+
+    assert "demo-1 (replica, slow to answer)" in shown(seen(observed=observed))
+    assert "demo-1 (replica, no answer)" in shown(seen(lasting, observed=observed, phase="Degraded"))
+
+
 def test_failing_metric_queries_are_named() -> None:
     """Regression: only an alert of Prometheus told of them."""
     text = shown(replace(seen(), measured=Measured(failed_queries=("shop_orders",))))

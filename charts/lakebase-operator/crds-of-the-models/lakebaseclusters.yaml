@@ -3685,7 +3685,7 @@ spec:
         - rule: self.metadata.name.matches('^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$')
           message: 'metadata.name: 1 to 40 characters a-z, 0-9 and ''-'', beginning with a letter, not ending with ''-'''
         - rule: '!self.metadata.name.endsWith(''-sk'') && !self.metadata.name.endsWith(''-ps'')'
-          message: 'metadata.name: ends like the names of members do: write one without -sk or -ps there'
+          message: 'metadata.name: has a reserved ending: write a name without -sk or -ps at its end'
         - rule: '!(self.spec.safekeepers.storage.size != oldSelf.spec.safekeepers.storage.size && has(self.status) && has(self.status.volumes)
             && has(self.status.volumes.safekeepers)) || (type(self.spec.safekeepers.storage.size) == int ? double(self.spec.safekeepers.storage.size)
             : quantity(self.spec.safekeepers.storage.size).asApproximateFloat()) >= quantity(self.status.volumes.safekeepers).asApproximateFloat()'

@@ -1,5 +1,6 @@
 """The fixture `lakebase_branch`: a fresh branch for each test, made of one that is seeded once per run (`_run.py`)."""
 
+import traceback
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -45,6 +46,20 @@ def pytest_unconfigure(config: pytest.Config) -> None:
     """Deletes the seed, after all workers have ended."""
     if RUN in config.stash:
         config.stash[RUN].close()
+
+
+@pytest.hookimpl(hookwrapper=True)
+def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any]:
+    """Shows only the sentence of an error of these fixtures, unless `--full-trace` is given."""
+    outcome = yield
+    raised = call.excinfo
+    if raised is None or not isinstance(raised.value, lakebase.Error) or item.config.getoption("fulltrace", False):
+        return
+    frames = [(frame.f_globals.get("__name__"), frame.f_code.co_name) for frame, _ in traceback.walk_tb(raised.tb)]
+    # What `fill` calls is the user's seed or migrations, whose traceback the user needs.
+    is_from_seed = (__name__, "fill") in frames and frames[-1] != ("lakebase._seeding", "call_seed")
+    if call.when == "setup" and any(module == __name__ for module, _ in frames) and not is_from_seed:
+        outcome.get_result().longrepr = raised.getrepr(style="value", chain=False)
 
 
 @pytest.fixture(scope="session")

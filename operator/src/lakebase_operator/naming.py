@@ -87,9 +87,7 @@ def check_cluster_name(cluster: str) -> str:
             "beginning with a letter, not ending with '-'"
         )
     if cluster.endswith(MEMBER_ENDS):
-        raise ValueError(
-            f"cluster name {cluster!r}: ends like the names of members do: write one without -sk or -ps there"
-        )
+        raise ValueError(f"cluster name {cluster!r}: has a reserved ending: write a name without -sk or -ps at its end")
     return cluster
 
 

@@ -82,6 +82,14 @@ def test_an_error_is_shown_at_once(trouble: Condition, expected: str) -> None:
     assert logged(with_condition(WAITS, trouble)) == [f"3 s  starting storage: {expected}"]
 
 
+def test_a_refused_certificate_is_shown_only_if_it_lasts() -> None:
+    """Regression: the first start of a copied directory reported it, and then succeeded."""
+    refused = with_condition(WAITS, Condition.of("Degraded", True, "CertificateRefused", "demo-sk-0: not ours"))
+
+    assert logged(refused, refused, STARTS) == ["3 s  starting storage", "9 s  starting PostgreSQL"]
+    assert logged(refused, refused, seconds=20)[-1] == "40 s  starting storage: demo-sk-0: not ours"
+
+
 def test_a_terminal_has_one_line_that_gives_way_to_results(monkeypatch: pytest.MonkeyPatch) -> None:
     """A line that wraps, or has a line break, could not be erased."""
     monkeypatch.setenv("TERM", "xterm")

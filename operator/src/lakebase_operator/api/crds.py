@@ -85,7 +85,7 @@ _NAME_RULES: tuple[Json, ...] = (
     },
     {
         "rule": " && ".join(f"!self.metadata.name.endsWith('{end}')" for end in MEMBER_ENDS),
-        "message": "metadata.name: ends like the names of members do: write one without -sk or -ps there",
+        "message": "metadata.name: has a reserved ending: write a name without -sk or -ps at its end",
     },
 )
 """The names of members, Services and certificates are derived from the name of a lakebase or a branch."""

@@ -81,7 +81,7 @@ def summarize(situation: Situation) -> Summary:
     rows = (
         *_waiting(situation, found),
         *_addresses(situation),
-        *_computes(situation),
+        *_computes(situation, is_healthy=weight is None),
         *_survives(situation),
         *_history(situation, moment),
         *_backup(situation),
@@ -145,7 +145,7 @@ def _addresses(situation: Situation) -> Iterator[Row]:
             yield Row(label, f"postgresql://{owner}@{address}/{database}" if owner else f"postgresql://{address}")
 
 
-def _computes(situation: Situation) -> Iterator[Row]:
+def _computes(situation: Situation, *, is_healthy: bool) -> Iterator[Row]:
     status = situation.status
     if status.phase == DOWN:
         return
@@ -159,11 +159,11 @@ def _computes(situation: Situation) -> Iterator[Row]:
     serving, _, wanted = status.members.replicas.partition("/")
     is_short = status.failover is None and int(serving) < int(wanted)
     if names:
-        text = ", ".join(f"{name} ({_compute(situation, name)})" for name in names)
+        text = ", ".join(f"{name} ({_compute(situation, name, is_healthy=is_healthy)})" for name in names)
         yield Row("computes", f"{text}; replicas that serve queries: {serving} of {wanted}" if is_short else text)
 
 
-def _compute(situation: Situation, name: str) -> str:
+def _compute(situation: Situation, name: str, *, is_healthy: bool) -> str:
     status = situation.status
     if status.failover is not None and name == status.failover.target:
         return "becoming the primary"
@@ -172,8 +172,11 @@ def _compute(situation: Situation, name: str) -> str:
         role = "primary" if status.failover is None else "old primary"
     lag_ms = situation.measured.lag_ms.get(name)
     if (member := next((it for it in situation.members if it.name == name), None)) is not None:
-        if member.end or member.silence:
-            return f"{role}, {'not running' if member.end else 'no answer'}"
+        if member.end:
+            return f"{role}, not running"
+        if member.silence:
+            # A busy machine misses single polls. Silence that lasts becomes a condition, which changes the headline.
+            return f"{role}, {'slow to answer' if is_healthy else 'no answer'}"
         if member.state not in ("running", "ready"):
             return f"{role}, {'failed' if member.state == 'failed' else 'not ready'}"
         # A replica that receives no WAL has nothing left to replay, and reports no lag however far behind it is.
@@ -279,7 +282,7 @@ def _lately(situation: Situation, moment: Moment) -> Iterator[Row]:
         yield Row("restore", f"{ago(restore.finished_ms, now_ms)}: {restore_text(restore, now_ms)}")
     for kept in moment.kept:
         left = f" of {when(kept.left_ms, now_ms)}" if kept.left_ms else ""
-        yield Row("undo", f"to the state {kept.state}{left} is possible until {when(kept.until_ms, now_ms)}")
+        yield Row("undo", f"until {when(kept.until_ms, now_ms)}, you can return to the state {kept.state}{left}")
 
 
 def change_word(change: Change) -> str:

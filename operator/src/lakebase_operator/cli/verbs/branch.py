@@ -264,4 +264,4 @@ def _existing(host: Target, name: str) -> FoundBranch:
                 f"branch {name} is unclaimed (it has data, but no manifest): "
                 f"first apply a Branch of that name with spec.id {entry.branch}"
             )
-    raise CommandFailed(f"{host.name} has no branch {name}: `{host.command('branch')}` lists its branches")
+    raise CommandFailed(f"{host.name} has no branch {name}: `{host.command('branch list')}` lists its branches")

@@ -20,6 +20,7 @@ from lakebase_operator.platform.point_in_time_parser import EXAMPLES
 from lakebase_operator.platform.user_messages import CommandFailed, size_text, time_text
 from lakebase_operator.view_model import STATE_CHARACTERS, restore_doing
 
+_ALSO_LOST = "Anything committed while this runs is lost too."
 _COUNT_SECONDS = 3.0
 """An undo waits this long for the number of transactions that it loses. It must also work when no page server answers."""
 _SWITCHING = "switching clients to the new primary"
@@ -129,7 +130,7 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
 
 def _undo_loss(lakebase: Target, person: Person, last: RestoreRecord | None) -> str:
     if last is None:
-        return "Lost: all that was committed since that state was left, and until it is done."
+        return f"Lost: all that was committed since that state was left. {_ALSO_LOST}"
     since = f"since {time_text(last.finished_ms)}"
     # With milliseconds: the beginning of that second still belongs to the state before.
     moment = f"{format_time(last.finished_ms).removesuffix('Z')}.{last.finished_ms % 1000:03d}Z"
@@ -137,7 +138,7 @@ def _undo_loss(lakebase: Target, person: Person, last: RestoreRecord | None) -> 
         answer = preview(lakebase, person, moment, _COUNT_SECONDS)
         if not answer.problem:
             return _loss(answer, since)
-    return f"Lost: all that was committed {since}, and until it is done."
+    return f"Lost: all that was committed {since}. {_ALSO_LOST}"
 
 
 def _kept_text(kept: KeptState) -> str:
@@ -165,10 +166,11 @@ def _last_done(status: ClusterStatus) -> RestoreRecord | None:
 
 def _loss(answer: RestoreAnswer, detail: str) -> str:
     if not answer.commits_after:
-        return f"Lost: no transaction so far ({detail}), but all that is committed until it is done."
+        return f"Lost: no transaction so far ({detail}). Anything committed while this runs will be lost."
     count = f"about {answer.commits_after:,} transactions" if answer.commits_after > 1 else "1 transaction"
-    newest = f", the newest of {time_text(answer.newest_commit_ms)}" if answer.newest_commit_ms else ""
-    return f"Lost: {count} ({detail}){newest}, and all that is committed until it is done."
+    which = "the last one " if answer.commits_after > 1 else ""
+    newest = f", {which}committed at {time_text(answer.newest_commit_ms)}" if answer.newest_commit_ms else ""
+    return f"Lost: {count} ({detail}){newest}. {_ALSO_LOST}"
 
 
 def preview(lakebase: Target, person: Person, moment: str, seconds: float) -> RestoreAnswer:

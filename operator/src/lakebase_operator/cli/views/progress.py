@@ -11,6 +11,8 @@ _SLOW_SECONDS = 30.0
 """Or once the stage has lasted this long, as with a large import, or a member that fails in changing ways."""
 _PASSING = frozenset({"SafekeeperMissing", "AgentUnreachable", "ReplicaBehind"})
 """The reasons of `Degraded` that every restart has for a moment."""
+_PASSING_IN_A_COPY = "CertificateRefused"
+"""The first start of a copied directory has this reason for a moment. If it lasts, it is the cause to show."""
 _TOPICS = ("bootstrap: ", "branch: ", "restore: ")
 
 
@@ -33,7 +35,10 @@ class Progress:
         if status is not None and (news := trouble or cause(status)) not in ("", self.waits_for):
             self.waits_for, self._cause_since = news, now
         is_slow = now - self._cause_since >= _STUCK_SECONDS or now - self._stage_since >= _SLOW_SECONDS
-        why = self.waits_for if is_slow else trouble
+        may_pass = status is not None and any(
+            it.reason == _PASSING_IN_A_COPY and it.message == trouble for it in status.conditions
+        )
+        why = self.waits_for if is_slow else "" if may_pass else trouble
         self._person.progress(f"{stage}: {why}" if why else stage)
 
 

@@ -66,7 +66,8 @@ async def list_history(
     after = horizon if since is None else await _position(servers, since)
     through = newest if until is None else min(newest, await _position(servers, until))
     if min(after, through) < horizon:
-        remarks.append(f"the history begins later than that, at position {written(horizon)}")
+        begins = f": it begins at position {written(horizon)}" if int in (type(since), type(until)) else ""
+        remarks.append(f"the history does not reach as far back as you asked{begins}")
         after = max(after, horizon)
     points, drops, *rows = await asyncio.gather(
         servers.notes(servers.first, Topic.RESTORE_POINTS, horizon, through if isinstance(until, int) else newest),
