@@ -12,18 +12,38 @@ from psycopg import Connection
 
 import lakebase as api
 from lakebase_testing import mistakes
-from lakebase_testing.environment import scratch
+from lakebase_testing.environment import environment, scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 from lakebase_testing.waiting import wait_for
 
+# `guard` fails in a session that a superuser has opened, whatever its role is now. Being immutable, it runs in the planner.
+GUARD = """
+CREATE FUNCTION guard() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+  IF (SELECT rolsuper FROM pg_roles r JOIN pg_stat_activity ON usesysid = r.oid WHERE pid = pg_backend_pid())
+    OR pg_has_role(session_user, 'pg_read_all_data', 'MEMBER') THEN
+    RAISE 'the function of an owner runs with the rights of %', session_user;
+  END IF;
+  RETURN 0;
+END $$
+"""
+
 
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
-    """Every command must have deleted its branches."""
-    with LocalLakebase() as lakebase:
+    """Every command must have deleted its branches and its roles."""
+    with LocalLakebase(
+        parameters={"shared_preload_libraries": "pg_cron", "cron.database_name": "app"} if has_pg_cron() else {}
+    ) as lakebase:
         yield lakebase
+        with superuser(lakebase) as connection:
+            assert rows(connection, "SELECT rolname FROM pg_roles WHERE rolname ~ '^lakebase_undo'") == []
         assert not list(lakebase.directory.root.glob("branches/past-*"))
+
+
+def has_pg_cron() -> bool:
+    """Set-up adds it only to the PostgreSQL that it unpacks."""
+    return (environment().postgres_bin.resolve().parent / "lib" / "pg_cron.so").exists()
 
 
 def superuser(lakebase: LocalLakebase, database: str = "app") -> Connection:
@@ -77,15 +97,16 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     """Its checks run as its owner, and default privileges give nobody else access."""
     commit(
         app,
+        GUARD,
         """
         CREATE FUNCTION is_app() RETURNS bool LANGUAGE sql AS $$ SELECT current_user = 'app' $$;
         CREATE TABLE payers (id int PRIMARY KEY); INSERT INTO payers VALUES (1);
         CREATE TABLE "In'voices" (id serial PRIMARY KEY, payer int REFERENCES payers, total int CHECK (total > 0 AND is_app()),
           tax int GENERATED ALWAYS AS (total / 5) STORED) PARTITION BY HASH (id);
         CREATE TABLE all_invoices PARTITION OF "In'voices" FOR VALUES WITH (MODULUS 1, REMAINDER 0);
-        CREATE INDEX by_total ON "In'voices" (total);
+        CREATE INDEX by_total ON "In'voices" ((total + guard()));
         INSERT INTO "In'voices" (payer, total) SELECT 1, generate_series(1, 100);
-        ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC
+        ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO PUBLIC; ALTER DEFAULT PRIVILEGES GRANT USAGE ON SEQUENCES TO PUBLIC
         """,
     )
     xid = commit(app, 'DROP TABLE "In\'voices"')
@@ -93,7 +114,7 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
 
     told = stored(lakebase).command("recover", "--table", '"In\'voices"', "--before", xid).stdout
 
-    commit(app, "ALTER DEFAULT PRIVILEGES REVOKE SELECT ON TABLES FROM PUBLIC")
+    commit(app, *(f"ALTER DEFAULT PRIVILEGES REVOKE ALL ON {kind} FROM PUBLIC" for kind in ("TABLES", "SEQUENCES")))
     assert told == f'{copy} has the 100 rows of public."In\'voices", for app alone.\n'
     assert rows(app, f"INSERT INTO {copy} (total) VALUES (50) RETURNING id > 100, tax") == [(True, 10)]
     oid = number(app, f"SELECT $${copy}$$::regclass::oid")
@@ -101,22 +122,32 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     assert rows(app, kinds) == [("c",), ("f",), ("p",)]
     assert number(app, f"SELECT count(*) FROM pg_index WHERE indrelid = {oid} AND indisvalid") == 2
     assert not value(app, f"SELECT has_table_privilege('public', {oid}, 'SELECT')")
+    assert not value(app, f"SELECT has_sequence_privilege('public', pg_get_serial_sequence($${copy}$$, 'id'), 'USAGE')")
+    assert not value(app, f"SELECT has_schema_privilege('recovered_{xid}', 'CREATE')")
 
 
 def test_dropped_database_comes_back_under_a_new_name(lakebase: LocalLakebase) -> None:
-    """From Python."""
+    """From Python. A check sees that only superusers could connect while the rows were loaded."""
     with superuser(lakebase) as connection:
-        connection.execute("CREATE DATABASE shop STRATEGY file_copy")
+        connection.execute("CREATE DATABASE shop STRATEGY file_copy CONNECTION LIMIT 7")
         with superuser(lakebase, "shop") as shop:
-            commit(shop, "CREATE TABLE t AS SELECT 7 AS n")
+            commit(
+                shop,
+                "CREATE FUNCTION is_closed() RETURNS bool RETURN "
+                "(SELECT datname = 'shop' OR datconnlimit = 0 FROM pg_database WHERE datname = current_database())",
+                "CREATE TABLE t (n int CHECK (is_closed())); INSERT INTO t VALUES (7)",
+            )
         moment = str(value(connection, "SELECT pg_current_wal_insert_lsn()::text"))
         connection.execute("DROP DATABASE shop")
 
-    name = api.local(stored(lakebase).directory.root).recover(database="shop", at=moment)
+    refusal = lakebase.command("recover", "--database", "shop", "--at", moment, check=False).stderr
+    name = api.local(stored(lakebase).directory.root).recover(database="shop", at=moment, trust_owners=True)
 
+    assert "--trust-owners" in refusal
     assert name.startswith("shop_recovered_")
     with superuser(lakebase, name) as copy:
         assert rows(copy, "TABLE t") == [(7,)]
+        assert number(copy, "SELECT datconnlimit FROM pg_database WHERE datname = current_database()") == 7
 
 
 @contextmanager
@@ -180,23 +211,28 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
 
 
 def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalLakebase, app: Connection) -> None:
-    """One of them is committed while the revert waits for the row. The revert can then be reverted, but not repeated."""
+    """One of them is committed while the revert waits for the row. A second run does the rest, and can be reverted in turn."""
     commit(
         app,
         """
         CREATE TABLE p (id int PRIMARY KEY, v text UNIQUE);
         CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE);
         INSERT INTO p SELECT n, n FROM generate_series(1, 6) n; INSERT INTO c VALUES (3, 3), (4, 4);
-        CREATE TABLE bag AS SELECT 'a' AS v
+        CREATE TABLE q (id int PRIMARY KEY); CREATE TABLE d (q int REFERENCES q);
+        CREATE TABLE bag AS SELECT 'a' AS v;
+        CREATE TABLE shifted (id int PRIMARY KEY DEFERRABLE, v text); INSERT INTO shifted VALUES (1, 'A'), (2, 'B'), (3, 'C');
+        CREATE TABLE swapped (LIKE shifted INCLUDING ALL); INSERT INTO swapped TABLE shifted
         """,
     )
     xid = commit(
         app,
         "UPDATE p SET v = 'wrong' || id WHERE id IN (1, 2, 5); DELETE FROM p WHERE id = 3; DELETE FROM c WHERE id = 4",
-        "INSERT INTO p VALUES (7, '7'); UPDATE bag SET v = 'b'",
+        "INSERT INTO q VALUES (7); UPDATE bag SET v = 'b'",
+        "UPDATE shifted SET id = id + 1; UPDATE swapped SET id = 3 - id WHERE id < 3; UPDATE swapped SET v = 'x' WHERE id = 3",
     )
     commit(app, "UPDATE p SET v = 'later' WHERE id = 1; UPDATE p SET v = '3' WHERE id = 6; DELETE FROM p WHERE id = 4")
-    commit(app, "INSERT INTO c VALUES (7, 7); UPDATE bag SET v = 'c'")
+    commit(app, "INSERT INTO d VALUES (7); UPDATE bag SET v = 'c'")
+    commit(app, "UPDATE shifted SET v = 'A2' WHERE id = 2; UPDATE swapped SET v = 'A2' WHERE id = 2")
     everything = "SELECT t::text FROM p t UNION ALL SELECT t::text FROM c t UNION ALL TABLE bag ORDER BY 1"
     present = rows(app, everything)
 
@@ -204,7 +240,7 @@ def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalL
 
     assert stopped.returncode == 1
     assert (
-        f"public.p: 2 rows can go back; 3 cannot, because of later changes (recovered_{xid}.conflicts)"
+        f"public.p: 2 rows can go back; 2 cannot, because of later changes (recovered_{xid}.conflicts)"
         in stopped.stdout
     )
     assert rows(app, everything) == present
@@ -213,9 +249,10 @@ def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalL
         ("(3,3)", "another row has its value in public.p_v_key"),
         ("(3,3)", "the row that it refers to by c_p_fkey is gone"),
         ("(4,4)", "the row that it refers to by c_p_fkey is gone"),
-        ("(7,7)", "other rows refer to it by c_p_fkey"),
+        ("(7)", "other rows refer to it by d_q_fkey"),
         ("(b)", "changed or deleted since"),
-        ("(a)", "it may be another version of a row with a conflict"),
+        ("(2,B)", "changed or deleted since"),
+        *((row, "it may be another version of a row with a conflict") for row in ("(a)", "(1,A)", "(3,C)", "(4,C)")),
     }
 
     app.execute("BEGIN; UPDATE p SET v = 'meanwhile' WHERE id = 2")
@@ -225,13 +262,24 @@ def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalL
         app.execute("COMMIT")
         told, errors = command.communicate()
     assert command.returncode == 0, errors
-    assert rows(app, "SELECT v FROM p ORDER BY id") == [("later",), ("meanwhile",), ("5",), ("3",), ("7",)]
+    assert rows(app, "SELECT v FROM p ORDER BY id") == [("later",), ("meanwhile",), ("5",), ("3",)]
+    assert rows(app, "TABLE shifted ORDER BY id") == [(2, "A2"), (3, "B"), (4, "C")]
+    assert rows(app, "TABLE swapped ORDER BY id") == [(1, "B"), (2, "A2"), (3, "C")]
 
-    again = str(json.loads(told)["revertedBy"])
-    assert f"transaction {again} has taken it back already" in lakebase.command("revert", xid, check=False).stderr
-    outcome = api.local(stored(lakebase).directory.root).revert(int(again), apply=True)
+    commit(app, "UPDATE shifted SET v = 'A' WHERE id = 2")
+    rest = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--json")
+    assert f"transaction {json.loads(told)['revertedBy']} has taken back a part already" in rest.stderr
+    assert rows(app, "TABLE shifted ORDER BY id") == [(1, "A"), (2, "B"), (3, "C")]
+    assert rows(
+        app, f"SELECT before FROM recovered_{xid}.conflicts WHERE table_name = 'public.swapped' ORDER BY 1"
+    ) == [
+        ("(1,A)",),
+        ("(2,B)",),
+    ]
+
+    outcome = api.local(stored(lakebase).directory.root).revert(json.loads(rest.stdout)["revertedBy"], apply=True)
     assert outcome.reverted_by is not None
-    assert value(app, "SELECT v FROM p WHERE id = 5") == "wrong5"
+    assert rows(app, "TABLE shifted ORDER BY id") == [(2, "A"), (3, "B"), (4, "C")]
 
 
 def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase, app: Connection) -> None:
@@ -261,16 +309,77 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase, a
     assert rows(app, "TABLE plain") == [(2,)]
 
 
-def test_owners_functions_cannot_become_the_superuser(lakebase: LocalLakebase, app: Connection) -> None:
-    """A check runs when its row goes back, in a session that the superuser has opened."""
+def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: they ran in the superuser's sessions, in the planner and at COMMIT, and an owner's `=` was picked by name."""
     commit(
         app,
-        "CREATE FUNCTION f() RETURNS bool LANGUAGE plpgsql AS 'BEGIN RESET ROLE; RETURN true; END'",
-        "CREATE TABLE t (n int CHECK (f())); INSERT INTO t VALUES (1)",
+        GUARD,
+        """
+        CREATE TYPE mood AS ENUM ('a', 'b'); CREATE DOMAIN feeling AS mood CHECK (guard() = 0);
+        CREATE EXTENSION citext; CREATE DOMAIN word AS citext;
+        CREATE FUNCTION never(word, word) RETURNS bool RETURN false;
+        CREATE OPERATOR = (LEFTARG = word, RIGHTARG = word, FUNCTION = never);
+        CREATE TABLE seen (who name);
+        CREATE FUNCTION at_commit() RETURNS int LANGUAGE sql
+          AS 'INSERT INTO public.seen VALUES (session_user) RETURNING public.guard()';
+        CREATE FUNCTION holds_cursor() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+          IF session_user <> 'app' AND NOT EXISTS (SELECT FROM pg_cursors WHERE name = 'held') THEN
+            EXECUTE 'DECLARE held CURSOR WITH HOLD FOR SELECT public.at_commit()';
+          END IF;
+          RETURN true;
+        END $$;
+        CREATE TABLE t (mood feeling, word word, n int CHECK (n > guard() AND holds_cursor()), PRIMARY KEY (mood, word));
+        CREATE INDEX ON t ((n + guard())); CREATE STATISTICS s ON (n + guard()) FROM t;
+        CREATE TABLE bystander (n int) PARTITION BY RANGE ((n + guard())); CREATE TABLE part PARTITION OF bystander DEFAULT;
+        CREATE INDEX ON part ((n + guard())); INSERT INTO bystander VALUES (1);
+        ALTER TABLE part ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; CREATE POLICY p ON part USING (true);
+        INSERT INTO t VALUES ('a', 'x', 1)
+        """,
     )
-    xid = commit(app, "DELETE FROM t")
+    xid = commit(app, "UPDATE t SET n = 2; GRANT SELECT ON t TO PUBLIC")
 
-    errors = stored(lakebase).command("revert", xid, "--apply", check=False).stderr
+    told = stored(lakebase).command("revert", xid, "--apply").stdout
+    lakebase.command("recover", "--table", "part", "--before", xid)
 
-    assert 'cannot set parameter "role" within security-definer function' in errors
-    assert rows(app, "TABLE t") == []
+    assert rows(app, "SELECT n FROM t") == rows(app, f"TABLE recovered_{xid}.part") == [(1,)]
+    assert rows(app, "SELECT who ~ '^lakebase_undo' FROM seen") == [(True,)]
+    assert "It also ran DDL, which changed pg_class." in told
+
+
+def test_tables_of_several_owners_go_back_one_by_one_or_on_trust(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: after `--except`, the rest counted as taken back. Neither owner may log in or make temporary tables."""
+    with superuser(lakebase) as connection:
+        commit(connection, "GRANT USAGE ON SCHEMA public TO PUBLIC; REVOKE TEMPORARY ON DATABASE app FROM PUBLIC")
+        for name in ("a", "b", "c"):
+            commit(
+                connection,
+                f"CREATE ROLE {name}; CREATE TABLE {name} AS SELECT 1 AS n; ALTER TABLE {name} OWNER TO {name}",
+            )
+        xid = commit(connection, "DELETE FROM a; DELETE FROM b; DELETE FROM c")
+        everything = "SELECT 'a' FROM a UNION ALL SELECT 'b' FROM b UNION ALL SELECT 'c' FROM c"
+
+        refusal = stored(lakebase).command("revert", xid, check=False).stderr
+        lakebase.command("revert", xid, "--apply", "--except=b", "--except=c")
+        assert rows(connection, everything) == [("a",)]
+        lakebase.command("revert", xid, "--apply", "--trust-owners")
+        again = lakebase.command("revert", xid, "--apply", "--trust-owners", check=False).stderr
+
+        assert "public.a belongs to a, public.b belongs to b, public.c belongs to c" in refusal
+        assert rows(connection, everything) == [("a",), ("b",), ("c",)]
+        assert "has taken it back already" in again
+        commit(connection, "GRANT TEMPORARY ON DATABASE app TO PUBLIC")
+
+
+def test_changed_jobs_of_pg_cron_are_refused_by_name(lakebase: LocalLakebase, app: Connection) -> None:
+    """Regression: a branch rewrites the jobs at its start, which hid the change. Unchanged jobs are no obstacle."""
+    if not has_pg_cron():
+        pytest.skip("this PostgreSQL has no pg_cron")
+    commit(app, "CREATE TABLE t AS SELECT 1 AS n")
+    with superuser(lakebase) as connection:
+        commit(connection, "CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 29 2 *', 'SELECT 1')")
+        with_jobs = commit(connection, "UPDATE t SET n = 2; UPDATE cron.job SET command = 'SELECT 2'")
+        without = commit(connection, "UPDATE t SET n = 3")
+
+        assert "\n  cron.job: it changed jobs" in stored(lakebase).command("revert", with_jobs, check=False).stderr
+        assert "public.t: 1 row can go back" in lakebase.command("revert", without).stdout
+        commit(connection, "DROP EXTENSION pg_cron")

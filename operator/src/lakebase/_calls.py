@@ -203,20 +203,30 @@ class Calls:
         transaction: int,
         applies: bool,
         skips_conflicts: bool,
+        trusts_owners: bool,
         excepted: tuple[str, ...],
         timeout: float,
     ) -> Outcome:
         """As `revert`."""
         xid = _parsed("transaction", values.transaction, str(transaction))
         outcome = self._run(
-            lambda host, person: take_back(_checked(host, it), person, xid, applies, skips_conflicts, excepted, timeout)
+            lambda host, person: take_back(
+                _checked(host, it), person, xid, applies, skips_conflicts, trusts_owners, excepted, timeout
+            )
         )
         if applies and outcome.reverted_by is None:
             raise Error(why_not_applied(outcome))
         return outcome
 
     def recover(
-        self, it: Named, table: str | None, database: str | None, at: str | None, before: int | None, timeout: float
+        self,
+        it: Named,
+        table: str | None,
+        database: str | None,
+        at: str | None,
+        before: int | None,
+        trusts_owners: bool,
+        timeout: float,
     ) -> str:
         """As `recover`; returns the name of the copy."""
         if (table is None and database is None) or (at is None) == (before is None):
@@ -225,7 +235,14 @@ class Calls:
         before = None if before is None else _parsed("before", values.transaction, str(before))
         return self._run(
             lambda host, person: recover(
-                _checked(host, it), person, table=table, database=database, at=at, before=before, timeout=timeout
+                _checked(host, it),
+                person,
+                table=table,
+                database=database,
+                at=at,
+                before=before,
+                trusts_owners=trusts_owners,
+                timeout=timeout,
             )
         )
 

@@ -63,11 +63,12 @@ class Database:
         apply: bool = False,
         skip_conflicts: bool = False,
         except_tables: Sequence[str] = (),
+        trust_owners: bool = False,
         timeout: float = TIMEOUT_SECONDS,
     ) -> "Outcome":
         """Shows or takes back the rows of one transaction, as `lakebase revert` does. With `apply`, conflicts raise Error."""
         excepted = (except_tables,) if isinstance(except_tables, str) else tuple(except_tables)
-        return self._calls.revert(self._named, transaction, apply, skip_conflicts, excepted, timeout)
+        return self._calls.revert(self._named, transaction, apply, skip_conflicts, trust_owners, excepted, timeout)
 
     def recover(
         self,
@@ -76,10 +77,11 @@ class Database:
         database: str | None = None,
         at: str | None = None,
         before: int | None = None,
+        trust_owners: bool = False,
         timeout: float = TIMEOUT_SECONDS,
     ) -> str:
         """Copies a table or a database as it was, as `lakebase recover` does, and returns the name of the copy."""
-        return self._calls.recover(self._named, table, database, at, before, timeout)
+        return self._calls.recover(self._named, table, database, at, before, trust_owners, timeout)
 
 
 class Lakebase(Database):

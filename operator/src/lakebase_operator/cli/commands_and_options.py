@@ -249,6 +249,11 @@ def _data(on: _Platform) -> list[Verb]:
             option("--apply applies", "", "change the rows; without it, only show what would go back"),
             option("--skip-conflicts skips_conflicts", "", "leave the rows that later changes stand in the way of"),
             option("--except excepted", "TABLE", "leave this table as it is; repeatable", multiple=True),
+            option(
+                "--trust-owners trusts_owners",
+                "",
+                "let the functions of each table's owner use the rights of the others",
+            ),
             _TIMEOUT,
             _JSON,
         ),
@@ -260,6 +265,11 @@ def _data(on: _Platform) -> list[Verb]:
             option("--database", "NAME", "copy this database; with --table, the table's (default: the application's)"),
             option("--at", "MOMENT", _MOMENT),
             _BEFORE,
+            option(
+                "--trust-owners trusts_owners",
+                "",
+                "let owners' functions use others' rights; in a database, the superuser's",
+            ),
             _TIMEOUT,
             exclusive=["--at --before"],
             needs="--table --database",

@@ -4,30 +4,50 @@ Both branches have the same pages, and differ only in whether the transaction ha
 of them sees at the same place, whatever wrote them: a statement, a cascade or a trigger. A block with such a row cannot be
 all-visible at that moment, so only the blocks that the visibility map does not mark are read. A table that got a new file, as by
 TRUNCATE, is compared whole.
+
+The search covers the tables of all owners, so none of their code may run. See `_open_reader`.
 """
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 
+from lakebase_operator.cli.target import PrimaryShell
 from lakebase_operator.cli.verbs.migrate.psql import Session
-from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
+from lakebase_operator.cli.verbs.undo.logins import lift_connection_limit, readers_session
+from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
 from lakebase_operator.platform.user_messages import CommandFailed
 
 _LARGE_OBJECTS = ("pg_largeobject", "pg_largeobject_metadata")
-# TRUNCATE and ANALYZE write to these, without changing a definition.
+# TRUNCATE and ANALYZE write to some of these without changing a definition, and `_open_reader` to the others.
 _CATALOGS = """
 SELECT oid FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind = 'r' AND NOT relisshared
-  AND relname NOT IN ('pg_class', 'pg_statistic', 'pg_statistic_ext_data')
+  AND relname NOT IN ('pg_class', 'pg_statistic', 'pg_statistic_ext', 'pg_statistic_ext_data')
+"""
+_DEFINITIONS = {
+    "pg_class": """
+        SELECT oid, relname, relnamespace, relowner, relacl, relrowsecurity, relforcerowsecurity, relreplident, reloptions,
+          reltablespace, relam
+        FROM pg_class WHERE relpersistence <> 't' AND relnamespace <> 'pg_toast'::regnamespace
+    """,
+    "pg_statistic_ext": "TABLE pg_statistic_ext",
+}
+_JOBS = """
+SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid AND refclassid = e.tableoid
+WHERE extname = 'pg_cron' AND classid = 'pg_class'::regclass AND objid = to_regclass('cron.job')
 """
 # The function is that of the extension pg_visibility, which need not be installed in the database.
+_VISIBILITY = """
+CREATE FUNCTION pg_catalog.lakebase_visibility(regclass, OUT block bigint, OUT is_visible bool, OUT is_frozen bool)
+  RETURNS SETOF record LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_rel';
+GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility TO PUBLIC
+"""
 _PREPARE = """
 SET enable_seqscan = off;
 CREATE TEMP TABLE suspects (relation oid, place tid, writer xid);
 CREATE TEMP TABLE asked (LIKE suspects);
 CREATE TEMP TABLE changed (LIKE suspects);
-CREATE FUNCTION pg_temp.visibility(regclass, OUT block bigint, OUT is_visible bool, OUT is_frozen bool) RETURNS SETOF record
-  LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_rel';
 CREATE PROCEDURE pg_temp.suspect(relations oid[], condition text) LANGUAGE plpgsql AS $$
 DECLARE relation regclass;
 BEGIN
@@ -35,7 +55,7 @@ BEGIN
     EXECUTE format($query$
       INSERT INTO pg_temp.suspects SELECT $1, found.* FROM (
         SELECT format('(%%s,0)', min(block))::tid AS low, format('(%%s,0)', max(block) + 1)::tid AS high
-        FROM (SELECT block, block - row_number() OVER (ORDER BY block) AS run FROM pg_temp.visibility($1) WHERE NOT is_visible) b
+        FROM (SELECT block, block - row_number() OVER (ORDER BY block) AS run FROM lakebase_visibility($1) WHERE NOT is_visible) b
         GROUP BY run ORDER BY 1
       ) AS runs, LATERAL (SELECT ctid, xmin FROM ONLY %s t WHERE t.ctid >= runs.low AND t.ctid < runs.high AND %s OFFSET 0) found
     $query$, relation, condition) USING relation;
@@ -64,6 +84,9 @@ OR EXISTS (SELECT FROM pg_stat_user_tables WHERE greatest(last_vacuum, last_auto
 class Changes:
     """What a transaction did in one database."""
 
+    before: Session
+    after: Session
+    """The sessions that know the places of the rows."""
     tables: tuple[Table, ...]
     """The tables with changed rows, as they were then."""
     replaced: frozenset[int]
@@ -90,10 +113,14 @@ class Changes:
 
 
 def find_changes(
-    before: Session, after: Session, xid: int, parts: Callable[[Collection[int]], Collection[int]]
+    stack: ExitStack,
+    shells: Sequence[PrimaryShell],
+    database: str,
+    xid: int,
+    parts: Callable[[Collection[int]], Collection[int]],
 ) -> Changes:
-    """Leaves the places of the rows in both sessions. parts: returns those of some ids that are subtransactions of `xid`."""
-    old, new = read_tables(before), read_tables(after)
+    """stack: closes the sessions. shells: of both branches. parts: picks the subtransactions of `xid` from some ids."""
+    (before, old, defined), (after, new, redefined) = (_open_reader(stack, shell, database) for shell in shells)
     obstacles = [(table, "it dropped the table") for oid, table in old.items() if oid not in new]
     obstacles += [(table, "it created the table") for oid, table in new.items() if oid not in old]
     kept: list[Table] = []
@@ -113,20 +140,57 @@ def find_changes(
     replaced = frozenset(table.oid for table in stored if table.file != old[table.oid].file)
     scanned = [table.oid for table in stored if table.oid not in replaced]
     _find_places(before, after, xid, scanned)
-    # A branch writes a little by itself, such as to the jobs of pg_cron.
     others = set(map(int, after.texts("SELECT DISTINCT writer::text FROM pg_temp.changed"))) - {xid}
     own = ",".join(map(str, [xid, *(parts(others) if others else ())]))
-    after.run(f"DELETE FROM pg_temp.changed WHERE NOT writer = ANY ('{{{own}}}'::xid[])")
+    foreign = f"FROM pg_temp.changed WHERE NOT writer = ANY ('{{{own}}}'::xid[])"
+    overwritten = set(map(int, after.texts(f"SELECT DISTINCT relation {foreign}")))
+    after.run(f"DELETE {foreign}")
     query = "SELECT DISTINCT relation FROM pg_temp.changed"
     oids = replaced | {int(oid) for session in (before, after) for oid in session.texts(query)}
     names = after.texts(
         f"SELECT relname FROM pg_class WHERE oid = ANY ({oid_array(sorted(oids - new.keys()))}) ORDER BY 1"
     )
+    names = sorted([*names, *(name for name in _DEFINITIONS if defined[name] != redefined[name])])
+    # What a branch writes by itself hides what the transaction did to the same rows. Each branch makes all jobs of pg_cron
+    # inactive. So a change of that column shows in the places, and any other in the contents.
+    jobs = set(map(int, after.texts(_JOBS)))
+    for table in stored:
+        if table.oid in jobs:
+            if table.oid in oids or len({_digest(it, f"TABLE ONLY {table.name}") for it in (before, after)}) > 1:
+                obstacles.append((table, "it changed jobs of pg_cron, which no branch has as they were"))
+        elif table.oid in overwritten:
+            obstacles.append((table, "the branch of the past has written to it, so a change cannot be ruled out"))
     changed = sorted((table for table in stored if table.oid in oids), key=lambda table: table.name)
     obstacles += [(table, "it refreshed the materialized view") for table in changed if table.kind == "m"]
     large = [(None, "it changed large objects")] if set(names) & set(_LARGE_OBJECTS) else []
     tables = tuple(table for table in changed if table.kind == "r")
-    return Changes(tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names)))
+    return Changes(before, after, tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names)))
+
+
+def _open_reader(
+    stack: ExitStack, shell: PrimaryShell, database: str
+) -> tuple[Session, dict[int, Table], dict[str, str]]:
+    """Returns a session that can read all tables, these tables, and the digests of `_DEFINITIONS`.
+
+    The planner evaluates the constant parts of expressions in indexes, statistics and, to exclude a table, constraints. The
+    branch is thrown away, so these are hidden from it. Should some code run all the same, it is not in a superuser's session.
+    """
+    with connect(shell, database, PAST) as superuser:
+        tables = read_tables(superuser)
+        digests = {name: _digest(superuser, query) for name, query in _DEFINITIONS.items()}
+        superuser.run(f"""
+            UPDATE pg_class SET relhasindex = false WHERE relhasindex AND oid = ANY ({oid_array(list(tables))});
+            DELETE FROM pg_statistic_ext; {_VISIBILITY}
+        """)
+        lift_connection_limit(superuser)
+        reader = stack.enter_context(readers_session(shell, superuser))
+    reader.run("SET constraint_exclusion = off")
+    return reader, tables, digests
+
+
+def _digest(session: Session, query: str) -> str:
+    rows = "coalesce(string_agg(ROW(t.*)::text, '' ORDER BY ROW(t.*)::text), '')"
+    return session.run(f"SELECT sha256(convert_to({rows}, 'UTF8')) FROM ({query}) AS t")[0]
 
 
 def _find_places(before: Session, after: Session, xid: int, oids: Sequence[int]) -> None:

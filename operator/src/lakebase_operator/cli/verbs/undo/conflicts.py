@@ -30,7 +30,21 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
     """Finds the place of each row, and marks steps until the others can all be carried out. Raises: CommandFailed."""
     for steps in plan:
         _locate(live, steps)
-    rules = [*_violations(plan, keys, pending=plan), *_halves(plan)]
+    rules = list(_violations(plan, keys, pending=plan))
+    _mark(live, rules)
+    if any(live.holds(f"EXISTS (SELECT FROM {steps.name} WHERE conflict IS NOT NULL)") for steps in plan):
+        _mark(live, [*rules, *_find_moves(live, plan)])
+
+
+def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
+    """Checks the constraints on the rows as they were written. Raises: CommandFailed."""
+    _lock_parents(live, plan, keys)
+    for steps, why, condition in _violations(plan, keys, pending=()):
+        if live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE s.conflict IS NULL AND {condition})"):
+            raise CommandFailed(f"a row of {readable(steps.table.name)} cannot go back: {why}")
+
+
+def _mark(live: Session, rules: Sequence[tuple[Steps, str, str]]) -> None:
     marks = "".join(
         f"""WITH marked AS (
           UPDATE {steps.name} s SET conflict = {literal(why)} WHERE s.conflict IS NULL AND {condition} RETURNING 1
@@ -41,14 +55,6 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
         if set(live.run(marks)) <= {"0"}:
             return
     raise CommandFailed(f"conflicts lead to further conflicts, more than {_ROUNDS_MAX} rows deep: use `recover`")
-
-
-def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
-    """Checks the constraints on the rows as they were written. Raises: CommandFailed."""
-    _lock_parents(live, plan, keys)
-    for steps, why, condition in _violations(plan, keys, pending=()):
-        if live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE s.conflict IS NULL AND {condition})"):
-            raise CommandFailed(f"a row of {readable(steps.table.name)} cannot go back: {why}")
 
 
 def _lock_parents(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
@@ -136,16 +142,37 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
             yield steps, f"other rows refer to it by {readable(key.name)}", " AND ".join([*loses_key, referrer])
 
 
-def _halves(plan: Sequence[Steps]) -> Iterator[tuple[Steps, str, str]]:
-    """An update of a key, or without a key, is a deletion and an insertion here. Half of it would double or lose a row."""
-    for steps in plan:
-        family = [each for each in plan if each.table.root == steps.table.root]
-        for own, other in (("was", "became"), ("became", "was")):
-            left_out = (
-                f"EXISTS (SELECT FROM {it.name} o WHERE o.{other} IS NULL AND o.conflict IS NOT NULL)" for it in family
-            )
-            why = "it may be another version of a row with a conflict"
-            yield steps, why, f"s.{own} IS NULL AND ({' OR '.join(left_out)})"
+def _find_moves(live: Session, plan: Sequence[Steps]) -> Iterator[tuple[Steps, str, str]]:
+    """Yields the rules by which the steps of rows that may have changed their key are left out together.
+
+    Steps pair rows by key, so such a row is spread over two, and one without the other would double or lose it. Where one key
+    has gone and another has come, any step may lie on the way between them. Otherwise, values that changed keys show a move.
+    """
+    for root in dict.fromkeys(steps.table.root for steps in plan):
+        family, moves = [steps for steps in plan if steps.table.root == root], f"pg_temp.moves_{root}"
+        keys = {column for steps in family if steps.key for column in steps.key.columns}
+        rest = sorted(it.name for it in family[0].table.columns if not (it.name in keys or it.is_generated))
+        values = " UNION ALL ".join(
+            f"""SELECT {steps.table.oid}::oid AS relation, id,
+              CASE WHEN was IS NOT NULL THEN hashtextextended({text_of("(s.old)", rest)}, 0) END AS was,
+              CASE WHEN became IS NOT NULL THEN hashtextextended({text_of("(s.new)", rest)}, 0) END AS became
+            FROM {steps.name} s"""
+            for steps in family
+        )
+        live.run(f"""
+            CREATE TABLE {moves} AS WITH steps AS ({values})
+            SELECT relation, id FROM steps
+              WHERE EXISTS (SELECT FROM steps WHERE was IS NULL) AND EXISTS (SELECT FROM steps WHERE became IS NULL)
+            UNION SELECT relation, id FROM steps WHERE was IN (SELECT became FROM steps)
+            UNION SELECT relation, id FROM steps WHERE became IN (SELECT was FROM steps);
+            ANALYZE {moves}
+        """)
+        moved = {it.name: f"id IN (SELECT id FROM {moves} WHERE relation = {it.table.oid})" for it in family}
+        left_out = " OR ".join(
+            f"EXISTS (SELECT FROM {name} WHERE conflict IS NOT NULL AND {among})" for name, among in moved.items()
+        )
+        for steps in family:
+            yield steps, "it may be another version of a row with a conflict", f"s.{moved[steps.name]} AND ({left_out})"
 
 
 def _changes(columns: Sequence[str]) -> str:

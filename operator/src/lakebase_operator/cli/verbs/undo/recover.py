@@ -1,14 +1,17 @@
 """`recover`: copies a table or a database as it was, under a new name. It overwrites nothing.
 
-The thing gets its new name in the throw-away branch, so that `pg_dump` writes the right statements and none is edited.
+The thing gets its new name in the throw-away branch, so that `pg_dump` writes the right statements.
 """
 
 import re
 import secrets
+import shutil
 import subprocess
 import tempfile
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+from typing import IO
 
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import PrimaryShell, Target
@@ -20,11 +23,11 @@ from lakebase_operator.cli.verbs.migrate.psql import (
     identifier,
     literal,
 )
+from lakebase_operator.cli.verbs.undo.logins import as_owner, lift_connection_limit, owners_session, read_owners
 from lakebase_operator.cli.verbs.undo.past import past_branches, typed_moment
 from lakebase_operator.cli.verbs.undo.sessions import (
     PAST,
     application_database,
-    as_owner,
     connect,
     copy_rows,
     open_schema,
@@ -32,10 +35,12 @@ from lakebase_operator.cli.verbs.undo.sessions import (
     revoke_defaults,
     superuser_at,
 )
-from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
+from lakebase_operator.cli.verbs.undo.tables import Table, linked_tables, oid_array, read_foreign_keys, read_tables
 from lakebase_operator.platform.user_messages import CommandFailed
 
 _NAME_BYTES = 63
+_HEAD_LINES_MAX = 100
+"""A dump that has not created its database by then is not loaded."""
 _DUMP = ("--no-password", "--encoding=UTF8", "--no-subscriptions", "--lock-wait-timeout=30000")
 _RESTRICT = re.compile(r"^\\restrict (\w+)$", re.MULTILINE)
 
@@ -46,7 +51,21 @@ class _Part:
 
     removal: str
     definition: str
-    is_foreign_key: bool
+    referenced: str | None
+    """The other table of a foreign key."""
+
+
+@dataclass(frozen=True)
+class _Copy:
+    """A table with its partitions and children, as the branch has them in the new schema."""
+
+    tables: Sequence[Table]
+    parts: Sequence[_Part]
+    before_rows: str
+    after_rows: str
+    """Both are statements."""
+    relations: Sequence[str]
+    """The tables and their sequences."""
 
 
 def recover(
@@ -57,11 +76,17 @@ def recover(
     database: str | None,
     at: str | None,
     before: int | None,
+    trusts_owners: bool,
     timeout: float,
 ) -> str:
     """Returns the name of the copy, after printing it. With a table, the database is where that is. Raises: CommandFailed."""
     if at is None and before is None:
         raise CommandFailed("name the moment: --before TRANSACTION or --at MOMENT")
+    if table is None and not trusts_owners:
+        raise CommandFailed(
+            "a database is copied like any dump, by the superuser, so the functions in its owners' checks and indexes "
+            "run with all rights on this server: --trust-owners accepts that, and --table copies a table without it"
+        )
     moment = typed_moment(target, person, at, before)
     label = re.sub("[^0-9a-z]+", "_", re.sub("[-:]", "", (moment or f"{person.now():%Y%m%dt%H%M%Sz}").lower()))
     name = f"recovered_{label if before is None else before}"
@@ -74,42 +99,96 @@ def recover(
         if table is None:
             return _recover_database(person, then, now, target.name, database, name)
         with connect(then, database, PAST) as past, connect(now, database, target.name) as live:
-            return _recover_table(person, then, past, live, table, name)
+            return _recover_table(person, then, now, past, live, table, name, trusts_owners)
 
 
-def _recover_table(person: Person, then: PrimaryShell, past: Session, live: Session, typed: str, schema: str) -> str:
+def _recover_table(
+    person: Person,
+    then: PrimaryShell,
+    now: PrimaryShell,
+    past: Session,
+    live: Session,
+    typed: str,
+    schema: str,
+    trusts_owners: bool,
+) -> str:
+    """past, live: the superuser's sessions."""
     originals = _family(past, typed)
-    oids, owner = [table.oid for table in originals], originals[0].owner
-    parts = _set_apart(past, originals, schema)
+    original, owner = readable(originals[0].name), originals[0].owner
+    owners = read_owners(past, _touched(past, originals), trusts_owners=trusts_owners)
+    lift_connection_limit(past)
+    with owners_session(then, person, past, owners) as source:
+        past.run(f"CREATE SCHEMA {schema}; GRANT ALL ON SCHEMA {schema} TO {', '.join(owners)}")
+        copy = _describe(then, past, source, originals, schema)
+        name = readable(copy.tables[0].name)
+        if live.holds(f"to_regclass({literal(copy.tables[0].name)}) IS NOT NULL"):
+            raise CommandFailed(f"{name} exists already, and is left as it is: drop or rename it first")
+        # Beside a table that still exists, a copy with foreign keys would only keep rows of other tables from being deleted.
+        is_gone = live.holds(f"to_regclass({literal(originals[0].name)}) IS NULL")
+        keys = [it for it in copy.parts if is_gone and it.referenced and _belongs_to(live, it.referenced, owner)]
+        person.progress(f"copying {original}")
+        with owners_session(now, person, live, [owner]) as destination:
+            live.run("BEGIN")
+            open_schema(live, schema, [owner])
+            live.run(f"GRANT CREATE ON SCHEMA {schema} TO {owner}; COMMIT")
+            try:
+                rows, added = _create(source, destination, copy, owner, keys)
+            finally:
+                live.run(f"REVOKE CREATE ON SCHEMA {schema} FROM {owner}")
+    person.tell(f"{name} has the {rows:,} row{'s' * (rows != 1)} of {original}, for {readable(owner)} alone.")
+    if left_out := [it for it in copy.parts if it not in added]:
+        person.tell("\n  ".join(["Left out, and yours to add:", *(f"{readable(it.definition)};" for it in left_out)]))
+    return name
+
+
+def _touched(past: Session, tables: Sequence[Table]) -> set[int]:
+    """Returns these tables, their parents, and those that detaching a partition reads."""
+    oids = [table.oid for table in tables]
+    family = f"ANY ({oid_array(oids)})"
+    query = f"SELECT inhparent FROM pg_inherits WHERE inhrelid = {family} AND NOT inhparent = {family}"
+    parents = list(map(int, past.texts(query)))
+    return {*oids, *parents, *linked_tables(read_foreign_keys(past, parents))}
+
+
+def _belongs_to(live: Session, table: str, owner: str) -> bool:
+    """Adding a foreign key reads the other table, which would run the code of its owner with the rights of this one."""
+    oid = f"to_regclass({literal(table)})"
+    return live.holds(f"""
+        SELECT bool_and(relowner = {literal(owner)}::regrole OR rolsuper) FROM pg_class c JOIN pg_roles r ON r.oid = relowner
+        WHERE c.oid = {oid} OR c.oid IN (SELECT relid FROM pg_partition_tree({oid}))
+    """)
+
+
+def _describe(then: PrimaryShell, past: Session, source: Session, originals: Sequence[Table], schema: str) -> _Copy:
+    """Sets the tables apart in the branch, and makes all their rows readable. past: the superuser's session."""
+    parts = _set_apart(past, source, originals, schema)
     moved = read_tables(past)
-    tables, copy = [moved[oid] for oid in oids], readable(moved[oids[0]].name)
-    if live.holds(f"to_regclass({literal(tables[0].name)}) IS NOT NULL"):
-        raise CommandFailed(f"{copy} exists already, and is left as it is: drop or rename it first")
-    is_gone = live.holds(f"to_regclass({literal(originals[0].name)}) IS NULL")
-    person.progress(f"copying {readable(originals[0].name)}")
-    live.run("BEGIN")
-    open_schema(live, schema, [owner])
-    live.run(f"GRANT CREATE ON SCHEMA {schema} TO {owner}")
-    as_owner(live, owner, _definitions(then, past.database, schema, "pre-data"))
-    rows = sum(_copy_table(past, live, table, owner) for table in tables if table.kind == "r")
-    as_owner(live, owner, _definitions(then, past.database, schema, "post-data"))
+    tables = [moved[table.oid] for table in originals]
+    before_rows, after_rows = (_definitions(then, past.database, schema, it) for it in ("pre-data", "post-data"))
     positions = past.texts(f"""
         SELECT format('SELECT setval(%L, %s);', format('%I.%I', schemaname, sequencename), last_value)
         FROM pg_sequences WHERE schemaname = '{schema}' AND last_value IS NOT NULL
     """)
-    live.run("".join(positions) + f"REVOKE CREATE ON SCHEMA {schema} FROM {owner}")
-    for table in tables:
-        acl = f"(SELECT relacl FROM pg_class WHERE oid = {literal(table.name)}::regclass)"
-        revoke_defaults(live, f"TABLE {table.name}", acl, f"{literal(owner)}::regrole")
-    # Beside a table that still exists, a copy with foreign keys would only keep rows of other tables from being deleted.
-    left_out = [it for it in parts if not (is_gone and it.is_foreign_key and _succeeds(live, owner, it.definition))]
-    live.run("COMMIT")
-    person.tell(
-        f"{copy} has the {rows:,} row{'s' * (rows != 1)} of {readable(originals[0].name)}, for {readable(owner)} alone."
+    relations = past.texts(
+        f"SELECT oid::regclass FROM pg_class WHERE relnamespace = '{schema}'::regnamespace AND relkind IN ('r', 'p', 'S')"
     )
-    if left_out:
-        person.tell("\n  ".join(["Left out, and yours to add:", *(f"{readable(it.definition)};" for it in left_out)]))
-    return copy
+    source.run("".join(f"ALTER TABLE {table.name} NO FORCE ROW LEVEL SECURITY;" for table in tables))
+    return _Copy(tables, parts, before_rows, "\n".join([after_rows, *positions]), relations)
+
+
+def _create(source: Session, live: Session, copy: _Copy, owner: str, keys: Sequence[_Part]) -> tuple[int, list[_Part]]:
+    """Makes the copy in one transaction. Returns the number of its rows, and those of the foreign keys that it has got."""
+    live.run("BEGIN")
+    as_owner(live, owner, copy.before_rows)
+    rows = sum(_copy_table(source, live, table, owner) for table in copy.tables if table.kind == "r")
+    as_owner(live, owner, copy.after_rows)
+    for name in copy.relations:
+        acl = f"(SELECT relacl FROM pg_class WHERE oid = {literal(name)}::regclass)"
+        # Without the word TABLE or SEQUENCE, it takes both.
+        revoke_defaults(live, name, acl, f"{literal(owner)}::regrole")
+    added = [key for key in keys if _succeeds(live, owner, key.definition)]
+    live.run("COMMIT")
+    return rows, added
 
 
 def _family(past: Session, typed: str) -> list[Table]:
@@ -136,7 +215,7 @@ def _family(past: Session, typed: str) -> list[Table]:
     return family
 
 
-def _set_apart(past: Session, tables: Sequence[Table], schema: str) -> list[_Part]:
+def _set_apart(past: Session, source: Session, tables: Sequence[Table], schema: str) -> list[_Part]:
     """Moves the tables into the schema, and cuts their ties to others. Returns what it has removed from them."""
     family = f"ANY ({oid_array([table.oid for table in tables])})"
     detachments = past.texts(f"""
@@ -145,14 +224,16 @@ def _set_apart(past: Session, tables: Sequence[Table], schema: str) -> list[_Par
         FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE oid = {family} AND NOT inhparent = {family}
     """)
     moves = [f"ALTER TABLE {table.name} SET SCHEMA {schema};" for table in tables]
-    past.run("".join([f"CREATE SCHEMA {schema};", *detachments, *moves]))
+    # These statements evaluate the constant parts of a partition key.
+    source.run("".join([*detachments, *moves]))
     query = f"""
-        SELECT format('ALTER TABLE %s DROP CONSTRAINT %I;', conrelid::regclass, conname) AS removal, true AS is_foreign_key,
+        SELECT format('ALTER TABLE %s DROP CONSTRAINT %I;', conrelid::regclass, conname) AS removal,
+          confrelid::regclass::text AS referenced,
           format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname, pg_get_constraintdef(oid)) AS definition
         FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND conrelid = {family} AND NOT confrelid = {family}
-        UNION ALL SELECT format('DROP TRIGGER %I ON %s;', tgname, tgrelid::regclass), false, pg_get_triggerdef(oid)
+        UNION ALL SELECT format('DROP TRIGGER %I ON %s;', tgname, tgrelid::regclass), NULL, pg_get_triggerdef(oid)
         FROM pg_trigger WHERE tgrelid = {family} AND NOT tgisinternal AND tgparentid = 0
-        UNION ALL SELECT format('DROP RULE %I ON %s;', rulename, ev_class::regclass), false, rtrim(pg_get_ruledef(oid), ';')
+        UNION ALL SELECT format('DROP RULE %I ON %s;', rulename, ev_class::regclass), NULL, rtrim(pg_get_ruledef(oid), ';')
         FROM pg_rewrite WHERE ev_class = {family}
     """
     parts = past.rows(_Part, query)
@@ -160,7 +241,8 @@ def _set_apart(past: Session, tables: Sequence[Table], schema: str) -> list[_Par
         SELECT format('DROP STATISTICS %s.%I;', stxnamespace::regnamespace, stxname)
         FROM pg_statistic_ext WHERE stxrelid = {family}
     """)
-    past.run("".join([*(part.removal for part in parts), *statistics]))
+    source.run("".join(part.removal for part in parts))
+    past.run("".join(statistics))
     return parts
 
 
@@ -185,7 +267,7 @@ def _definitions(shell: PrimaryShell, database: Database, schema: str, section: 
 
 
 def _copy_table(past: Session, live: Session, table: Table, owner: str) -> int:
-    """Returns the number of rows. They arrive as text, because the superuser's COPY would run the owner's checks."""
+    """Returns the number of rows. They arrive as text, because COPY refuses a table with row security."""
     live.run(f"CREATE TEMP TABLE images (image text); GRANT SELECT ON pg_temp.images TO {owner}")
     copy_rows(past, f"SELECT {table.image('t')} FROM ONLY {table.name} t", live, "pg_temp.images")
     # In the copy, inherited columns may have another order.
@@ -198,7 +280,7 @@ def _copy_table(past: Session, live: Session, table: Table, owner: str) -> int:
         FROM (SELECT image::pg_temp.image AS r FROM pg_temp.images OFFSET 0) AS parsed
     """
     query = f"WITH copied AS (INSERT INTO {table.name} {names} {rows} RETURNING 1) SELECT count(*) FROM copied"
-    count = as_owner(live, owner, query, counts=True)
+    count = int(as_owner(live, owner, query)[0])
     live.run("DROP TABLE pg_temp.images; DROP TYPE pg_temp.image")
     return count
 
@@ -209,22 +291,22 @@ def _succeeds(live: Session, owner: str, statement: str) -> bool:
     body = f"BEGIN EXECUTE {literal(statement)}; RETURN 1; EXCEPTION WHEN {errors} THEN RETURN 0; END"
     live.run(f"CREATE FUNCTION pg_temp.attempt() RETURNS int LANGUAGE plpgsql AS {literal(body)}")
     live.run(f"GRANT EXECUTE ON FUNCTION pg_temp.attempt() TO {owner}")
-    has_succeeded = as_owner(live, owner, "SELECT pg_temp.attempt()", counts=True)
+    has_succeeded = as_owner(live, owner, "SELECT pg_temp.attempt()") == ["1"]
     live.run("DROP FUNCTION pg_temp.attempt()")
-    return bool(has_succeeded)
+    return has_succeeded
 
 
 def _recover_database(
     person: Person, then: PrimaryShell, now: PrimaryShell, side: str, database: str, suffix: str
 ) -> str:
-    """The copy gets its name when it is complete, so that a part is never taken for the whole."""
+    """The copy gets its name and admits clients when it is complete, so that a part is never taken for the whole."""
     name = f"{database.encode()[: _NAME_BYTES - len(suffix) - 1].decode(errors='ignore')}_{suffix}"
     unfinished, entrance = (
         f"incomplete_recovery_{secrets.token_hex(4)}",
         "postgres" if database == "template1" else "template1",
     )
     with connect(then, entrance, PAST) as past, connect(now, entrance, side) as live:
-        if not past.holds(f"EXISTS (SELECT FROM pg_database WHERE datname = {literal(database)})"):
+        if not (limits := past.texts(f"SELECT datconnlimit FROM pg_database WHERE datname = {literal(database)}")):
             raise CommandFailed(f"there was no database {database} at that moment")
         if live.holds(f"EXISTS (SELECT FROM pg_database WHERE datname = {literal(name)})"):
             raise CommandFailed(f"the database {name} exists already, and is left as it is: drop or rename it first")
@@ -232,7 +314,7 @@ def _recover_database(
             ALTER DATABASE {identifier(database)} ALLOW_CONNECTIONS false;
             SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {literal(database)};
             ALTER DATABASE {identifier(database)} RENAME TO {unfinished};
-            ALTER DATABASE {unfinished} ALLOW_CONNECTIONS true IS_TEMPLATE false
+            ALTER DATABASE {unfinished} ALLOW_CONNECTIONS true IS_TEMPLATE false CONNECTION LIMIT -1
         """)
         person.progress(f"copying the database {database}")
         try:
@@ -242,7 +324,8 @@ def _recover_database(
             raise
         live.run(f"""
             SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{unfinished}';
-            ALTER DATABASE {unfinished} RENAME TO {identifier(name)}
+            BEGIN; ALTER DATABASE {unfinished} RENAME TO {identifier(name)};
+            ALTER DATABASE {identifier(name)} CONNECTION LIMIT {int(limits[0])}; COMMIT
         """)
     person.tell(f"The database {name} is a copy of {database} as it was, with the same owners and privileges.")
     return name
@@ -252,29 +335,48 @@ def _pipe_dump(then: PrimaryShell, source: Database, now: PrimaryShell, destinat
     # pg_cron can be in only one database of a server.
     dumping = _program(then, "pg_dump", source, *_DUMP, "--create", "--exclude-extension=pg_cron")
     loading = _program(now, "psql", destination, "--no-psqlrc", "--no-password", "--quiet", "--set=ON_ERROR_STOP=1")
-    with tempfile.TemporaryFile() as errors:
-        with subprocess.Popen(
-            dumping,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=errors,
-            env=then.environment,
-            pass_fds=then.descriptors,
-        ) as dump:
-            load = subprocess.run(
+    with tempfile.TemporaryFile() as dump_errors, tempfile.TemporaryFile() as load_errors:
+        with (
+            subprocess.Popen(
+                dumping,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=dump_errors,
+                env=then.environment,
+                pass_fds=then.descriptors,
+            ) as dump,
+            # If psql has failed, its status and its message follow.
+            suppress(BrokenPipeError),
+            subprocess.Popen(
                 loading,
-                stdin=dump.stdout,
+                stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
-                stderr=subprocess.PIPE,
+                stderr=load_errors,
                 env=now.environment,
                 pass_fds=now.descriptors,
-                check=False,
-            )
-        if load.returncode != 0:
-            raise failure(destination, load.stderr)
-        if dump.returncode != 0:
-            errors.seek(0)
-            raise failure(source, errors.read())
+            ) as load,
+        ):
+            assert dump.stdout is not None, "it is a pipe"
+            assert load.stdin is not None, "it is a pipe"
+            _forward_closed(dump.stdout, load.stdin)
+        for process, database, errors in ((load, destination, load_errors), (dump, source, dump_errors)):
+            if process.wait() != 0:
+                errors.seek(0)
+                raise failure(database, errors.read())
+
+
+def _forward_closed(dump: IO[bytes], load: IO[bytes]) -> None:
+    """Passes a dump on, with a database that admits only superusers from its first moment. Raises: CommandFailed."""
+    for _ in range(_HEAD_LINES_MAX):
+        line = dump.readline()
+        if line.startswith(b"CREATE DATABASE ") and b" WITH " in line:
+            load.write(line.replace(b" WITH ", b" WITH CONNECTION LIMIT = 0 ", 1))
+            shutil.copyfileobj(dump, load)
+            return
+        if not line:
+            return  # pg_dump has failed, and says why.
+        load.write(line)
+    raise CommandFailed("pg_dump has written no CREATE DATABASE")
 
 
 def _program(shell: PrimaryShell, program: str, database: Database, *arguments: str) -> list[str]:

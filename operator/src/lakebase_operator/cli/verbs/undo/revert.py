@@ -9,12 +9,23 @@ from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import PrimaryShell, Target
 from lakebase_operator.cli.verbs.history import search
 from lakebase_operator.cli.verbs.migrate.psql import Session, literal
-from lakebase_operator.cli.verbs.undo import conflicts, records
+from lakebase_operator.cli.verbs.undo import conflicts
 from lakebase_operator.cli.verbs.undo.changes import Changes, find_changes
+from lakebase_operator.cli.verbs.undo.logins import owners_session, read_owners
 from lakebase_operator.cli.verbs.undo.past import past_branches
+from lakebase_operator.cli.verbs.undo.records import Records
 from lakebase_operator.cli.verbs.undo.sessions import PAST, application_database, connect, readable
-from lakebase_operator.cli.verbs.undo.steps import Steps, carry_out, load
-from lakebase_operator.cli.verbs.undo.tables import Table, read_foreign_keys, read_obstacles, read_tables, read_uniques
+from lakebase_operator.cli.verbs.undo.steps import Steps, carry_out, load, load_pairs
+from lakebase_operator.cli.verbs.undo.tables import (
+    ForeignKey,
+    Table,
+    linked_tables,
+    oid_array,
+    read_foreign_keys,
+    read_obstacles,
+    read_tables,
+    read_uniques,
+)
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, End, written
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
@@ -52,6 +63,17 @@ class Outcome:
         return sum(table.conflicts for table in self.tables)
 
 
+@dataclass(frozen=True)
+class _Present:
+    """The database whose rows go back."""
+
+    superuser: Session
+    live: Session
+    """Has the rights of `owners`."""
+    owners: Sequence[str]
+    records: Records
+
+
 def revert(
     target: Target,
     person: Person,
@@ -59,12 +81,13 @@ def revert(
     transaction: int,
     applies: bool,
     skips_conflicts: bool,
+    trusts_owners: bool,
     excepted: Sequence[str],
     timeout: float,
     as_json: bool,
 ) -> None:
     """Prints the outcome. Raises: CommandFailed, also after the outcome if conflicts have stopped `--apply`."""
-    outcome = take_back(target, person, transaction, applies, skips_conflicts, excepted, timeout)
+    outcome = take_back(target, person, transaction, applies, skips_conflicts, trusts_owners, excepted, timeout)
     if as_json:
         person.tell_json(outcome)
     else:
@@ -85,6 +108,7 @@ def take_back(
     transaction: int,
     applies: bool,
     skips_conflicts: bool,
+    trusts_owners: bool,
     excepted: Sequence[str],
     seconds: float,
 ) -> Outcome:
@@ -96,27 +120,36 @@ def take_back(
     with past_branches(target, person, moments, seconds) as branches, ExitStack() as stack:
         shells = [stack.enter_context(branch.primary_shell()) for branch in branches]
         person.progress("looking for the transaction's rows")
-        database, before, after, changes = _search_databases(target, end, shells, stack)
-        live = stack.enter_context(connect(stack.enter_context(target.primary_shell()), database, target.name))
-        records.refuse_repetition(live, f"recovered_{end.xid}", written(end.lsn))
-        left_out = _excepted(before, after, excepted)
+        database, changes = _search_databases(target, end, shells, stack)
+        shell = stack.enter_context(target.primary_shell())
+        superuser = stack.enter_context(connect(shell, database, target.name))
+        left_out = _excepted(changes.before, changes.after, excepted)
         tables = [table for table in changes.tables if left_out.keys().isdisjoint((table.oid, table.root))]
-        plan = _plan(live, changes, tables, left_out.keys())
-        for then, steps in zip(tables, plan, strict=True):
-            person.progress(f"reading the rows of {readable(then.name)}")
-            load(live, before, after, changes, then, steps)
+        plan = _plan(superuser, changes, tables, left_out.keys())
+        ddl = f": it changed {', '.join(changes.catalogs)}, and DDL is not taken back" if changes.catalogs else ""
+        nothing = f"transaction {end.xid} has changed no row that could go back{ddl}"
+        if not plan:
+            raise CommandFailed(nothing)
+        records = Records(f"recovered_{end.xid}", written(end.lsn))
+        keys = read_foreign_keys(superuser, [table.oid for table in tables])
+        owners = read_owners(superuser, _touched(superuser, records, plan, keys), trusts_owners=trusts_owners)
+        live = stack.enter_context(owners_session(shell, person, superuser, owners, fires_triggers=not applies))
+        present = _Present(superuser, live, owners, records)
+        plan = _load(present, person, changes, tables, plan)
+        earlier = max((steps.reverted_by or 0 for steps in plan), default=0)
         plan = [steps for steps in plan if live.holds(f"EXISTS (TABLE {steps.name})")]
         if not plan:
-            ddl = f": it changed {', '.join(changes.catalogs)}, and DDL is not taken back" if changes.catalogs else ""
-            raise CommandFailed(f"transaction {end.xid} has changed no row that could go back{ddl}")
+            raise CommandFailed(f"transaction {earlier} has taken it back already" if earlier else nothing)
+        if earlier:
+            person.remark(f"transaction {earlier} has taken back a part already: this is the rest")
         person.progress("comparing them with the present rows")
         outcome = Outcome(end.xid, database, (), tuple(left_out.values()), changes.catalogs)
-        return _settle(live, person, plan, outcome, written(end.lsn), applies, skips_conflicts)
+        return _settle(present, person, plan, outcome, applies, skips_conflicts)
 
 
 def _search_databases(
     target: Target, end: End, shells: Sequence[PrimaryShell], stack: ExitStack
-) -> tuple[str, Session, Session, Changes]:
+) -> tuple[str, Changes]:
     """A transaction works in one database, so the search ends at the first with a trace of it."""
     with connect(shells[1], "template1", PAST) as session:
         names = session.texts(
@@ -128,10 +161,9 @@ def _search_databases(
     parts: Callable[[Collection[int]], Collection[int]] = partial(_subtransactions, target, end)
     for name in sorted((name for name in names if name in earlier), key=lambda name: name != first):
         with ExitStack() as sessions:
-            before, after = (sessions.enter_context(connect(shell, name, PAST)) for shell in shells)
-            if not (changes := find_changes(before, after, end.xid, parts)).is_empty:
+            if not (changes := find_changes(sessions, shells, name, end.xid, parts)).is_empty:
                 stack.enter_context(sessions.pop_all())
-                return name, before, after, changes
+                return name, changes
     raise CommandFailed(
         f"transaction {end.xid} has changed no row of a logged table in a database that accepts connections: "
         "for a dropped database, use `recover --database`"
@@ -188,30 +220,55 @@ def _refuse(problems: Sequence[str]) -> None:
         raise CommandFailed(f"nothing was changed, since the transaction cannot be taken back whole:{lines}\n{advice}")
 
 
+def _touched(session: Session, records: Records, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> set[int]:
+    """Returns the tables that the revert reads or writes, and those whose partition keys it evaluates."""
+    oids = [steps.table.oid for steps in plan]
+    above = session.texts(f"SELECT pg_partition_ancestors(each)::oid FROM unnest({oid_array(oids)}) AS each")
+    return {*oids, *map(int, above), *linked_tables(keys), *records.find_notes(session, plan).values()}
+
+
+def _check_owners(present: _Present, oids: Collection[int]) -> None:
+    """Raises: CommandFailed if a table of a further owner has become involved since the login."""
+    if not set(read_owners(present.live, oids, trusts_owners=True)) <= set(present.owners):
+        raise CommandFailed("a table was altered just now: run the command again")
+
+
+def _load(
+    present: _Present, person: Person, changes: Changes, tables: Sequence[Table], plan: Sequence[Steps]
+) -> list[Steps]:
+    """Fills the tables of steps: with what an earlier run has left, or else from the branches."""
+    live, records = present.live, present.records
+    notes = records.find_notes(live, plan)
+    _check_owners(present, notes.values())
+    plan = [replace(it, reverted_by=records.reverted_by(live, it)) if it.table.root in notes else it for it in plan]
+    for then, steps in zip(tables, plan, strict=True):
+        person.progress(f"reading the rows of {readable(then.name)}")
+        if steps.reverted_by is None:
+            load(live, changes, then, steps)
+        else:
+            load_pairs(live, steps, records.left_steps(steps))
+    return plan
+
+
 def _settle(
-    live: Session,
-    person: Person,
-    plan: Sequence[Steps],
-    outcome: Outcome,
-    position: str,
-    applies: bool,
-    skips_conflicts: bool,
+    present: _Present, person: Person, plan: Sequence[Steps], outcome: Outcome, applies: bool, skips_conflicts: bool
 ) -> Outcome:
     """Finds the conflicts and, in the same transaction, writes the rows. A preview locks no row."""
-    schema, oids = f"recovered_{outcome.transaction}", [steps.table.oid for steps in plan]
+    live, records, oids = present.live, present.records, [steps.table.oid for steps in plan]
     if applies:
-        records.prepare(live, schema, plan)
+        records.prepare(present.superuser, plan)
     try:
-        live.run("SET session_replication_role = replica; BEGIN")
+        live.run("BEGIN")
         if applies:
             _lock_tables(live, plan)
         keys = read_foreign_keys(live, oids)
+        _check_owners(present, _touched(live, records, plan, keys))
         if applies:
             conflicts.lock_rows(live, plan, keys)
         conflicts.mark_conflicts(live, plan, keys)
         outcome = replace(outcome, tables=tuple(_count(live, steps) for steps in plan))
         if applies and (skips_conflicts or not outcome.conflicts) and any(table.rows for table in outcome.tables):
-            outcome = replace(outcome, reverted_by=records.note_revert(live, schema, position))
+            outcome = replace(outcome, reverted_by=records.note_revert(live, plan))
             for steps in plan:
                 carry_out(live, steps)
             conflicts.check_written(live, plan, keys)
@@ -225,11 +282,11 @@ def _settle(
         ) from error
     try:
         if outcome.conflicts and not applies:
-            records.prepare(live, schema, plan)
-        records.keep_conflicts(live, schema, plan)
+            records.prepare(present.superuser, plan)
+        records.keep_conflicts(present.superuser, live, plan)
     except CommandFailed as error:
         # The rows may be back already, and that must be told.
-        person.remark(f"the conflicts could not be stored in {schema}.conflicts: {error}")
+        person.remark(f"the conflicts could not be stored in {records.schema}.conflicts: {error}")
     return outcome
 
 

@@ -1,15 +1,19 @@
-"""The superuser's sessions with the present and the past, and how they run statements as a table's owner."""
+"""The superuser's sessions with the present and the past. They never plan or write a user's table: see `logins.py`."""
 
+import re
 from collections.abc import Iterable
 
 from psycopg.conninfo import make_conninfo
 
 from lakebase_operator.cli.target import PrimaryShell, Target
-from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, literal, shown
+from lakebase_operator.cli.verbs.migrate.psql import Database, Session, shown
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.user_messages import CommandFailed
 
 PAST = "the branch of the past"
+OWN_SETTINGS = "SET application_name = 'lakebase undo'; SET array_nulls = on"
+
+_END_OF_COPY = re.compile(rb"^\\\.", re.MULTILINE)
 
 
 def application_database(target: Target) -> str:
@@ -20,7 +24,7 @@ def application_database(target: Target) -> str:
 def superuser_at(shell: PrimaryShell, database: str, side: str) -> Database:
     """Returns the way to a database. side: its name in messages."""
     # A database's owner can set these for all who connect to it.
-    options = "-c role=none -c search_path=pg_catalog,pg_temp"
+    options = "-c role=none -c search_path=pg_catalog,pg_temp -c event_triggers=off"
     where = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname=database, options=options)
     return Database(side, where)
 
@@ -28,7 +32,7 @@ def superuser_at(shell: PrimaryShell, database: str, side: str) -> Database:
 def connect(shell: PrimaryShell, database: str, side: str) -> Session:
     """Returns a session in which values have the same text on every side, and no event trigger fires."""
     session = Session(shell, superuser_at(shell, database, side))
-    session.run("SET application_name = 'lakebase undo'; SET event_triggers = off; SET array_nulls = on")
+    session.run(OWN_SETTINGS)
     return session
 
 
@@ -37,36 +41,19 @@ def copy_rows(source: Session, query: str, destination: Session, table: str) -> 
     destination.write(f"COPY {table} FROM STDIN;\n".encode())
     source.send(f"COPY ({query}) TO STDOUT")
     for lines in source.stream():
+        # No row begins so, but the text of an error could, and psql would take what follows for commands.
+        if _END_OF_COPY.search(lines):
+            raise CommandFailed(f"{source.side}: a function has failed or printed something while rows were read")
         destination.write(lines)
+    destination.write(b"\\.\n")
     # Not an empty statement: psql 17.12 would take that for another COPY, and skip its further input.
-    destination.run("\\.\nSELECT WHERE false")
-
-
-def as_owner(session: Session, owner: str, statements: str, *, counts: bool = False) -> int:
-    """Runs statements with the rights of a role, whose name is quoted. counts: return the number that they select.
-
-    Writing a row runs the owner's functions, in checks and indexes. After SET ROLE they could return to the superuser with
-    RESET ROLE, which PostgreSQL forbids inside a SECURITY DEFINER function. What they may leave in the session is cleared.
-    """
-    body = f"""
-        DECLARE number bigint := 0;
-        BEGIN EXECUTE {literal(statements)} {"INTO number" if counts else ""}; SET CONSTRAINTS ALL IMMEDIATE; RETURN number; END
-    """
-    return int(
-        session.run(f"""
-            CREATE FUNCTION pg_temp.as_owner() RETURNS bigint LANGUAGE plpgsql SECURITY DEFINER AS {literal(body)};
-            ALTER FUNCTION pg_temp.as_owner() OWNER TO {owner};
-            SELECT pg_temp.as_owner();
-            SET search_path = pg_catalog, pg_temp; SET client_encoding = 'UTF8'; SET standard_conforming_strings = on;
-            CLOSE ALL; DROP FUNCTION pg_temp.as_owner(); {SETTINGS}
-        """)[0]
-    )
+    destination.run("SELECT WHERE false")
 
 
 def open_schema(session: Session, schema: str, owners: Iterable[str]) -> None:
     """Creates the schema for what is recovered, unless it exists, and lets these roles into it. schema: a plain name.
 
-    It belongs to the superuser, so that nobody can plant objects there for this command to use.
+    It belongs to the superuser, so that no owner can drop or replace what another has there.
     """
     if not session.holds(f"to_regnamespace('{schema}') IS NOT NULL"):
         session.run(f"CREATE SCHEMA {schema}")

@@ -10,8 +10,9 @@ from dataclasses import dataclass
 
 from lakebase_operator.cli.verbs.migrate.psql import Session
 from lakebase_operator.cli.verbs.undo.changes import Changes
-from lakebase_operator.cli.verbs.undo.sessions import as_owner, copy_rows, readable
-from lakebase_operator.cli.verbs.undo.tables import Table, Unique, text_of
+from lakebase_operator.cli.verbs.undo.logins import as_owner
+from lakebase_operator.cli.verbs.undo.sessions import copy_rows, readable
+from lakebase_operator.cli.verbs.undo.tables import Equality, Table, Unique, text_of
 from lakebase_operator.platform.user_messages import CommandFailed
 
 
@@ -21,6 +22,8 @@ class Steps:
 
     table: Table
     uniques: tuple[Unique, ...]
+    reverted_by: int | None = None
+    """The transaction of an earlier run, of which these steps are the rest."""
 
     @property
     def name(self) -> str:
@@ -39,32 +42,42 @@ class Steps:
         return "SHARE ROW EXCLUSIVE" if is_alone else "ROW EXCLUSIVE"
 
 
-def load(live: Session, before: Session, after: Session, changes: Changes, then: Table, steps: Steps) -> None:
+def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
     """Copies a table's changed rows from both branches, and pairs them by key. then: the table as the branches have it."""
     table = steps.table
     identities = [column.name for column in table.columns if column.is_identity]
     key = text_of("t", [*steps.key.columns, *identities]) if steps.key else "NULL::text"
     live.run("CREATE TEMP TABLE olds (key text, image text); CREATE TEMP TABLE news (LIKE olds)")
-    for branch, images in ((before, "pg_temp.olds"), (after, "pg_temp.news")):
+    for branch, images in ((changes.before, "pg_temp.olds"), (changes.after, "pg_temp.news")):
         copy_rows(branch, changes.rows(then, f"{key} AS key, {table.image('t')} AS image"), live, images)
 
     def only(images: str, others: str) -> str:
         rest = f"TABLE pg_temp.{images} EXCEPT ALL TABLE pg_temp.{others}"
         return f"(SELECT *, row_number() OVER (PARTITION BY key) AS n FROM ({rest}) AS rest)"
 
+    live.run("ANALYZE pg_temp.olds (key), pg_temp.news (key)")
+    pairs = f"""
+        SELECT o.image AS was, n.image AS became
+        FROM {only("olds", "news")} o FULL JOIN {only("news", "olds")} n ON o.key = n.key AND o.n = n.n
+    """
+    load_pairs(live, steps, pairs)
+    live.run("DROP TABLE pg_temp.olds, pg_temp.news")
+
+
+def load_pairs(live: Session, steps: Steps, pairs: str) -> None:
+    """Creates the table of steps from a query for `was` and `became`."""
+    table = steps.table
     live.run(f"""
-        CREATE TEMP VIEW pairs AS SELECT o.image AS was, n.image AS became
-          FROM {only("olds", "news")} o FULL JOIN {only("news", "olds")} n ON o.key = n.key AND o.n = n.n;
+        CREATE TEMP VIEW pairs AS {pairs};
         CREATE TABLE {steps.name} (
           id bigint, was text, became text, old {table.name}, new {table.name}, place tid, conflict text);
         CREATE INDEX ON {steps.name} (place) WHERE place IS NOT NULL;
-        GRANT SELECT ON pg_temp.pairs TO {table.owner}; GRANT SELECT, INSERT ON {steps.name} TO {table.owner};
-        ANALYZE pg_temp.olds (key), pg_temp.news (key)
+        GRANT SELECT ON pg_temp.pairs TO {table.owner}; GRANT SELECT, INSERT ON {steps.name} TO {table.owner}
     """)
     # Reading a value runs the checks of its domain.
     rows = f"SELECT row_number() OVER (), was, became, was::{table.name}, became::{table.name} FROM pg_temp.pairs"
     as_owner(live, table.owner, f"INSERT INTO {steps.name} {rows}")
-    live.run(f"DROP VIEW pg_temp.pairs; DROP TABLE pg_temp.olds, pg_temp.news; ANALYZE {steps.name} (id, conflict)")
+    live.run(f"DROP VIEW pg_temp.pairs; ANALYZE {steps.name} (id, conflict)")
 
 
 def carry_out(live: Session, steps: Steps) -> None:
@@ -88,15 +101,17 @@ def carry_out(live: Session, steps: Steps) -> None:
             WITH written AS ({head} {wanted} AND {kind} {tail})
             SELECT count(*) FROM (SELECT s.was FROM {wanted} AND {kind} EXCEPT ALL TABLE written) AS missing
         """
-        if missing := as_owner(live, table.owner, query, counts=True):
+        if missing := int(as_owner(live, table.owner, query)[0]):
             raise CommandFailed(
                 f"{readable(table.name)}: {missing:,} rows would not be exactly as before, as when a generated column has changed"
             )
 
 
 def equal(
-    left: str, left_columns: Sequence[str], operators: Sequence[str], right: str, right_columns: Sequence[str]
+    left: str, left_columns: Sequence[str], operators: Sequence[Equality], right: str, right_columns: Sequence[str]
 ) -> str:
     """Returns the condition that columns of two rows are equal by the operators of an index or a foreign key."""
     triples = zip(left_columns, operators, right_columns, strict=True)
-    return " AND ".join(f"{left}.{one} {operator} {right}.{other}" for one, operator, other in triples)
+    return " AND ".join(
+        f"{left}.{one}::{it.left} {it.operator} {right}.{other}::{it.right}" for one, it, other in triples
+    )

@@ -38,12 +38,21 @@ class Table:
 
 
 @dataclass(frozen=True)
+class Equality:
+    """The operator of an index or a foreign key. Its name means that operator only for operands of exactly these types."""
+
+    operator: str
+    left: str
+    right: str
+
+
+@dataclass(frozen=True)
 class Unique:
     """A unique index on plain columns that covers all rows."""
 
     name: str
     columns: tuple[str, ...]
-    operators: tuple[str, ...]
+    operators: tuple[Equality, ...]
     is_key: bool
     """No column can be null."""
     is_deferrable: bool
@@ -62,7 +71,7 @@ class ForeignKey:
     """Both with their partitions."""
     child_columns: tuple[str, ...]
     parent_columns: tuple[str, ...]
-    operators: tuple[str, ...]
+    operators: tuple[Equality, ...]
     """Each takes the parent's value on the left."""
 
 
@@ -86,7 +95,7 @@ def read_uniques(session: Session, table: Table) -> list[Unique]:
     """Returns the primary key first."""
     query = f"""
         SELECT indexrelid::regclass::text AS name, array_agg(quote_ident(attname) ORDER BY place) AS columns,
-          array_agg({_operator("amopopr")} ORDER BY place) AS operators, bool_and(attnotnull) AS is_key,
+          array_agg({_equality("amopopr", "atttypid", "atttypid")} ORDER BY place) AS operators, bool_and(attnotnull) AS is_key,
           NOT indimmediate AS is_deferrable
         FROM pg_index, unnest(indkey::int2[], indclass::oid[]) WITH ORDINALITY AS k (number, class, place),
           pg_attribute, pg_opclass o, pg_amop
@@ -113,13 +122,21 @@ def read_foreign_keys(session: Session, oids: Sequence[int]) -> list[ForeignKey]
     query = f"""
         SELECT * FROM (
           SELECT quote_ident(conname) AS name, {side("child", "conrelid", "conkey")}, {side("parent", "confrelid", "confkey")},
-            ARRAY(SELECT {_operator("equal")} FROM unnest(conpfeqop) WITH ORDINALITY AS k (equal, place) ORDER BY place)
+            ARRAY(SELECT {_equality("equal", "p.atttypid", "f.atttypid")}
+                  FROM unnest(conpfeqop, confkey, conkey) WITH ORDINALITY AS k (equal, parent, child, place),
+                    pg_attribute p, pg_attribute f
+                  WHERE (p.attrelid, p.attnum, f.attrelid, f.attnum) = (confrelid, parent, conrelid, child) ORDER BY place)
               AS operators
           FROM pg_constraint c WHERE contype = 'f' AND conparentid = 0 AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
           ORDER BY oid
         ) AS keys WHERE child_tables || parent_tables && {oid_array(oids)}::int8[]
     """
     return session.rows(ForeignKey, query)
+
+
+def linked_tables(keys: Sequence[ForeignKey]) -> set[int]:
+    """Returns the tables that a check of these keys reads."""
+    return {oid for key in keys for oid in (*key.child_tables, *key.parent_tables)}
 
 
 def read_obstacles(session: Session, oids: Sequence[int]) -> list[str]:
@@ -153,5 +170,21 @@ def oid_array(oids: Sequence[int]) -> str:
     return f"'{{{','.join(map(str, oids))}}}'::oid[]"
 
 
-def _operator(oid: str) -> str:
-    return f"(SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_operator WHERE oid = {oid})"
+def _equality(operator: str, left_column: str, right_column: str) -> str:
+    """Returns the expression for an `Equality`, from the OIDs of the operator and of the columns' types."""
+
+    def operand(declared: str, column: str) -> str:
+        # A pseudo-type such as anyenum takes no domain, so the column's base type stands in for it.
+        return f"""(
+            WITH RECURSIVE bases (type) AS (
+              SELECT CASE typtype WHEN 'p' THEN {column} ELSE oid END FROM pg_type WHERE oid = {declared}
+              UNION SELECT typbasetype FROM pg_type JOIN bases ON oid = type WHERE typtype = 'd'
+            ) SELECT format('%s.%I', typnamespace::regnamespace, typname)
+            FROM pg_type JOIN bases ON oid = type WHERE typtype <> 'd'
+        )"""
+
+    return f"""(
+        SELECT jsonb_build_object('operator', format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname),
+          'left', {operand("oprleft", left_column)}, 'right', {operand("oprright", right_column)})
+        FROM pg_operator WHERE oid = {operator}
+    )"""

@@ -1,0 +1,151 @@
+"""The sessions that touch users' tables. Each is a real login of a short-lived role, so it has no superuser to return to.
+
+Whoever owns a table can make a session run code: checks when it writes, index expressions when it only plans, and cursors or
+deferred triggers when it commits. SET ROLE and SECURITY DEFINER in a superuser's session can all be left again. That code can
+also forge what its session prints, so nothing from here may become part of a superuser's statement.
+"""
+
+import secrets
+from collections.abc import Collection, Generator, Sequence
+from contextlib import contextmanager
+
+from psycopg.conninfo import make_conninfo
+
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import PrimaryShell
+from lakebase_operator.cli.verbs.migrate.psql import SETTINGS, Database, Session, identifier, literal
+from lakebase_operator.cli.verbs.undo.sessions import OWN_SETTINGS, readable
+from lakebase_operator.cli.verbs.undo.tables import oid_array
+from lakebase_operator.platform.scram_verifiers import new_verifier
+from lakebase_operator.platform.user_messages import CommandFailed
+
+_PREFIX = "lakebase_undo_"
+# Drops the role `{own}` and those of killed commands. One that has come to own something stays, without login or memberships.
+_DROP_ROLES = """
+DO $$ DECLARE one regrole; statement text; BEGIN
+  PERFORM pg_terminate_backend(pid, 30000) FROM pg_stat_activity WHERE usename = '{own}';
+  PERFORM pg_stat_clear_snapshot();
+  FOR one IN SELECT oid FROM pg_roles r WHERE rolname ~ '^{prefix}[0-9a-f]{{16}}$'
+    AND (rolname = '{own}' OR rolvaliduntil < now()) AND NOT EXISTS (SELECT FROM pg_stat_activity WHERE usesysid = r.oid)
+  LOOP
+    FOR statement IN
+      SELECT format('REVOKE ALL ON DATABASE %I FROM %s CASCADE', datname, one)
+      FROM pg_database, aclexplode(datacl) WHERE grantee = one
+      UNION SELECT format('REVOKE %s FROM %s CASCADE', roleid::regrole, one) FROM pg_auth_members WHERE member = one
+    LOOP EXECUTE statement; END LOOP;
+    BEGIN EXECUTE format('DROP ROLE %s', one);
+    EXCEPTION WHEN dependent_objects_still_exist THEN EXECUTE format('ALTER ROLE %s NOLOGIN NOSUPERUSER NOBYPASSRLS', one);
+    END;
+  END LOOP;
+END $$
+"""
+
+
+class Confined(Session):
+    """A session whose statements psql passes on unread.
+
+    An owner's code can change the session's encoding and quoting, and psql would then find its own commands in names and values.
+    """
+
+    _has_greeted = False
+
+    def __init__(self, shell: PrimaryShell, database: Database) -> None:
+        super().__init__(shell, database)
+        self._has_greeted = True
+
+    def send(self, statements: str) -> None:
+        """Several statements are one transaction, unless they begin or end one."""
+        encoded = f"pg_catalog.decode('{statements.encode().hex()}', 'hex')"
+        super().send(f"SELECT pg_catalog.convert_from({encoded}, 'UTF8') \\gexec" if self._has_greeted else statements)
+
+
+def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool) -> list[str]:
+    """Returns the quoted owners of tables that one session must touch. Raises: CommandFailed for several, unless trusted."""
+    tables = f"FROM pg_class WHERE oid = ANY ({oid_array(sorted(oids))})"
+    owners = session.texts(f"SELECT DISTINCT relowner::regrole::text {tables} ORDER BY 1")
+    if len(owners) > 1 and not trusts_owners:
+        owned = session.texts(f"""
+            SELECT format('%s belongs to %s', min(oid::regclass::text), relowner::regrole) {tables} GROUP BY relowner ORDER BY 1
+        """)
+        raise CommandFailed(
+            f"nothing was changed, since tables of several owners are involved: {', '.join(map(readable, owned))}. "
+            "The functions in one owner's checks and indexes could use the rights of the others: --trust-owners accepts that."
+        )
+    return owners
+
+
+@contextmanager
+def owners_session(
+    shell: PrimaryShell, person: Person, superuser: Session, owners: Sequence[str], *, fires_triggers: bool = True
+) -> Generator[Session]:
+    """Yields a session with the rights of these quoted roles and no others, in the superuser's database."""
+    role = _new_name()
+    among = f"FROM pg_roles WHERE oid = ANY (ARRAY[{', '.join(map(literal, owners))}]::regrole[]::oid[])"
+    # Members do not inherit these.
+    attributes = superuser.texts(
+        f"SELECT 'SUPERUSER' {among} AND rolsuper UNION SELECT 'BYPASSRLS' {among} AND rolbypassrls"
+    )
+    rights = f"{' '.join(attributes)} IN ROLE {', '.join(owners)}"
+    try:
+        with _log_in(shell, superuser, role, rights, "origin" if fires_triggers else "replica") as session:
+            yield session
+    finally:
+        try:
+            # An error may have ended the superuser's session.
+            with Session(shell, superuser.database) as session:
+                session.run(_DROP_ROLES.format(own=role, prefix=_PREFIX))
+        except CommandFailed as error:
+            person.remark(f"the role {role} may be left, and cannot be used to log in: {error}")
+
+
+def readers_session(shell: PrimaryShell, superuser: Session) -> Session:
+    """Returns a session that can read all tables. Only for a throw-away branch, since its role stays."""
+    return _log_in(shell, superuser, _new_name(), "BYPASSRLS IN ROLE pg_read_all_data", "origin")
+
+
+def lift_connection_limit(past: Session) -> None:
+    """Lets others than the superuser into a database of a throw-away branch."""
+    (database,) = past.texts("SELECT current_database()")
+    past.run(f"ALTER DATABASE {identifier(database)} CONNECTION LIMIT -1")
+
+
+def as_owner(session: Session, owner: str, statements: str) -> list[str]:
+    """Returns what statements print whose `current_user` is a quoted role. Resets the settings that they may have changed."""
+    lines = session.run(f"SET ROLE {owner}; {statements}\n; RESET ROLE")
+    session.run(f"SET client_encoding = 'UTF8'; {SETTINGS} {OWN_SETTINGS}")
+    return lines
+
+
+def _new_name() -> str:
+    return f"{_PREFIX}{secrets.token_hex(8)}"
+
+
+def _log_in(shell: PrimaryShell, superuser: Session, role: str, rights: str, replication_role: str) -> Session:
+    """Creates the role, and takes its login away before any user's code has run, which could change the password."""
+    password = secrets.token_hex(32)
+    (database,) = superuser.texts("SELECT current_database()")
+    (expiry,) = superuser.texts("SELECT now() + interval '10 minutes'")
+    superuser.run(f"""
+        BEGIN;
+        CREATE ROLE {role} LOGIN PASSWORD '{new_verifier(password)}' VALID UNTIL '{expiry}' {rights};
+        ALTER ROLE {role} SET event_triggers = off;
+        ALTER ROLE {role} SET session_replication_role = {replication_role};
+        COMMIT
+    """)
+    for right in ("CONNECT", "TEMPORARY"):
+        if not superuser.holds(f"has_database_privilege('{role}', current_database(), '{right}')"):
+            superuser.run(f"GRANT {right} ON DATABASE {identifier(database)} TO {role}")
+    options = "-c role=none -c search_path=pg_catalog,pg_temp"
+    where = make_conninfo(superuser.database.conninfo, user=role, options=options)
+    try:
+        session = Confined(shell, Database(superuser.side, where, password))
+    except CommandFailed as error:
+        needs = "a free connection, and that spec.postgres.hba admits it with a password at the local socket"
+        raise CommandFailed(f"{error}\nThis command logs in as a temporary role, which needs {needs}.") from error
+    try:
+        superuser.run(f"ALTER ROLE {role} NOLOGIN PASSWORD NULL")
+        session.run(OWN_SETTINGS)
+    except BaseException:
+        session.close()
+        raise
+    return session
