@@ -320,8 +320,8 @@ def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, ap
         CREATE FUNCTION never(word, word) RETURNS bool RETURN false;
         CREATE OPERATOR = (LEFTARG = word, RIGHTARG = word, FUNCTION = never);
         CREATE TABLE seen (who name);
-        CREATE FUNCTION at_commit() RETURNS int LANGUAGE sql
-          AS 'INSERT INTO public.seen VALUES (session_user) RETURNING public.guard()';
+        CREATE FUNCTION at_commit() RETURNS int LANGUAGE plpgsql
+          AS 'BEGIN INSERT INTO public.seen VALUES (session_user); RETURN 0; END';
         CREATE FUNCTION holds_cursor() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
           IF session_user <> 'app' AND NOT EXISTS (SELECT FROM pg_cursors WHERE name = 'held') THEN
             EXECUTE 'DECLARE held CURSOR WITH HOLD FOR SELECT public.at_commit()';
@@ -342,8 +342,30 @@ def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, ap
     lakebase.command("recover", "--table", "part", "--before", xid)
 
     assert rows(app, "SELECT n FROM t") == rows(app, f"TABLE recovered_{xid}.part") == [(1,)]
-    assert rows(app, "SELECT who ~ '^lakebase_undo' FROM seen") == [(True,)]
+    assert rows(app, "TABLE seen") == []
     assert "It also ran DDL, which changed pg_class." in told
+
+
+def test_side_effects_of_owners_functions_stop_the_revert(lakebase: LocalLakebase, app: Connection) -> None:
+    """No trigger would have fired for what they write. Regression: a deferred trigger ran at the superuser's COMMIT."""
+    commit(
+        app,
+        """
+        CREATE TABLE other (n int);
+        CREATE CONSTRAINT TRIGGER late AFTER INSERT ON other INITIALLY DEFERRED FOR EACH ROW
+          EXECUTE FUNCTION suppress_redundant_updates_trigger();
+        ALTER TABLE other ENABLE ALWAYS TRIGGER late;
+        CREATE FUNCTION writes() RETURNS bool LANGUAGE sql
+          AS $$ INSERT INTO public.other SELECT 1 WHERE session_user <> 'app'; SELECT true $$;
+        CREATE DOMAIN checked AS int CHECK (writes()); CREATE TABLE t (n checked); INSERT INTO t VALUES (1)
+        """,
+    )
+    xid = commit(app, "DELETE FROM t")
+
+    errors = stored(lakebase).command("revert", xid, "--apply", check=False).stderr
+
+    assert "has deferred the trigger late and written to public.other" in errors
+    assert rows(app, "TABLE t") == rows(app, "TABLE other") == []
 
 
 def test_tables_of_several_owners_go_back_one_by_one_or_on_trust(lakebase: LocalLakebase, app: Connection) -> None:

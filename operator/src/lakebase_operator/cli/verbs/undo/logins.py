@@ -20,6 +20,7 @@ from lakebase_operator.platform.scram_verifiers import new_verifier
 from lakebase_operator.platform.user_messages import CommandFailed
 
 _PREFIX = "lakebase_undo_"
+_RESET = f"SET client_encoding = 'UTF8'; SET search_path = pg_catalog, pg_temp; {SETTINGS} {OWN_SETTINGS}"
 # Drops the role `{own}` and those of killed commands. One that has come to own something stays, without login or memberships.
 _DROP_ROLES = """
 DO $$ DECLARE one regrole; statement text; BEGIN
@@ -112,8 +113,28 @@ def lift_connection_limit(past: Session) -> None:
 def as_owner(session: Session, owner: str, statements: str) -> list[str]:
     """Returns what statements print whose `current_user` is a quoted role. Resets the settings that they may have changed."""
     lines = session.run(f"SET ROLE {owner}; {statements}\n; RESET ROLE")
-    session.run(f"SET client_encoding = 'UTF8'; {SETTINGS} {OWN_SETTINGS}")
+    session.run(_RESET)
     return lines
+
+
+def refuse_side_effects(session: Session, oids: Collection[int]) -> None:
+    """Makes sure that a transaction has written to no other tables than these, and that no code will run at its commit.
+
+    Without triggers, an owner's function could otherwise pass by the audit or the foreign keys of another owner's table.
+    Raises: CommandFailed.
+    """
+    session.run(f"CLOSE ALL; {_RESET}")
+    written = """ANY (
+        SELECT relation FROM pg_locks WHERE pid = pg_backend_pid() AND mode NOT IN ('AccessShareLock', 'RowShareLock')
+    )"""
+    if effects := session.texts(f"""
+        SELECT format('written to %s', oid::regclass) FROM pg_class
+        WHERE oid = {written} AND relkind IN ('r', 'p', 'f') AND relpersistence <> 't' AND oid >= 16384
+          AND oid <> ALL ({oid_array(sorted(oids))})
+        UNION SELECT format('deferred the trigger %I', tgname) FROM pg_trigger
+        WHERE tgrelid = {written} AND tgdeferrable AND tgenabled IN ('A', 'R') ORDER BY 1
+    """):
+        raise CommandFailed(f"a function in a check or an index has {' and '.join(map(readable, effects))}")
 
 
 def _new_name() -> str:

@@ -11,7 +11,7 @@ from lakebase_operator.cli.verbs.history import search
 from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.undo import conflicts
 from lakebase_operator.cli.verbs.undo.changes import Changes, find_changes
-from lakebase_operator.cli.verbs.undo.logins import owners_session, read_owners
+from lakebase_operator.cli.verbs.undo.logins import owners_session, read_owners, refuse_side_effects
 from lakebase_operator.cli.verbs.undo.past import past_branches
 from lakebase_operator.cli.verbs.undo.records import Records
 from lakebase_operator.cli.verbs.undo.sessions import PAST, application_database, connect, readable
@@ -134,6 +134,8 @@ def take_back(
         keys = read_foreign_keys(superuser, [table.oid for table in tables])
         owners = read_owners(superuser, _touched(superuser, records, plan, keys), trusts_owners=trusts_owners)
         live = stack.enter_context(owners_session(shell, person, superuser, owners, fires_triggers=not applies))
+        # One transaction, so that nothing of an owner's code is committed before `refuse_side_effects` has seen it.
+        live.run("BEGIN")
         present = _Present(superuser, live, owners, records)
         plan = _load(present, person, changes, tables, plan)
         earlier = max((steps.reverted_by or 0 for steps in plan), default=0)
@@ -258,7 +260,6 @@ def _settle(
     if applies:
         records.prepare(present.superuser, plan)
     try:
-        live.run("BEGIN")
         if applies:
             _lock_tables(live, plan)
         keys = read_foreign_keys(live, oids)
@@ -272,10 +273,12 @@ def _settle(
             for steps in plan:
                 carry_out(live, steps)
             conflicts.check_written(live, plan, keys)
+        refuse_side_effects(live, {*oids, *records.find_notes(live, plan).values()})
     except CommandFailed as error:
         raise CommandFailed(f"nothing was changed: {error}") from error
     try:
-        live.run("COMMIT")
+        # The next transaction only reads the conflicts, and is never committed.
+        live.run("COMMIT AND CHAIN")
     except CommandFailed as error:
         raise CommandFailed(
             f"{error}\nThe commit was not confirmed: the same command says whether it happened."

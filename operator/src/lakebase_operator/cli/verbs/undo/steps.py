@@ -47,7 +47,10 @@ def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
     table = steps.table
     identities = [column.name for column in table.columns if column.is_identity]
     key = text_of("t", [*steps.key.columns, *identities]) if steps.key else "NULL::text"
-    live.run("CREATE TEMP TABLE olds (key text, image text); CREATE TEMP TABLE news (LIKE olds)")
+    # These serve all tables, since each dropped one would keep its locks until the commit.
+    live.run(
+        "CREATE TEMP TABLE IF NOT EXISTS olds (key text, image text); CREATE TEMP TABLE IF NOT EXISTS news (LIKE olds)"
+    )
     for branch, images in ((changes.before, "pg_temp.olds"), (changes.after, "pg_temp.news")):
         copy_rows(branch, changes.rows(then, f"{key} AS key, {table.image('t')} AS image"), live, images)
 
@@ -61,14 +64,14 @@ def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
         FROM {only("olds", "news")} o FULL JOIN {only("news", "olds")} n ON o.key = n.key AND o.n = n.n
     """
     load_pairs(live, steps, pairs)
-    live.run("DROP TABLE pg_temp.olds, pg_temp.news")
+    live.run("TRUNCATE pg_temp.olds, pg_temp.news")
 
 
 def load_pairs(live: Session, steps: Steps, pairs: str) -> None:
     """Creates the table of steps from a query for `was` and `became`."""
     table = steps.table
     live.run(f"""
-        CREATE TEMP VIEW pairs AS {pairs};
+        CREATE OR REPLACE TEMP VIEW pairs AS {pairs};
         CREATE TABLE {steps.name} (
           id bigint, was text, became text, old {table.name}, new {table.name}, place tid, conflict text);
         CREATE INDEX ON {steps.name} (place) WHERE place IS NOT NULL;
@@ -77,7 +80,7 @@ def load_pairs(live: Session, steps: Steps, pairs: str) -> None:
     # Reading a value runs the checks of its domain.
     rows = f"SELECT row_number() OVER (), was, became, was::{table.name}, became::{table.name} FROM pg_temp.pairs"
     as_owner(live, table.owner, f"INSERT INTO {steps.name} {rows}")
-    live.run(f"DROP VIEW pg_temp.pairs; ANALYZE {steps.name} (id, conflict)")
+    live.run(f"ANALYZE {steps.name} (id, conflict)")
 
 
 def carry_out(live: Session, steps: Steps) -> None:
