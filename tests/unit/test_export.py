@@ -70,7 +70,7 @@ def test_impossible_export_is_refused_before_a_pod_is_created(store: ApiInMemory
         store.write(f"{SHOP}/persistentvolumeclaims/{name}", claim)
 
     assert "has no data yet" in refusal(store, "copy", identity=None)
-    assert "there is no volume claim other: --size" in refusal(store, "other")
+    assert "there is no volume claim other: add --size" in refusal(store, "other")
     assert "belongs to a lakebase" in refusal(store, "demo-sk-0")
     assert "leave --size out" in refusal(store, "copy", GIB)
     assert f"{SHOP}/pods/demo-export" not in store.objects

@@ -163,5 +163,5 @@ def test_local_lakebase_keeps_its_address(tmp_path: Path) -> None:
     directory = Directory(tmp_path)
     directory.create(Settings("demo", Engine("", "", "", ""), ""))
 
-    with pytest.raises(NotReady, match=r"listens on 127\.0\.0\.1, and keeps that address"):
+    with pytest.raises(NotReady, match=r"listens on 127\.0\.0\.1, and that cannot be changed"):
         loopback_for(directory, ipv6=True)

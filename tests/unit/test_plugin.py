@@ -55,13 +55,13 @@ def test_a_status_shows_what_is_wrong_and_what_is_being_done() -> None:
     assert lines[1:] == [
         "Available=False FailoverInProgress: term 8 goes to demo-1",
         "waiting  demo-1: starts",
-        "changing the writer, phase promote: Switchover: demo-0 -> demo-1, term 8",
+        "changing the primary, phase promote: Switchover: demo-0 -> demo-1, term 8",
     ]
 
 
 def test_outdated_status_is_flagged() -> None:
     """Without an operator the status never changes, and could be mistaken for current."""
-    assert "does it run?" in as_text(FOUND)
+    assert "check that the operator is running" in as_text(FOUND)
 
 
 def test_status_works_for_a_refused_manifest() -> None:
@@ -72,7 +72,7 @@ def test_status_works_for_a_refused_manifest() -> None:
 
     assert told is not None
     assert as_text(told).splitlines()[1:] == ["Degraded=True ManifestRefused: spec.failover.detection: below 500ms"]
-    assert "does it run?" in as_text(wrong)
+    assert "check that the operator is running" in as_text(wrong)
     worse = ClusterStatus(
         refused_generation=4,
         conditions=(Condition(type="Degraded", status="True", reason="DiskFull", message="demo-sk-0"),),
@@ -204,4 +204,4 @@ def test_unreachable_cluster_points_to_the_current_context(
 
     assert main(["status", "demo"]) == 1
 
-    assert "does the cluster run that `kubectl config current-context` names?" in capsys.readouterr().err
+    assert "cluster shown by `kubectl config current-context` is running" in capsys.readouterr().err

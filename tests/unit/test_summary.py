@@ -78,7 +78,7 @@ def test_failing_over() -> None:
     assert lines[:4] == [
         "demo is failing over",
         "  now         The primary, demo-0, has stopped or does not answer, and demo-1 is becoming the primary. Until then "
-        "clients cannot write, and sessions on the old primary end. Acknowledged commits are kept.",
+        "clients cannot write, and sessions on the old primary are disconnected. Acknowledged commits are kept.",
         "  to do       Nothing yet. This normally takes seconds, and clients then reconnect to the same address. "
         "If it takes more than 15 s, look for the cause in the logs.",
         "",

@@ -136,14 +136,14 @@ def test_status_shows_history_restore_kept_states_and_the_tree() -> None:
     begin = next(place for place, line in enumerate(shown) if line.startswith("history"))
 
     assert shown[begin : begin + 9] == [
-        "history back to 2025-12-31 12:00:00 UTC, 1.5 GiB beside the present data",
+        "history back to 2025-12-31 12:00:00 UTC, 1.5 GiB in addition to the current data",
         "restore to position 2/50 is under way: starting the members of the new state",
-        "kept state 0a1b2c3d: left at 2026-01-01 11:00:00 UTC, until 2026-01-01 13:00:00 UTC",
-        "branch     state    of     as of                    expires                  in object storage",
-        "orphan     Made     pr-1   1/10                     never                    -",
-        "pr-1       Made     demo   2026-01-01 11:00:00 UTC  2026-01-01 13:00:00 UTC  12 MiB",
-        "  audit    Made     pr-1   2/10                     never                    0 B",
-        "    later  Waiting  audit  -                        never                    -",
+        "kept state 0a1b2c3d: the database as of 2026-01-01 11:00:00 UTC, kept until 2026-01-01 13:00:00 UTC",
+        "branch     state    parent  as of                    expires                  in object storage",
+        "orphan     Made     pr-1    1/10                     never                    -",
+        "pr-1       Made     demo    2026-01-01 11:00:00 UTC  2026-01-01 13:00:00 UTC  12 MiB",
+        "  audit    Made     pr-1    2/10                     never                    0 B",
+        "    later  Waiting  audit   -                        never                    -",
         "later: audit is not ready",
     ]
 

@@ -693,7 +693,7 @@ def test_only_a_compute_of_the_branch_can_be_killed(scene: Scene) -> None:
     with scene.target() as target:
         for owner in (target, target.named("dev")):
             for name, _, _ in members:
-                with pytest.raises(CommandFailed, match="is left alone"):
+                with pytest.raises(CommandFailed, match="was not killed"):
                     owner.kill_compute(name)
 
     assert all(each() for each in runs)
@@ -751,7 +751,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "lakehouse": (play_mirror, "", "SELECT * FROM iceberg_scan('s3://lake/it''s')"),
     "lakehouse sync": (play_mirror, "--json", '"table": "public.t\\u001b", "state": "current"'),
     "lakehouse verify": (play_mirror, "", "public.t?: equal, 1,000 rows"),
-    "export": (play_export, "", "--cluster=c --branch=present|the copy is on volume claim out"),
+    "export": (play_export, "", "--cluster=c --branch=present|was exported to the PersistentVolumeClaim out"),
     "switchover": (play_failover, "", "demo-1 is the primary now, in place of demo-0"),
     "failover": (play_failover, "--force", "demo-1 is the primary now, in place of demo-0"),
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),

@@ -38,7 +38,7 @@ _BEFORE = option(
 _TIMEOUT = option("--timeout", "S", "seconds to wait for it (600)", type=value("seconds"), default=600)
 _COMPLETION = Verb(
     "completion",
-    "Print the script that has a shell complete commands and options",
+    "Print a shell script for tab completion of commands and options",
     ["parsing:print_completion"],
     [Argument(["shell"], type=click.Choice(["bash", "zsh", "fish"]))],
 )
@@ -75,8 +75,10 @@ def lakebase() -> Program:
 
 def operator() -> Program:
     """Returns `lakebase-operator`."""
-    config = option("--config", "FILE", "the member's door.toml", type=_FILE, required=True)
-    reconnect = option("--reconnect reconnects", "", "only have the running pooler renew its connections")
+    config = option(
+        "--config", "FILE", "configuration file of the pooler or proxy (door.toml)", type=_FILE, required=True
+    )
+    reconnect = option("--reconnect reconnects", "", "start nothing; make the running pooler reconnect to PostgreSQL")
     directory = Argument(["directory"], metavar="DIR", type=_DIRECTORY)
     return Program(
         commands=[
@@ -107,13 +109,23 @@ def plugin() -> Program:
     export = on.verb(
         "export",
         ".export:export",
-        "Copy the current or an earlier state to a volume, for a new lakebase to import",
-        option("--to claim", "CLAIM", "a dedicated volume claim; the copy goes to its directory pgdata", required=True),
-        option("--size", "SIZE", "create the claim with this size: 20Gi", type=value("size")),
+        "Copy the database, as of now or an earlier time, to a volume that a new lakebase can import",
+        option(
+            "--to claim",
+            "CLAIM",
+            "a PersistentVolumeClaim that nothing else uses; the export is written to its directory pgdata",
+            required=True,
+        ),
+        option("--size", "SIZE", "create the PersistentVolumeClaim with this size, such as 20Gi", type=value("size")),
         option("--at", "TIME", "include commits up to this time: 2026-12-21T18:30:00Z (default: now)", default=""),
     )
     output = option("-o --output", "FILE", "a zip file (default: LAKEBASE-TIME.zip)", type=_FILE)
-    report = on.verb("report", ".report:report", "Write a file for support, without Secrets and passwords", output)
+    report = on.verb(
+        "report",
+        ".report:report",
+        "Collect status and logs in a zip file for support, without Secrets and passwords",
+        output,
+    )
     render = Verb(
         "render",
         "Print the objects that the operator would create for a manifest; needs no cluster",
@@ -138,17 +150,23 @@ def _local() -> list[click.Command]:
         _DIR,
         option("-f --file", "FILE", "manifest: a LakebaseCluster, Branches, or both", type=_FILE),
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
-        option("--port", "N", "port of the read-write endpoint; the read-only one gets the next", type=value("port")),
-        option("--lakehouse", "DIR_OR_URL", "mirror the tables into Iceberg there, as spec.lakehouse.to.url does"),
-        option("--ipv6", "", "a new lakebase listens on ::1 instead of 127.0.0.1, and keeps that address"),
+        option("--port", "N", "port for read-write connections; read-only connections use N+1", type=value("port")),
+        option(
+            "--lakehouse", "DIR_OR_URL", "keep Apache Iceberg copies of the tables there (sets spec.lakehouse.to.url)"
+        ),
+        option("--ipv6", "", "listen on ::1 instead of 127.0.0.1; can be chosen only for a new lakebase"),
         option("--timeout timeout_seconds", "S", "seconds to wait for it (300)", type=value("seconds"), default=300),
-        option("--ui/--no-ui", "", "serve a page for browsers of this machine, until --no-ui", default=None),
-        option("--original-is-gone", "", "let a copied directory take over its original's external object storage"),
+        option("--ui/--no-ui", "", "serve a status web page on localhost; stays on until `up --no-ui`", default=None),
+        option(
+            "--original-is-gone",
+            "",
+            "in a copied directory: confirm that the original will never run again, and take over its object storage",
+        ),
         option("--foreground", "", "stay in the foreground, and stop everything at Ctrl-C"),
     ]
-    lose_disk = option("--lose-disk", "", "remove its disk, too")
-    seconds = option("--seconds", "N", "how long to freeze it (30)", type=value("seconds"), default=30)
-    delete = option("--delete-data", "", "remove the directory, and the objects, wherever they are")
+    lose_disk = option("--lose-disk", "", "also delete the member's local files, as if its disk had failed")
+    seconds = option("--seconds", "N", "seconds to suspend the member (default: 30)", type=value("seconds"), default=30)
+    delete = option("--delete-data", "", "also delete the lakebase's directory, and its data in object storage")
     export = Argument(["to"], metavar="DIR", type=_DIRECTORY), option("--at", "MOMENT", f"{_MOMENT} (default: now)")
     return [
         Verb(
@@ -156,19 +174,27 @@ def _local() -> list[click.Command]:
             "Start a lakebase, or change the one that runs, and wait until it is available",
             [anywhere, "local.up:bring_up"],
             up,
-            epilog="Without a manifest, an existing lakebase stays as it was declared, and a new one has a primary, "
+            epilog="Without -f, an existing lakebase keeps its last manifest, and a new one has a primary, "
             "a replica, three safekeepers and a page server.",
         ),
         *_everyday(on),
-        on.verb("ui", ".up:print_ui", "Print the address of the page that `up --ui` serves", branches=False),
+        on.verb("ui", ".up:print_ui", "Print the URL of the status web page, which `up --ui` turns on", branches=False),
         *_data(on),
         _migrate(on),
-        on.verb("export", ".export:export", "Write a data directory that stock PostgreSQL starts", *export),
+        on.verb(
+            "export",
+            ".export:export",
+            "Export the database as a data directory for a standard PostgreSQL server",
+            *export,
+        ),
         *_operations(on),
         on.verb("kill", ".faults:kill", "Kill a member (SIGKILL), to watch the lakebase recover", member, lose_disk),
         on.verb("freeze", ".faults:freeze", "Suspend a member (SIGSTOP) for a time, or until Ctrl-C", member, seconds),
         Verb(
-            "down", "Stop everything; the data stays for the next `up`", [anywhere, "local.down:down"], [_DIR, delete]
+            "down",
+            "Stop the lakebase and its branches; the data is kept for the next `up`",
+            [anywhere, "local.down:down"],
+            [_DIR, delete],
         ),
     ]
 
@@ -182,7 +208,7 @@ def _background(name: str) -> Verb:
 
 def _everyday(on: _Platform) -> list[Verb]:
     ways = [option("--read-only", "", "use the read replicas"), option("--pooler", "", "use the pooler")]
-    user = option("--user", "ROLE", "a declared role (default: the owner of the database)")
+    user = option("--user", "ROLE", "a role from the manifest's spec.roles (default: the owner of the database)")
     watch = option("--watch", "", "refresh until Ctrl-C")
     verbose = option("-v --verbose", "", "also show members, WAL positions, conditions and failovers")
     login = option("-U --username --user user", "ROLE", "as this role; with its password, if that is declared")
@@ -191,7 +217,7 @@ def _everyday(on: _Platform) -> list[Verb]:
         on.verb(
             "psql",
             ".psql:psql",
-            f"Open psql as the {'declared user' if on.is_local else 'superuser'}",
+            f"Open psql as the {'owner of the database' if on.is_local else 'superuser'}",
             *([*ways, login] if on.is_local else []),
             option("--superuser", "", "as postgres, on the primary", expose_value=on.is_local),
             option("--at", "MOMENT", f"read the past, in a branch that goes with the session: {_MOMENT}"),
@@ -218,17 +244,38 @@ def _everyday(on: _Platform) -> list[Verb]:
 def _data(on: _Platform) -> list[Verb]:
     verb = partial(on.verb, branches=False)
     backing_up = (
-        option("--prove", "", "then verify the backup by starting a PostgreSQL from it"),
-        option("--keep", "DURATION", "keep it so long, as in 30d, whatever spec.backup.keep says", type=value("keep")),
+        option("--prove", "", "then verify the backup by starting a PostgreSQL server from it"),
+        option(
+            "--keep",
+            "DURATION",
+            "keep this backup for this long, such as 30d; overrides spec.backup.keep",
+            type=value("keep"),
+        ),
         _TIMEOUT,
     )
     backups = [
-        verb("create", "verbs.backup:back_up", "Make a backup as spec.backup declares, and wait for it", *backing_up),
-        verb("list", "verbs.backup:list_backups", "List the backups" if on.is_local else "Show the newest one", _JSON),
+        verb(
+            "create", "verbs.backup:back_up", "Make a backup as configured in spec.backup, and wait for it", *backing_up
+        ),
+        verb(
+            "list", "verbs.backup:list_backups", "List the backups" if on.is_local else "Show the newest backup", _JSON
+        ),
     ]
     lake = [
-        verb("sync", "verbs.lakehouse:sync", "Wait until the lake has all commits so far", _JSON, _TIMEOUT),
-        verb("verify", "verbs.lakehouse:verify", "Compare all values of the lake with PostgreSQL's", _JSON, _TIMEOUT),
+        verb(
+            "sync",
+            "verbs.lakehouse:sync",
+            "Wait until the Iceberg tables contain all commits made so far",
+            _JSON,
+            _TIMEOUT,
+        ),
+        verb(
+            "verify",
+            "verbs.lakehouse:verify",
+            "Compare all values in the Iceberg tables with those in PostgreSQL",
+            _JSON,
+            _TIMEOUT,
+        ),
     ]
     return [
         _branch(on),
@@ -237,8 +284,8 @@ def _data(on: _Platform) -> list[Verb]:
             "verbs.history:history",
             "List drops, truncations, restore points and large transactions",
             option("--since first", "MOMENT", f"{_TIMES} (default: the whole history)"),
-            option("--until last", "MOMENT", "leave out what came later"),
-            option("--limit", "N", "only the newest N (50)", type=value("entries"), default=50),
+            option("--until last", "MOMENT", "list nothing later than this moment"),
+            option("--limit", "N", "list only the newest N entries (default: 50)", type=value("entries"), default=50),
             _JSON,
         ),
         on.verb(
@@ -267,13 +314,15 @@ def _data(on: _Platform) -> list[Verb]:
         verb(
             "restore",
             "verbs.restore:restore",
-            "Take the database back to an earlier moment, in place, or undo that",
+            "Restore the database in place to an earlier moment, or undo a restore",
             option("--to", "MOMENT", _MOMENT),
             _BEFORE,
             option(
-                "--undo", "[STATE]", "return to the state before the last restore or undo, or one that `status` lists"
+                "--undo",
+                "[STATE]",
+                "return to the database as it was before the last restore or undo, or to a kept STATE that `status` lists",
             ),
-            option("-y --yes", "", "do not ask"),
+            option("-y --yes", "", "do not ask for confirmation"),
             _TIMEOUT,
             # A branch cannot be restored in place. The option leads to the message that names the way.
             *([option("--branch", "NAME", "", hidden=True)] if on.is_local else []),
@@ -283,19 +332,22 @@ def _data(on: _Platform) -> list[Verb]:
         verb(
             "upgrade",
             "verbs.upgrade:upgrade",
-            "Move to a later major version of PostgreSQL, in place and without copying tables, or undo that",
+            "Upgrade to a later major version of PostgreSQL in place, without copying tables, or undo an upgrade",
             option("--to", "MAJOR", "the new major version, as in 18", type=value("major")),
-            option("--rehearse", "", "only rehearse, on a branch NAME-pg18 that stays for trying"),
+            option("--rehearse", "", "upgrade only a new branch, NAME-pg18, which is kept for your tests"),
             option(
-                "--undo", "", "return to the state before the upgrade, without the writes since", expose_value=False
+                "--undo",
+                "",
+                "return to the database as it was before the upgrade, without later writes",
+                expose_value=False,
             ),
             option(
                 "--give-up-after",
                 "S",
-                "seconds that writes may wait (60, and three times the rehearsal's)",
+                "cancel the upgrade if it blocks writes for S seconds (default: 60 plus three times the rehearsal's duration)",
                 type=value("seconds"),
             ),
-            option("-y --yes", "", "do not ask"),
+            option("-y --yes", "", "do not ask for confirmation"),
             _TIMEOUT,
             exclusive=["--to --undo", "--rehearse --undo"],
             needs="--to --undo",
@@ -304,7 +356,7 @@ def _data(on: _Platform) -> list[Verb]:
         verb(
             "lakehouse",
             "verbs.lakehouse:show",
-            "Show the tables in Iceberg, wait for them, or verify them",
+            "Show the Iceberg copies of the tables, wait until they are current, or verify them",
             _JSON,
             forms=lake,
         ),
@@ -317,12 +369,14 @@ def _branch(on: _Platform) -> Verb:
     making = (
         option("--to --at at", "MOMENT", f"{_MOMENT} (default: now)"),
         _BEFORE,
-        option("--from parent", "BRANCH", "begin with this branch, not with the lakebase", type=named),
-        option("--expires-after", "DURATION", "remove it after this time, or `never` (7d)", type=lifetime),
+        option("--from parent", "BRANCH", "create it from this branch instead of the lakebase", type=named),
+        option(
+            "--expires-after", "DURATION", "delete the branch after this long, or `never` (default: 7d)", type=lifetime
+        ),
         option("--on-create-sql", "SQL", "run this as the superuser before clients connect; repeatable", multiple=True),
         _TIMEOUT,
     )
-    file = option("-f --file", "FILE", "make or change the Branches of this manifest", type=_FILE)
+    file = option("-f --file", "FILE", "create or change the branches that this manifest describes", type=_FILE)
     return verb(
         "branch",
         "verbs.branch:by_options",
@@ -339,17 +393,19 @@ def _branch(on: _Platform) -> Verb:
             verb(
                 "create",
                 "verbs.branch:create",
-                "Make a branch of now or earlier",
+                "Create a branch: a writable copy of the database as of now or an earlier moment",
                 name,
                 *making,
                 exclusive=["--at --before"],
             ),
             verb("list", "verbs.branch:list_branches", "List the branches", _JSON),
-            verb("extend", "verbs.branch:extend", "Let a branch expire this long from now, or `never`", name, duration),
+            verb(
+                "extend", "verbs.branch:extend", "Set a branch to expire DURATION from now, or `never`", name, duration
+            ),
             verb(
                 "reset",
                 "verbs.branch:reset",
-                "Discard a branch's writes, and bring it to its parent's present",
+                "Discard a branch's changes, and recreate it from its parent's current data",
                 name,
                 _TIMEOUT,
             ),
@@ -360,7 +416,13 @@ def _branch(on: _Platform) -> Verb:
                 name,
                 option("--database", "NAME", "the database to compare (default: the application's)"),
             ),
-            verb("delete", "verbs.branch:delete", "Delete a branch; branches made of it stay", name, _TIMEOUT),
+            verb(
+                "delete",
+                "verbs.branch:delete",
+                "Delete a branch; branches that were created from it are kept",
+                name,
+                _TIMEOUT,
+            ),
         ],
     )
 
@@ -383,46 +445,93 @@ def _migrate(on: _Platform) -> Program:
     source = (
         option("--from address", "URL", "the source: postgresql://USER@HOST:5432/DATABASE", required=True),
         password,
-        option("--database", "NAME", "the lakebase's database, empty or new (default: the source's name)"),
+        option(
+            "--database",
+            "NAME",
+            "the target database in the lakebase, empty or new (default: the same name as at the source)",
+        ),
     )
-    which = option("--database", "NAME", "the lakebase's database, if several are moving")
+    which = option("--database", "NAME", "the target database in the lakebase, if several are being migrated")
     pause = (
-        option("--give-up-after", "S", "seconds that writes may wait (30)", type=value("seconds"), default=30),
+        option(
+            "--give-up-after",
+            "S",
+            "cancel the switch if it blocks writes for S seconds (default: 30)",
+            type=value("seconds"),
+            default=30,
+        ),
         option(
             "--compare",
             "sample|all|none",
-            "sample (default): small tables whole, and the highest keys of the others",
+            "rows to compare; sample (default): all rows of small tables, and those with the highest keys in the others",
             type=click.Choice(["sample", "all", "none"]),
             default="sample",
         ),
-        option("--ignore-schema-changes", "", "go on although schemas, rights or roles differ"),
-        option("-y --yes", "", "do not ask"),
+        option(
+            "--ignore-schema-changes",
+            "",
+            "continue even if schemas, privileges or roles differ between source and lakebase",
+        ),
+        option("-y --yes", "", "do not ask for confirmation"),
     )
-    is_gone = option("--source-is-gone", "", "go on without the source")
+    is_gone = option("--source-is-gone", "", "continue without connecting to the source, if it is permanently lost")
     forms = [
-        form("check", "List every obstacle with its cure; changes nothing", *source, branches=False),
-        form("start", "Copy roles, schema and rows, and then follow the source", *source, branches=False),
-        form("status", "Show the progress, the lag, and the WAL that the source holds", which, _JSON),
+        form(
+            "check",
+            "List what would prevent the migration, and how to fix it; changes nothing",
+            *source,
+            branches=False,
+        ),
+        form(
+            "start",
+            "Copy roles, schema and rows from the source, and then replicate its changes",
+            *source,
+            branches=False,
+        ),
+        form(
+            "status", "Show the progress, the lag, and the WAL that the source retains for the migration", which, _JSON
+        ),
         form(
             "finish",
-            "Stop the writes at the source, compare, and open the lakebase for them",
+            "Switch to the lakebase: stop writes at the source, compare the data, and allow writes in the lakebase",
             which,
-            option("--keep-source-current", "", "then stream the changes to the source, for `migrate back`"),
-            option("--reached-at", "HOST:PORT", "where the source reaches the lakebase", type=value("address")),
+            option(
+                "--keep-source-current",
+                "",
+                "then replicate the lakebase's changes to the source, so that `migrate back` is possible",
+            ),
+            option(
+                "--reached-at",
+                "HOST:PORT",
+                "the address at which the source can connect to the lakebase",
+                type=value("address"),
+            ),
             is_gone,
             *pause,
             exclusive=["--keep-source-current --source-is-gone"],
         ),
-        form("back", "Return to a source that was kept current, with all writes since", which, *pause, branches=False),
-        form("abort", "Remove the copy, and leave nothing at the source", which, is_gone, branches=False),
+        form(
+            "back",
+            "Switch back to the source without losing writes; needs an earlier `finish --keep-source-current`",
+            which,
+            *pause,
+            branches=False,
+        ),
+        form(
+            "abort",
+            "Cancel the migration: remove the copied data, and what the migration has created at the source",
+            which,
+            is_gone,
+            branches=False,
+        ),
     ]
-    text = "Move a database in from a running PostgreSQL, with seconds of downtime"
+    text = "Migrate a database from a running PostgreSQL server into the lakebase, with seconds of downtime"
     return Program("migrate", forms, help=f"{text}.", short_help=text)
 
 
 def _operations(on: _Platform) -> list[Verb]:
     to = option("--to", "COMPUTE", "the new primary (default: the best replica, or a spare)", default="")
-    release, remove = option("--release", "", "allow writes again"), option("--remove", "", "remove these files")
+    release, remove = option("--release", "", "allow writes again"), option("--remove", "", "delete the listed files")
     return [
         on.verb(
             "switchover", "verbs.failover:switchover", "Make a replica or a spare the primary, and wait for it", to
@@ -430,10 +539,14 @@ def _operations(on: _Platform) -> list[Verb]:
         on.verb(
             "failover",
             "verbs.failover:failover",
-            "Change the primary as if it were lost, and wait for it",
+            "Replace the primary as if it had failed, and wait for the new one",
             option("--force", "", "required: fail over even if the primary is healthy", expose_value=False),
             to,
-            option("--accept-lost-commits", "", "proceed even if the log ends below a reported commit"),
+            option(
+                "--accept-lost-commits",
+                "",
+                "proceed even if the reachable safekeepers lack committed transactions, which are then lost",
+            ),
             needs="--force",
         ),
         on.verb(
@@ -445,8 +558,14 @@ def _operations(on: _Platform) -> list[Verb]:
         on.verb(
             "drill",
             "verbs.drill.exercise:drill",
-            "Kill and fence the primary of a throw-away branch under load, and report",
-            option("--seconds", "N", "of load before, between and after (5)", type=value("load_seconds"), default=5),
+            "Rehearse failovers: kill and fence the primary of a temporary branch under load, and report the result",
+            option(
+                "--seconds",
+                "N",
+                "seconds of load before, between and after the failures (default: 5)",
+                type=value("load_seconds"),
+                default=5,
+            ),
             _TIMEOUT,
             _JSON,
             branches=False,
@@ -454,14 +573,23 @@ def _operations(on: _Platform) -> list[Verb]:
         on.verb(
             "reshard",
             "verbs.reshard:reshard",
-            "Change the number of page servers while clients work, and wait for it",
+            "Change the number of page servers without downtime, and wait until it is done",
             Argument(["count"], type=value("shards")),
             # New page servers fetch their layers before they take over: half an hour for 200 GB.
             option("--timeout", "S", "seconds to wait for it (3600)", type=value("seconds_or_zero"), default=3600),
         ),
-        on.verb("reconnect", ".reconnect:reconnect_pooler", "Renew the pooler's server connections", branches=False),
         on.verb(
-            "orphans", "verbs.orphans:show_orphans", "Show files that interrupted transactions left", remove, _JSON
+            "reconnect",
+            ".reconnect:reconnect_pooler",
+            "Make the pooler replace its connections to PostgreSQL; clients stay connected",
+            branches=False,
+        ),
+        on.verb(
+            "orphans",
+            "verbs.orphans:show_orphans",
+            "List unused table files that interrupted transactions have left behind",
+            remove,
+            _JSON,
         ),
     ]
 

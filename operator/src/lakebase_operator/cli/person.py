@@ -79,7 +79,9 @@ class Person:
     def confirm(self, question: str) -> None:
         """Returns if the person answers yes. Raises: CommandFailed, also if there is no terminal to ask at."""
         if not sys.stdin or not sys.stdin.isatty():
-            raise CommandFailed("nothing was changed, since there is no terminal to ask at: add --yes to go on")
+            raise CommandFailed(
+                "nothing was changed, since there is no terminal to ask for confirmation: add --yes to proceed"
+            )
         LINE.erase()
         print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):

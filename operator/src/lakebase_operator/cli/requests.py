@@ -49,7 +49,7 @@ def follow(target: Target, person: Person, request: Request) -> Iterator[tuple[C
             seen_at = person.seconds()
         elif person.seconds() - seen_at > LATE_SECONDS:
             advice = f"look at `{target.command('status')}`, and try again"
-            raise CommandFailed(f"another request took the place of this one: {advice}")
+            raise CommandFailed(f"another request took the place of this one before the operator began it: {advice}")
         person.pause()
 
 
@@ -64,7 +64,9 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
         storage = status.sleep.storage if status.sleep is not None else None
         is_stopping = storage is not None and storage.lsn != ""
         if is_stopping and request is not None and status.refusal is not None and status.refusal.request == request.id:
-            raise CommandFailed(f"the page servers of {target.name} sleep: {status.refusal.problem}")
+            raise CommandFailed(
+                f"the page servers of {target.name} sleep and could not be woken: {status.refusal.problem}"
+            )
         if is_stopping or (prolongs and storage is not None and request is None):
             target.check_running()
             # Another command's request is as good, but any other may have replaced this one.
@@ -90,9 +92,11 @@ def cancel(target: Target, person: Person) -> None:
         person.tell("no request is pending")
         return
     if not withdraw(target, person, request):
-        raise CommandFailed(f"the operator has already taken up the {request.kind}: see `{target.command('status')}`")
+        raise CommandFailed(
+            f"too late to cancel: the operator has already taken up the {request.kind}: see `{target.command('status')}`"
+        )
     if (now := target.read_request()) and target.read_status().last_request != now.id:
-        person.remark(f"the operator has not confirmed this, and may just be beginning the {request.kind.value}")
+        person.remark(f"the operator has not confirmed the cancellation, and may still begin the {request.kind.value}")
     person.tell(f"the {request.kind.value} is withdrawn")
 
 

@@ -32,9 +32,14 @@ def find_user(spec: ClusterSpec, name: str | None, *, is_branch: bool) -> User:
         if user.name == (owner if name is None else name):
             if is_branch and user.secret:
                 raise CommandFailed(
-                    f"declared roles are not applied to a branch, so the password of {name} there is unknown"
+                    "the manifest's spec.roles are not applied to a branch, "
+                    f"so the password of {name} there is unknown: leave out --user to connect as the owner of the database"
                 )
             return user
-    problem = "spec.bootstrap names no owner" if name is None else f"no password is declared for {name!r}"
+    problem = (
+        "the manifest's spec.bootstrap names no owner of the database"
+        if name is None
+        else f"no password is declared for {name!r}"
+    )
     known = f", or write --user with one of {', '.join(user.name for user in users)}" if users else ""
-    raise CommandFailed(f"{problem}: declare a role with a passwordSecret{known}")
+    raise CommandFailed(f"{problem}: add a role with a passwordSecret to spec.roles in the manifest{known}")

@@ -105,7 +105,7 @@ def _similar_name(text: str) -> str:
 def transaction(text: str) -> int:
     """The value of `--before`."""
     if not re.fullmatch("[0-9]{1,19}", text.strip()):
-        raise ValueError(f"{text!r}: write the number of a transaction, as `history` lists it")
+        raise ValueError(f"{text!r}: write the number of a transaction (its ID), as the command `history` lists it")
     return int(text)
 
 

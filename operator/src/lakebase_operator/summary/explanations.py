@@ -39,7 +39,7 @@ _RECOVERY = "Follow docs/operations/disaster-recovery.md."
 
 _NO_MAJORITY = Explanation(
     f"Commits wait, because the primary reaches no majority of the {_SAFEKEEPERS}. No commit is lost.",
-    f"Bring the safekeepers back, and commits continue by themselves. {_LOGS}",
+    f"Get the safekeepers running and reachable again, and commits continue by themselves. {_LOGS}",
     "logs",
     Weight.OUTAGE,
     quotes=False,
@@ -51,17 +51,19 @@ _STORE_AWAY = Explanation(
     "no data would be lost, but the database would be down until object storage works again.",
 )
 _CHECK_FAILED = Explanation(
-    "The installed minor release of PostgreSQL has failed Lakebase's check, and is not started.",
+    "The installed minor release of PostgreSQL has failed Lakebase's compatibility check, and is not started.",
     "Go back to the earlier release of PostgreSQL.",
 )
 _SIGNER = Explanation(
-    "The certificate authority in spec.certificateAuthority cannot sign, or expires soon. Clients that trust only it will "
+    "The certificate authority in spec.certificateAuthority cannot sign certificates, or expires soon. "
+    "Clients that trust only it will "
     "then refuse to connect.",
-    "Renew it.",
+    "Renew that authority's certificate and key.",
 )
 _NO_PRIMARY = Explanation("Clients cannot write until the primary has started.", weight=Weight.OUTAGE)
 _NO_LAKEBASE = Explanation(
-    "This branch cannot run without its lakebase.", "Bring the lakebase back, or delete the branch."
+    "This branch cannot run, because the lakebase that it was created from does not exist.",
+    "Recreate the lakebase that spec.cluster names, or delete the branch.",
 )
 _FRAGILE = "The loss of one node or zone would stop the database."
 
@@ -80,7 +82,9 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "PrimaryStarting": _NO_PRIMARY,
     "NoPrimary": _NO_PRIMARY,
     "EndpointElsewhere": Explanation(
-        "Connections do not lead to the primary yet. This normally takes a moment.", weight=Weight.OUTAGE, quotes=False
+        "The read-write address does not point to the primary yet. This normally takes a moment.",
+        weight=Weight.OUTAGE,
+        quotes=False,
     ),
     "PrimaryUnreachable": Explanation(
         "The primary does not answer, so clients cannot write.",
@@ -111,17 +115,17 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "NoAccess": Explanation(
         "Object storage, which holds the data files, denies access. Nothing is lost. But WAL piles up on the local disks, and "
         "commits will wait once those are full.",
-        "Correct the keys or their rights: see docs/operations/object-storage.md.",
+        "Correct the access keys for object storage, or their permissions: see docs/operations/object-storage.md.",
     ),
     "ConditionsIgnored": Explanation(
         "Object storage ignores conditional writes (If-None-Match), so a replaced server or a copy of this lakebase could "
         "overwrite data.",
-        "Turn conditional writes on, or move to another store.",
+        "Turn conditional writes on, or move to an object storage service that supports them.",
         quotes=False,
     ),
     "NotRenewed": Explanation(
         "Certificates of the lakebase's own servers were not renewed. When they expire, the database stops.",
-        "Check that the lakebase is not paused, and read the operator's log.",
+        "Check that spec.paused is not set in the manifest, and read the operator's log.",
     ),
     "SignerUnusable": _SIGNER,
     "SignerEnds": _SIGNER,
@@ -148,10 +152,15 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "TableStopped": Explanation(
         "A table is no longer mirrored to the lakehouse. Commits are not affected.", "See each table:", "lakehouse"
     ),
-    "MirrorFailing": Explanation("Nothing reaches the lakehouse. Commits are not affected.", _LOGS, "logs"),
-    "EntryPending": Explanation("Declared roles or databases are yet to be applied.", weight=Weight.WORK),
+    "MirrorFailing": Explanation(
+        "No changes are being copied to the lakehouse. Commits are not affected.", _LOGS, "logs"
+    ),
+    "EntryPending": Explanation(
+        "Roles or databases in the manifest have not been created or updated yet.", weight=Weight.WORK
+    ),
     "EntryFailed": Explanation(
-        "A declared role or database could not be applied.", "Correct its entry in the manifest, or its password."
+        "A role or database in the manifest could not be created or updated.",
+        "Correct its entry in the manifest, or its password.",
     ),
     # FaultTolerant
     "OneMachine": Explanation(
@@ -160,25 +169,29 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         quotes=False,
     ),
     "SafekeepersTogether": Explanation(
-        f"{_FRAGILE} Most {_SAFEKEEPERS} are in one place.",
-        "Provide three nodes or zones that admit them. On a test cluster, set spec.mustSurvive to Nothing.",
+        f"{_FRAGILE} Most {_SAFEKEEPERS} are on one node or in one zone.",
+        "Provide three nodes or zones where their pods can be scheduled. On a test cluster, set spec.mustSurvive to Nothing.",
     ),
     "ComputesTogether": Explanation(
-        "The primary and all its standbys are in one place.",
-        "Delete the pod of a replica or a spare, so that it moves.",
+        "The primary and all its replicas and spares are on one node or in one zone.",
+        "Delete the pod of a replica or a spare, so that Kubernetes schedules it elsewhere.",
     ),
-    "NowhereElse": Explanation(_FRAGILE, "Add or uncordon nodes, or widen the manifest's overlay."),
+    "NowhereElse": Explanation(
+        _FRAGILE,
+        "Add or uncordon nodes, or allow more nodes in the manifest's overlay (node selector, affinity, tolerations).",
+    ),
     "NoZones": Explanation(
-        "The database may not survive the loss of a zone.",
+        "The loss of one zone could stop the database: a node has no zone label, so safekeepers cannot be spread over zones.",
         "Give the nodes the label topology.kubernetes.io/zone, or set spec.mustSurvive to Node.",
     ),
     "ZonesUnknown": Explanation(
-        "It is unknown whether the database survives the loss of a zone.", "Set readNodes in the operator's chart."
+        "It is unknown whether the loss of one zone would stop the database, because the operator is not allowed to read nodes.",
+        "Set readNodes to true in the operator's Helm chart.",
     ),
     # FencingArmed, Fenced, Paused
     "Unconfirmed": Explanation(
         f"No majority of the {_SAFEKEEPERS} confirms which server may write.",
-        f"If this lasts, bring the safekeepers back. {_LOGS}",
+        f"If this lasts, get the safekeepers running and reachable again. {_LOGS}",
         "logs",
         quotes=False,
     ),
@@ -190,35 +203,39 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         quotes=False,
     ),
     "Declared": Explanation(
-        "The manifest pauses the operator. PostgreSQL is left as it is, but nothing is repaired, and there is no failover.",
+        "The operator is paused by spec.paused in the manifest. PostgreSQL is left as it is, "
+        "but nothing is repaired, and there is no failover.",
         "Set spec.paused to false.",
         quotes=False,
     ),
     # PostgresChecked, SlotsValid, MigrationStreams, MajorAsDeclared
     "CheckRunning": Explanation(
-        "A new minor release of PostgreSQL is being checked.", weight=Weight.WORK, quotes=False
+        "A new minor release of PostgreSQL is being checked for compatibility with Lakebase.",
+        weight=Weight.WORK,
+        quotes=False,
     ),
     "CheckFailed": _CHECK_FAILED,
     "CheckSkipped": Explanation(
-        "This minor release of PostgreSQL runs without Lakebase's check.", "Remove spec.postgres.allowUntestedMinor."
+        "This minor release of PostgreSQL runs without Lakebase's compatibility check.",
+        "Remove spec.postgres.allowUntestedMinor from the manifest.",
     ),
     "SlotInvalid": Explanation(
         "A logical replication slot is invalid, so its consumer misses changes.",
-        "Drop the slot, and start its consumer from a new copy.",
+        "Drop the slot, and set up its consumer again with a new initial copy of the data.",
     ),
     "MigrationStalled": Explanation(
-        "A migration makes no progress, and WAL fills the disk of its source.", "See why:", "migrate status"
+        "A migration makes no progress, and WAL is filling the disk of the source server.", "See why:", "migrate status"
     ),
     "MigrationInterrupted": Explanation("A migration cannot continue.", "See what is left to do:", "migrate status"),
     "OtherMajor": Explanation(
-        "The manifest names another major version of PostgreSQL than the one that runs.",
-        "Declare the running version, or upgrade.",
+        "The major version of PostgreSQL in the manifest differs from the one that is running.",
+        "Set spec.postgres.majorVersion to the running version, or use the command `upgrade`.",
     ),
     # Progressing
     "Membership": Explanation(f"One of the {_SAFEKEEPERS} is being replaced.", weight=Weight.WORK, quotes=False),
     "Resharding": Explanation("The number of page servers is changing. Clients are not affected.", weight=Weight.WORK),
     "Rollout": Explanation(
-        "A change is being applied. Servers restart one at a time if they must.", weight=Weight.WORK
+        "A change is being applied. Servers are restarted one at a time where necessary.", weight=Weight.WORK
     ),
     # Degraded
     "EndOfLogBelowCommit": Explanation(
@@ -230,18 +247,19 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "PostgreSQL is not started, because the data files are newer than the WAL.", _RECOVERY, weight=Weight.OUTAGE
     ),
     "RestoredCopy": Explanation(
-        "This is a copy that shares the object storage of its original, so nothing is started.",
-        "If the original is gone, confirm that: see docs/operations/copies-and-deletion.md.",
+        "This lakebase is a copy of another one and uses the same object storage. It is not started, since both could lose data.",
+        "If the original will never run again, confirm that as described in docs/operations/copies-and-deletion.md.",
     ),
     "ImportFailed": Explanation(
-        "The import has failed, so there is no database yet.", "Remove the cause, and start over."
+        "The import has failed, so there is no database yet.",
+        "Fix the cause, then delete the lakebase and create it again.",
     ),
     "StatementFails": Explanation(
         "A statement of postInitSQL or onCreateSQL has failed.",
         "Correct that statement, and leave the earlier ones unchanged.",
     ),
     "DiskShareUsed": Explanation(
-        "Commits wait, because this branch has used its share of the disks for WAL.",
+        "Commits wait, because this branch's WAL has reached its limit on the safekeepers' disks.",
         "Enlarge the safekeepers' disks, or delete the branch.",
         weight=Weight.OUTAGE,
         quotes=False,
@@ -253,7 +271,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     "PostgresCheckFailed": _CHECK_FAILED,
     "UnsupportedRecord": Explanation(
         "PostgreSQL was stopped, because it wrote a kind of WAL that Lakebase cannot store.",
-        "Remove the extension that writes it, or go back to the earlier release of PostgreSQL.",
+        "Remove the extension that writes such WAL, or go back to the earlier release of PostgreSQL.",
     ),
     "ComputeFailed": Explanation("A PostgreSQL server has failed.", _LOGS, "logs"),
     "AgentUnreachable": Explanation(
@@ -263,41 +281,45 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "ReplicaBehind": Explanation(
         "A replica is stuck or far behind, so its queries see old data.",
-        "End long queries on it, or give it more processor time.",
+        "End long queries on it, or give it more CPU.",
     ),
     "SortOrderChanged": Explanation(
-        "The system sorts text differently than when the indexes were built, so queries may miss rows.",
-        "Rebuild the indexes.",
+        "The operating system's collations sort text differently than when the indexes were built, so queries may miss rows.",
+        "Rebuild the indexes with REINDEX.",
     ),
     "SafekeeperMissing": Explanation(
         f"Not all {_SAFEKEEPERS} answer. Commits go on as long as a majority does.",
-        "Wait: a missing one is restarted or replaced automatically. The logs may say why it went:",
+        "Wait: a missing one is restarted or replaced automatically. The logs may say why it stopped:",
         "logs",
     ),
     "DiskFailed": Explanation(
-        f"The disk of one of the {_SAFEKEEPERS} has failed. The others have its WAL.", "Check that disk."
+        f"The disk of one of the {_SAFEKEEPERS} has failed. The other safekeepers have copies of its WAL.",
+        "Check that disk.",
     ),
     "ReshardingFailed": Explanation(
-        "The number of page servers could not be changed. The old ones go on serving.",
-        "Make room for old and new ones at the same time. The change is retried after 10 minutes.",
+        "The number of page servers could not be changed. The existing page servers keep working.",
+        "Provide enough resources to run the old and the new page servers at the same time. "
+        "The change is retried after 10 minutes.",
     ),
     "VolumeStaysSmall": Explanation(
-        "A disk cannot grow to its declared size.",
+        "A volume cannot be enlarged to the size in the manifest.",
         "Check the storage class and the quota: see VolumeStaysSmall in docs/reference/conditions.md.",
     ),
     "CannotStart": Explanation(
         "One of the lakebase's servers cannot start.", "Remove the cause; the start is retried."
     ),
     "NameTaken": Explanation(
-        "Another Kubernetes object has a name that is needed here.", "Remove that object, or rename one of the two."
+        "The operator cannot create one of this lakebase's Kubernetes objects, "
+        "because an unrelated object already has the same name.",
+        "Delete or rename the unrelated object, or give this lakebase or branch another name.",
     ),
     "CertificateRefused": Explanation(
-        "One of the lakebase's servers shows a wrong certificate.",
-        "Check the clocks, and that no other lakebase uses its address.",
+        "One of the lakebase's servers presents a TLS certificate that is not accepted.",
+        "Check that the machines' clocks are right, and that no other lakebase uses that server's address.",
     ),
     "ManifestRefused": Explanation("The manifest has a mistake. The last valid one stays in force.", _MANIFEST),
     "LakebaseMissing": _NO_LAKEBASE,
-    "LakebaseReplaced": Explanation("This branch's data went with its lakebase.", "Delete the branch."),
+    "LakebaseReplaced": Explanation("This branch's data was lost when its lakebase was deleted.", "Delete the branch."),
     "LakebaseNotReady": Explanation(
         "This branch has no failover until its lakebase is ready.", "Look at the lakebase's status."
     ),

@@ -46,7 +46,11 @@ class Notice:
 def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
     """Returns the notices, the weightiest first."""
     if moment.end:
-        return (Notice(Weight.OUTAGE, "It has no data.", moment.end, "Make a new branch; it may have the same name."),)
+        return (
+            Notice(
+                Weight.OUTAGE, "This branch has no data.", moment.end, "Create a new branch; you can reuse the name."
+            ),
+        )
     if moment.phase == DOWN:
         text = "None of its processes runs, so clients cannot connect. Its data is kept."
         return (Notice(Weight.WORK, text, advice="To start it:", command=situation.access.up),)
@@ -72,7 +76,7 @@ def _operator(situation: Situation) -> Iterator[Notice]:
         yield Notice(Weight.PROBLEM, text, advice="If this lasts, check that the operator runs.")
     elif status.refused_generation and not status.reason("ManifestRefused"):
         # A more serious reason has displaced it in the condition `Degraded`.
-        yield _notice(situation, EXPLANATIONS["ManifestRefused"], "its event ManifestRefused says why")
+        yield _notice(situation, EXPLANATIONS["ManifestRefused"], "the event ManifestRefused gives the reason")
 
 
 def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
@@ -92,7 +96,8 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
         cause = _PLANNED.get(change.cause, f"{old} stopped or does not answer")
         action = "is restarting" if change.target == change.from_primary else "is becoming the primary"
         text = (
-            f"{cause}, and {change.target} {action}. Until then clients cannot write, and sessions on the old primary end. "
+            f"{cause}, and {change.target} {action}. Until then clients cannot write, "
+            "and sessions on the old primary are disconnected. "
             "Acknowledged commits are kept."
         )
         if situation.now_ms - change.started_ms < FAILOVER_MS_USUAL:
@@ -140,10 +145,12 @@ def _safekeepers(names: Sequence[str]) -> str:
 def _conditions(situation: Situation, moment: Moment) -> Iterator[Notice]:
     for condition in moment.conditions:
         if condition.type == "Pooler" and condition.reason == "SomePoolersServe":
-            yield Notice(Weight.PROBLEM, "Not all poolers serve. Clients use the others.", condition.message)
+            yield Notice(
+                Weight.PROBLEM, "Some poolers do not accept connections. Clients use the others.", condition.message
+            )
         elif (condition.type, condition.reason) == ("Fenced", "Unconfirmed"):
             text = "The database is being fenced to stop all writes, but the primary may still commit."
-            yield Notice(Weight.PROBLEM, text, advice="If this lasts, bring the safekeepers back.")
+            yield Notice(Weight.PROBLEM, text, advice="If this lasts, get the safekeepers running and reachable again.")
         elif not condition.is_good and not _is_covered(condition, moment.phase):
             # A later operator may know further reasons.
             unknown = Explanation(f"The condition {condition.type} is {condition.status}: {condition.reason}.")

@@ -237,7 +237,7 @@ def _branches(situation: Situation, moment: Moment) -> Iterator[Row]:
         text = origin.parent + (f" as of {when(_unix_ms(origin.at), now_ms)}" if origin.at else "")
         entries = situation.host.branches if situation.host else ()
         if alone := next((it.alone_bytes for it in entries if it.name == situation.name), None):
-            text += f"; it has {size_text(alone)} of its own in object storage"
+            text += f"; its own data takes {size_text(alone)} in object storage"
         yield Row("branch of", text)
         yield Row("expires", when(_unix_ms(origin.expires), now_ms) if origin.expires else "never")
     if made := [it.name for it in moment.branches if it.state in (BranchState.MADE, BranchState.MAKING)]:
@@ -281,7 +281,7 @@ def _lately(situation: Situation, moment: Moment) -> Iterator[Row]:
     if restore is not None and not restore.doing and now_ms - restore.finished_ms < DAY_MS:
         yield Row("restore", f"{ago(restore.finished_ms, now_ms)}: {restore_text(restore, now_ms)}")
     for kept in moment.kept:
-        left = f" of {when(kept.left_ms, now_ms)}" if kept.left_ms else ""
+        left = f" (the database as of {when(kept.left_ms, now_ms)})" if kept.left_ms else ""
         yield Row("undo", f"until {when(kept.until_ms, now_ms)}, you can return to the state {kept.state}{left}")
 
 
@@ -305,5 +305,5 @@ def restore_text(restore: Restore, now_ms: int) -> str:
     if restore.upgrades_to:
         word, done = "upgrade", f"upgraded to PostgreSQL {restore.upgrades_to}"
     elif restore.is_undo:
-        word, done = "undo", "returned to a kept state by an undo"
+        word, done = "undo", "an undo returned the database to an earlier kept state"
     return f"the {word} failed, and changed nothing: {restore.problem}" if restore.problem else done

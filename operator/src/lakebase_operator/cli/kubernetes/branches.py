@@ -66,7 +66,9 @@ class KubernetesBranches:
     def _create(self, branch: Branch, meta: Object) -> Object:
         name = branch.metadata.name
         if (host := self._session.get(LAKEBASE, branch.spec.cluster)) is None or "deletionTimestamp" in metadata(host):
-            raise CommandFailed(f"{branch.spec.cluster} is being deleted, and its branches go with it")
+            raise CommandFailed(
+                f"cannot create the branch: {branch.spec.cluster} is being deleted, together with all its branches"
+            )
         if self._session.get(LAKEBASE, name) is not None:
             raise CommandFailed(f"{name} is the name of a lakebase in namespace {self._namespace}: choose another name")
         document = branch.model_dump(mode="json", by_alias=True, exclude_unset=True)
@@ -76,11 +78,11 @@ class KubernetesBranches:
             )
         except ApiFailed as error:
             if error.is_conflict:
-                raise CommandFailed(f"a branch {name} was made meanwhile: choose another name") from error
+                raise CommandFailed(f"another command has just created a branch {name}: choose another name") from error
             if error.status == HTTPStatus.NOT_FOUND:
                 raise CommandFailed(
                     f"this cluster lacks the CustomResourceDefinition branches.{naming.API_GROUP}: "
-                    "upgrade the operator's chart, or apply its crds"
+                    "upgrade the operator's Helm chart, or install its CRDs with `kubectl apply`"
                 ) from error
             raise
 
@@ -108,7 +110,7 @@ class KubernetesBranches:
         try:
             return parse_branch({key: it for key, it in found.items() if key != "status"}, is_checked=True)
         except ManifestError as error:
-            raise CommandFailed(f"its manifest has a mistake, correct that first: {error}") from error
+            raise CommandFailed(f"the branch's manifest has a mistake, correct that first: {error}") from error
 
     def replace(self, branch: Branch, seconds: float) -> None:
         name, deadline = branch.metadata.name, self._person.seconds() + seconds
@@ -123,7 +125,10 @@ class KubernetesBranches:
         self.delete(name, seconds)
         while any(self._session.get("Secret", str(metadata(it)["name"])) for it in logins):
             if self._person.seconds() > deadline:
-                raise CommandFailed(f"branch {name} is deleted, but its Secrets are still there: create it again later")
+                raise CommandFailed(
+                    f"branch {name} is deleted, but could not be recreated, since its old Secrets still exist: "
+                    "run `branch create` when they are gone"
+                )
             self._person.pause()
         notes = {key: it for key, it in annotations(before).items() if not key.startswith(f"{naming.API_GROUP}/")}
         notes |= branch.metadata.annotations
@@ -137,7 +142,9 @@ class KubernetesBranches:
             try:
                 self._session.wait(self._api.create(new_object("Secret", meta, data=data)))
             except ApiFailed as error:
-                raise CommandFailed(f"branch {name} is reset, but gets a new password: {error}") from error
+                raise CommandFailed(
+                    f"branch {name} is reset, but gets a new password, since the old one could not be kept: {error}"
+                ) from error
 
     def how_to_connect(self, name: str) -> str:
         where = f"Service {naming.read_write(name)}, login in Secret {naming.application(name)}"

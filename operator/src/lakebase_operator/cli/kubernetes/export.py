@@ -31,14 +31,18 @@ def export(lakebase: KubernetesTarget, *, claim: str, size: int | None, at: str)
     wanted = _pod(lakebase, claim, at)
     name = str(metadata(wanted)["name"])
     if lakebase.session.get("Pod", name) is not None:
-        raise CommandFailed(f"another export runs, or its command was killed: wait, or `kubectl delete pod {name}`")
+        raise CommandFailed(
+            f"another export runs, or a killed one has left its pod behind: wait for it, or run `kubectl delete pod {name}`"
+        )
     _ensure_claim(lakebase, claim, size or 0)
     made = lakebase.session.wait(lakebase.session.api.create(wanted))
     try:
         _run(lakebase, name)
     finally:
         lakebase.session.wait(lakebase.session.api.delete("Pod", lakebase.namespace, name, str(metadata(made)["uid"])))
-    print(f"the copy is on volume claim {claim}. A new lakebase imports it if its manifest says")
+    print(
+        f"{lakebase.name} was exported to the PersistentVolumeClaim {claim}. To import it, put this into a new lakebase's spec:"
+    )
     print(f"  bootstrap: {{import: {{from: {{volumeClaim: {{claimName: {claim}, path: {DIRECTORY}}}}}}}}}")
 
 
@@ -54,7 +58,7 @@ def _pod(lakebase: KubernetesTarget, claim: str, at: str) -> Object:
     pod = lakebase.session.get("Pod", server)
     if pod is None:
         raise CommandFailed(
-            f"page server {server} has no pod, and copies are read from there: `kubectl lakebase status` says why"
+            f"page server {server} has no pod, and the export must read from it: `kubectl lakebase status` says why"
         )
     containers = cast("dict[str, list[dict[str, str]]]", pod["spec"])["containers"]
     image = next(each["image"] for each in containers if each["name"] == Role.PAGE_SERVER.value)
@@ -71,13 +75,17 @@ def _ensure_claim(lakebase: KubernetesTarget, claim: str, size_bytes: int) -> No
         except ApiFailed as error:
             if not error.is_conflict:
                 raise
-            raise CommandFailed(f"there is a volume claim {claim}: leave --size out to have the copy there") from error
+            raise CommandFailed(
+                f"the PersistentVolumeClaim {claim} already exists: leave --size out to export to it"
+            ) from error
         return
     found = lakebase.session.get("PersistentVolumeClaim", claim)
     if found is None:
-        raise CommandFailed(f"there is no volume claim {claim}: --size makes one, with room for the whole database")
+        raise CommandFailed(
+            f"there is no volume claim {claim}: add --size to create it, large enough for the whole database"
+        )
     if owner_key(labels(found)):
-        raise CommandFailed(f"volume claim {claim} belongs to a lakebase: name another one")
+        raise CommandFailed(f"volume claim {claim} belongs to a lakebase: choose another one with --to")
 
 
 def _run(lakebase: KubernetesTarget, name: str) -> None:
@@ -86,7 +94,7 @@ def _run(lakebase: KubernetesTarget, name: str) -> None:
     while True:
         pod, now = _find(lakebase, name), lakebase.session.api.now()
         if pod is None:
-            raise CommandFailed(f"pod {name} was deleted")
+            raise CommandFailed(f"the export failed: its pod {name} was deleted")
         process, state = process_of(pod, now), cast("dict[str, Object]", container_of(pod).get("state") or {})
         if logged_until and state.get("terminated", {}).get("exitCode") == 0:
             return

@@ -22,6 +22,6 @@ def warn_if_managed(found: Object, field: str) -> None:
         for name in field.split("."):
             fields = cast("Object | None", (fields or {}).get(f"f:{name}"))
         if tool is not None and fields is not None:
-            advice = "change the field in Git, or leave it out there"
+            advice = "change the field in Git, or remove it from the manifest in Git"
             print(f"warning: {tool} manages {field}, and its next sync undoes this command: {advice}", file=sys.stderr)
             return

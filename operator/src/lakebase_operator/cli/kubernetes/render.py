@@ -51,8 +51,11 @@ def render(namespace: str | None, *, file: Path, engine_image: str | None, opera
     except ManifestError as error:
         raise CommandFailed("\n  ".join([f"{file} is invalid:", *error.problems])) from error
     name = cluster.metadata.name
-    print(f"# What the operator makes of {name}, with made-up UUIDs: to read, or for `kubectl apply --dry-run=server`.")
-    print(f"# Secrets are not here: {naming.authority(name)}, logins, and a certificate for each member.")
+    print(
+        f"# The objects that the operator would create for {name}, with placeholder UUIDs: for review, "
+        "or for `kubectl apply --dry-run=server`."
+    )
+    print(f"# Secrets are not shown: {naming.authority(name)}, logins, and a certificate for each member.")
     defaults = Defaults(engine_image or ENGINE_IMAGE, operator_image=operator_image or OPERATOR_IMAGE)
     print(as_yaml(objects_of(cluster, namespace or "", defaults)), end="")
 

@@ -73,8 +73,12 @@ def report(lakebase: KubernetesTarget, *, output: Path | None) -> None:
     for line in findings.missing:
         print(f"  not collected: {line}")
     if not findings.secrets:
-        print("  its Secrets could not be read: only what looks like a password was removed")
-    print(f"{path}: without Secrets and passwords. Names and log lines are in it: look before you give it away")
+        print(
+            "  the lakebase's Secrets could not be read: only text that looks like a password was removed from the report"
+        )
+    print(
+        f"{path}: written without Secrets and passwords. It contains object names and log lines: review it before you share it"
+    )
 
 
 def write(path: Path, findings: Findings) -> None:

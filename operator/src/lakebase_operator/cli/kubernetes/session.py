@@ -58,5 +58,9 @@ def connected(namespace: str | None) -> Generator[Session]:
                 runner.run(api.close())
     except (NoApiServer, ApiFailed) as error:
         is_silent = isinstance(error, ApiFailed) and error.status == 0
-        advice = ": does the cluster run that `kubectl config current-context` names?" if is_silent else ""
+        advice = (
+            ": check that the Kubernetes cluster shown by `kubectl config current-context` is running and reachable"
+            if is_silent
+            else ""
+        )
         raise CommandFailed(f"{error}{advice}") from error

@@ -76,7 +76,9 @@ def _details(found: Object) -> RenderableType:
     status = status_of(found)
     parts = [picture(from_status(str(metadata(found)["name"]), status))]
     if not _is_seen(found, status):
-        parts.append(Text("the operator has not seen the latest change of the manifest yet: does it run?"))
+        parts.append(
+            Text("the operator has not seen the latest change of the manifest yet: check that the operator is running")
+        )
     elif status.refused_generation and not any(known.reason == "ManifestRefused" for known in status.conditions):
         # A more serious reason has displaced ManifestRefused in the conditions, so show the refusal separately.
         parts.append(Text(refusal(status)))

@@ -124,7 +124,7 @@ class KubernetesTarget(Target):
             declared = {key: part for key, part in self.find().items() if key != "status"}
             return hosted(parse_branch(declared, is_checked=True, is_accepted=True), host.spec)
         except ManifestError as error:
-            raise CommandFailed(f"its manifest has a mistake, correct that first: {error}") from error
+            raise CommandFailed(f"the manifest has a mistake, correct that first: {error}") from error
 
     def named(self, name: str) -> Target:
         return self if name == self.name else KubernetesTarget(self.session, name)
@@ -161,7 +161,7 @@ class KubernetesTarget(Target):
         try:
             return AcceptedManifest(record=lambda _: None).read(self.find()).spec
         except ManifestError as error:
-            raise CommandFailed(f"its manifest has a mistake, correct that first: {error}") from error
+            raise CommandFailed(f"the manifest has a mistake, correct that first: {error}") from error
 
     def declare_fenced(self, is_fenced: bool) -> int:
         warn_if_managed(self.find(), "spec.fenced")
@@ -228,11 +228,13 @@ class KubernetesTarget(Target):
                 break
             except _PageServerGone as error:
                 if time.monotonic() > deadline:
-                    raise CommandFailed(f"it does not wake: {error}") from error
+                    raise CommandFailed(f"{self.name} is asleep and does not wake: {error}") from error
                 self.session.person.pause()
         while not (status := self.read_status()).primary:
             if time.monotonic() > deadline:
-                raise CommandFailed(f"it does not wake: {'; '.join(status.waiting) or 'does the operator run?'}")
+                raise CommandFailed(
+                    f"{self.name} is asleep and does not wake: {'; '.join(status.waiting) or 'does the operator run?'}"
+                )
             self.session.person.pause()
         return status
 
@@ -245,7 +247,9 @@ class KubernetesTarget(Target):
         except CommandFailed as error:
             if any(words in str(error) for words in _POD_GONE):
                 raise _PageServerGone(str(error)) from error
-            raise CommandFailed(f"it does not wake: {'; '.join(self.read_status().waiting) or error}") from error
+            raise CommandFailed(
+                f"{self.name} is asleep and does not wake: {'; '.join(self.read_status().waiting) or error}"
+            ) from error
 
     def read_password(self, place: str) -> str:
         data = cast("dict[str, str]", (self.session.get("Secret", place) or {}).get("data", {}))
@@ -273,14 +277,15 @@ class KubernetesTarget(Target):
         """Deletes its pod by force: the first process of a container ignores a SIGKILL from within."""
         pod = self.session.get("Pod", name) or {"metadata": {}}
         if [labels(pod).get(label) for label in (naming.LABEL_BRANCH, naming.LABEL_ROLE)] != [self.name, Role.COMPUTE]:
-            raise CommandFailed(f"{name} is no compute of a branch {self.name}, and is left alone")
+            raise CommandFailed(f"{name} was not killed: it is not a compute of a branch named {self.name}")
         self.session.wait(self.session.api.delete("Pod", self.namespace, name, str(metadata(pod)["uid"]), force=True))
 
     def list_backups(self, declared: Backup, cluster: str, *, as_json: bool) -> str:
         """Only the pods of backups have the store's keys, so this shows what the status has."""
         command = shlex.join(["lakebase", "engine", *list_arguments(declared, cluster)])
         self.session.person.remark(
-            f"only the newest backup in the status is shown: with the store's keys, `{command}` lists all"
+            "only the newest backup in the status is shown. To list all, "
+            f"set the access keys of the backup bucket in your environment, and run `{command}`"
         )
         state = self.read_status().backup
         known = [state.last] if state is not None and state.last is not None else []

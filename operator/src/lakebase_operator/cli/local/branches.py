@@ -39,18 +39,19 @@ def check_branches(directory: Directory, lakebase: str, manifests: Sequence[Bran
         spec = manifest.spec
         if spec.cluster != lakebase:
             raise NotReady(
-                f"branch {name}: spec.cluster: {directory.root} holds {lakebase}, not {spec.cluster}: write that"
+                f"branch {name}: spec.cluster: {directory.root} holds {lakebase}, not {spec.cluster}: "
+                f"set spec.cluster to {lakebase}"
             )
         is_new = not directory.of_branch(name).home.exists()
         if is_new and spec.parent and spec.parent not in by_name and not directory.of_branch(spec.parent).home.exists():
             raise NotReady(
-                f"branch {name}: spec.parent: there is no branch {spec.parent}: make it first, or leave it out"
+                f"branch {name}: spec.parent: there is no branch {spec.parent}: create that branch first, or remove spec.parent"
             )
     try:
         order = list(TopologicalSorter({name: [each.spec.parent] for name, each in by_name.items()}).static_order())
     except CycleError as error:
         names = ", ".join(sorted(set(error.args[1])))
-        raise NotReady(f"spec.parent: {names} are each other's parents: leave it out in one of them") from error
+        raise NotReady(f"spec.parent: {names} are each other's parents: remove spec.parent from one of them") from error
     return [by_name[name] for name in order if name in by_name]
 
 
@@ -86,7 +87,8 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             raise
         if manifest.spec.postgres.superuser_access and (lacks := shortcomings()):
             person.remark(
-                f"{name} is not fully confined, so its superuser can reach {branches.lakebase}: this machine lacks {lacks}"
+                f"{name} is not fully confined, so its superuser can reach the files and processes of "
+                f"{branches.lakebase}: this machine lacks {lacks}"
             )
         person.tell(f"branch {name} is ready\n{branches.how_to_connect(name)}")
 
@@ -156,7 +158,7 @@ class LocalBranches:
             if self._person.seconds() > deadline:
                 log = self._directory.logs / "operator.log"
                 raise CommandFailed(
-                    f"branch {name} is deleted, but the operator has not removed it yet: {log} says why"
+                    f"branch {name} is deleted, but the operator has not removed its processes and files yet: see {log}"
                 )
             self._person.pause()
 

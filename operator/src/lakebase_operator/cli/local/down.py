@@ -10,9 +10,9 @@ def down(directory: Directory, *, delete_data: bool) -> None:
     """Raises: NotReady."""
     directory.settings()
     if not delete_data:
-        ran = "nothing ran" if is_stopped(directory) else "everything has stopped"
+        ran = "nothing was running" if is_stopped(directory) else "everything has stopped"
         bring_down(directory, delete=False)
-        print(f"{ran}; the data stays in {directory.root}")
+        print(f"{ran}; the data is kept in {directory.root}")
         return
     names = [branch.branch for branch in all_branches(directory) if not is_deleted(branch)]
     bring_down(directory, delete=True)

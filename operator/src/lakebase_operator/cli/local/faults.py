@@ -25,7 +25,7 @@ def _member(directory: Directory, selector: str) -> str:
     notes = {path.name: MemberNote.read(path) for path in directory.members.iterdir()}
     known = sorted(name for name, note in notes.items() if note is not None)
     if not known:
-        raise NotReady(f"nothing has started yet: {directory.status_command} shows what it waits for")
+        raise NotReady(f"nothing has started yet: {directory.status_command} shows what the lakebase is waiting for")
     if selector == "primary":
         return read_primary(directory)
     if selector == "random":
@@ -72,7 +72,10 @@ def _wait_ended(directory: Directory, name: str, before: MemberState) -> None:
         if state is None or state.phase is Phase.ENDED or state.instance != before.instance:
             return
         time.sleep(_POLL_SECONDS)
-    raise NotReady(f"{name} has not ended within {_END_SECONDS:g} s: is the supervisor alive? `up` starts it again")
+    raise NotReady(
+        f"{name} was not reported as stopped within {_END_SECONDS:g} s: "
+        f"the background process that supervises it may have died; run {directory.up}"
+    )
 
 
 def freeze(directory: Directory, *, member: str, seconds: float) -> None:

@@ -31,7 +31,9 @@ def declared_login(directory: Directory, endpoint: str, *, pooler: bool, user: s
         return Login(directory.loopback, port, found.name, passwords.superuser(), found.database)
     if found.secret or found.is_superuser or (login := passwords.application()) is None:
         failed = target.read_status().reason("StatementFails")
-        waits = f"{directory.status_command} shows what it waits for"
-        advice = waits if directory.branch else f"{directory.up} returns when it has one"
-        raise NotReady(f"the declared user has no password yet: {advice if failed is None else failed.message}")
+        waits = f"{directory.status_command} shows what the branch is waiting for"
+        advice = waits if directory.branch else f"run {directory.up}, which waits until the password is set"
+        raise NotReady(
+            f"the PostgreSQL role to connect as has no password yet: {advice if failed is None else failed.message}"
+        )
     return login.at(port)

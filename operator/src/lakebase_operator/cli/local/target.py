@@ -64,7 +64,9 @@ def with_target(
     target.check_running()
     seconds = cast("float", options.pop("timeout"))
     if any(value not in (None, ()) and value is not False for value in options.values()):
-        raise CommandFailed(f"{file} says all about its branches: leave out -f, or the other options")
+        raise CommandFailed(
+            f"{file} says all about its branches, so -f cannot be combined with other options: leave out either"
+        )
     apply_branches(directory, read_branches(file), seconds)
 
 
@@ -222,7 +224,7 @@ class LocalTarget(Target):
         except TimeoutError as error:
             raise CommandFailed(f"{name}: no answer in time") from error
         except (OSError, ValueError, HTTPException) as error:
-            raise CommandFailed(f"the mirror: {error}") from error
+            raise CommandFailed(f"the request to the lakehouse's mirror failed: {error}") from error
 
     def kill_compute(self, name: str) -> None:
         if (
@@ -230,7 +232,7 @@ class LocalTarget(Target):
             or not re.fullmatch(rf"{self.name}-\d+", name)
             or not self._directory.member(name).exists()
         ):
-            raise CommandFailed(f"{name} is no compute of a branch {self.name}, and is left alone")
+            raise CommandFailed(f"{name} was not killed: it is not a compute of a branch named {self.name}")
         procfs.send(running(self._directory, name)[1], signal.SIGKILL)
 
     def list_backups(self, declared: Backup, cluster: str, *, as_json: bool) -> str:

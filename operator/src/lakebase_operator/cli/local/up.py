@@ -218,7 +218,7 @@ def loopback_for(directory: Directory, *, ipv6: bool) -> str:
     loopback = LOOPBACK_IPV6 if ipv6 else directory.loopback
     if directory.exists and directory.loopback != loopback:
         raise NotReady(
-            f"this lakebase listens on {LOOPBACK}, and keeps that address: leave out --ipv6, or choose another --dir"
+            f"this lakebase listens on {LOOPBACK}, and that cannot be changed: leave out --ipv6, or choose another --dir"
         )
     if loopback == LOOPBACK_IPV6 and not is_free(0, loopback):
         otherwise = "" if directory.exists else ", or leave out --ipv6"
@@ -243,9 +243,9 @@ def _check_reachable(root: Path, engine: Engine) -> None:
                 f"PostgreSQL's user {user.pw_name} cannot read {file}: install as an ordinary user, or again "
                 "in a new directory after `umask 022`"
             )
-    move = "install as an ordinary user or in a place that it can reach"
+    move = "install as an ordinary user, or install Lakebase in a directory that this user can access"
     places = {Path(engine.vfs_library).parent: move, Path(engine.postgres_bin_dir): move}
-    for path, advice in {**places, root: "choose a --dir that it can reach"}.items():
+    for path, advice in {**places, root: "choose a --dir that this user can access"}.items():
         for parent in (path, *path.parents):
             if parent.exists() and not rights(parent) & os.X_OK:
                 raise NotReady(
@@ -257,7 +257,9 @@ def _check_reachable(root: Path, engine: Engine) -> None:
 def _choose_ports(directory: Directory, port: int | None) -> None:
     known = directory.ports.all()
     if port is not None and known.get(READ_WRITE, port) != port:
-        raise NotReady(f"this lakebase has the port {known[READ_WRITE]} already, and keeps it")
+        raise NotReady(
+            f"this lakebase has the port {known[READ_WRITE]} already, and that cannot be changed: leave out --port"
+        )
     preferred = {} if port is None else {READ_WRITE: port, READ_ONLY: port + 1}
     directory.ports.choose([READ_WRITE, READ_ONLY, METRICS, UI], preferred)
     if running_supervisor(directory.supervisor) is not None or left_behind(directory.supervisor):
@@ -320,7 +322,7 @@ def _print_location(directory: Directory, wish: Wish, settings: Settings, *, kno
     if wish.storage_url not in (None, settings.object_storage_url):
         print(f"  pages go to {settings.object_storage_url} instead of {wish.storage_url} (--object-storage)")
     if wish.manifest.spec.object_storage.kms_key and not settings.object_storage_url.startswith("s3://"):
-        print("  spec.objectStorage.kmsKey does not encrypt them there: it is for s3:// only")
+        print("  spec.objectStorage.kmsKey does not encrypt the data there: it applies only to s3:// URLs")
 
 
 def _use_engine(directory: Directory, engine: Engine) -> None:
@@ -376,7 +378,7 @@ def print_ui(directory: Directory) -> None:
     """`ui`: prints the address of the operator's page. Raises: NotReady."""
     address = ui_address(directory)
     if not address:
-        raise NotReady(f"the page is off: run {directory.up} with --ui to turn it on")
+        raise NotReady(f"the page is off: run {directory.up} with --ui to turn on the status web page")
     print(address)
 
 
@@ -433,7 +435,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
             within, see = f"within {timeout_seconds:g} s", f"{directory.status_command} shows its state"
             if is_current and missing:
                 lacks = f"not all of the manifest was applied {within}: {'; '.join(missing)}"
-                raise NotReady(f"available, but {lacks}; it goes on, and {see}")
+                raise NotReady(f"available, but {lacks}; the operator continues in the background, and {see}")
             why = progress.waits_for or cause(status) or last_line(directory.logs / "operator.log")
             raise NotReady(f"not available {within}: {why}; {see}")
         for _ in range(1 if is_usable or status.holds("Available") else _QUIET_POLLS):
@@ -446,12 +448,12 @@ def _missing(directory: Directory, status: ClusterStatus) -> tuple[str, ...]:
     """Returns what is declared and not in force yet."""
     spec, missing = read_manifest(directory).spec, list(status.not_in_force or ())
     if Passwords(directory.secrets).lacks(spec):
-        missing.append("the login of a declared user")
+        missing.append("the password of the database owner or the superuser")
     missing += [f"the password of {role}" for role in RolePasswords(directory.secrets).unapplied(spec, status)]
     # The status may be from before `down`, so the port is tried too.
     if spec.pooler is not None and not (status.holds("Pooler") and _is_listening(directory, pooler_port(directory))):
         failed = status.reason("NoPoolerServes")
-        missing.append("a pooler that serves" if failed is None else f"the pooler ({failed.message})")
+        missing.append("a pooler that accepts connections" if failed is None else f"the pooler ({failed.message})")
     return tuple(missing)
 
 
@@ -531,12 +533,14 @@ def _check_conditions(directory: Directory, status: ClusterStatus, *, is_current
     # Another lakebase has written to the object storage.
     if ahead := status.reason("PagesAheadOfLog"):
         advice = recovery_advice(directory, status.end_of_log)
-        raise NotReady(f"{ahead.message}. What it had before is not lost: {advice}")
+        raise NotReady(f"{ahead.message}. The earlier data is not lost: {advice}")
     if is_current and (failed := status.reason("StatementFails")):
         raise NotReady(failed.message)
     # The next attempt is minutes away.
     if is_current and is_usable and (failed := status.reason("ReshardingFailed")):
-        raise NotReady(f"available, but a change was given up, and is tried again later: {failed.message}")
+        raise NotReady(
+            f"available, but changing the number of page servers failed, and is tried again later: {failed.message}"
+        )
 
 
 def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_there: bool) -> None:
@@ -560,7 +564,7 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
         return
     with held():
         if interrupted:
-            print("interrupted: what was begun is stopped and removed ...", file=sys.stderr, flush=True)
+            print("interrupted: stopping and removing the partly created lakebase ...", file=sys.stderr, flush=True)
         if begun:
             try:
                 bring_down(directory, delete=True)
@@ -609,4 +613,4 @@ def _run_in_foreground(directory: Directory) -> None:
         with held():
             print("everything is being stopped ...", flush=True)
             bring_down(directory, delete=False)
-            print("everything has stopped; the data stays")
+            print("everything has stopped; the data is kept")

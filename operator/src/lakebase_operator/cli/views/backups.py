@@ -21,7 +21,7 @@ def backups(moment: Moment) -> list[Text]:
             Text(f"restored from a backup, of which {size_text(moment.borrowed_bytes)} are yet to be copied", _BUSY)
         )
     if moment.backup is not None:
-        upcoming = f"; the next at {time_text(moment.backup.next_ms)}" if moment.backup.next_ms else ""
+        upcoming = f"; the next backup is at {time_text(moment.backup.next_ms)}" if moment.backup.next_ms else ""
         parts.append(Text(backup_text(moment.backup) + upcoming))
     if moment.proof is not None:
         parts.append(Text(verification_text(moment.proof)))
@@ -32,7 +32,7 @@ def backup_text(backup: LastBackup) -> str:
     """Says how far a backup reaches, and what it cost."""
     newest = f"the commit of {backup.newest_commit}" if backup.newest_commit else f"position {backup.lsn}"
     cost = f"{size_text(backup.bytes)}, {size_text(backup.copied_bytes)} copied in {backup.took_ms / 1000:.1f} s"
-    return f"backup {backup.number} of {time_text(backup.at_ms)}, up to {newest}\n  {cost}; {backup.kept} kept"
+    return f"backup {backup.number} of {time_text(backup.at_ms)}, up to {newest}\n  {cost}; backups kept: {backup.kept}"
 
 
 def backups_json(listed: list[LastBackup]) -> str:

@@ -40,7 +40,7 @@ def _spaced(time: str) -> str:
 
 def branch_tree(branches: tuple[BranchRow, ...]) -> RenderableType:
     """Renders one line for each branch, indented below its parent. Lines are never cut, so that names can be copied."""
-    rows = [("branch", "state", "of", "as of", "expires", "in object storage"), *map(_cells, branches)]
+    rows = [("branch", "state", "parent", "as of", "expires", "in object storage"), *map(_cells, branches)]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
     styles = ["dim", *(_STYLES.get(branch.state, _BUSY) for branch in branches)]
@@ -62,7 +62,7 @@ def _cells(branch: BranchRow) -> tuple[str, ...]:
 def _history(history: History) -> Text:
     reach = f"back to {time_text(history.begins_ms)}" if history.begins_ms else "of unknown age"
     keeps = f" (keeps {history.keeps})" if history.keeps else ""
-    return Text(f"history {reach}{keeps}, {size_text(history.size_bytes)} beside the present data")
+    return Text(f"history {reach}{keeps}, {size_text(history.size_bytes)} in addition to the current data")
 
 
 def _restore(restore: Restore) -> Text:
@@ -83,9 +83,9 @@ def _restore(restore: Restore) -> Text:
 
 
 def _kept(kept: Kept) -> Text:
-    size = "" if kept.alone_bytes is None else f", holds {size_text(kept.alone_bytes)} alone"
-    left = f"left at {time_text(kept.left_ms)}, " if kept.left_ms else ""
-    return Text(f"kept state {kept.state}: {left}until {time_text(kept.until_ms)}{size}")
+    size = "" if kept.alone_bytes is None else f", uses {size_text(kept.alone_bytes)} of extra storage"
+    left = f"the database as of {time_text(kept.left_ms)}, " if kept.left_ms else ""
+    return Text(f"kept state {kept.state}: {left}kept until {time_text(kept.until_ms)}{size}")
 
 
 def over(name: str, status: ClusterStatus) -> str:

@@ -142,7 +142,7 @@ def _state(member: Member) -> Text:
 def _under_way(change: Change) -> Text:
     who = f"{change.source} -> {change.target}" if change.source else change.target
     text = f"{change.cause}: {who}, term {change.term}"
-    return Text(f"changing the writer, phase {change.phase}: {text}", style=_BUSY)
+    return Text(f"changing the primary, phase {change.phase}: {text}", style=_BUSY)
 
 
 def finished_change(change: Change) -> Text:
