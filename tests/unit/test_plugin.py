@@ -99,7 +99,7 @@ def test_fence_is_confirmed_despite_an_invalid_manifest() -> None:
     # No release is confirmed while the status still says Fenced.
     assert confirmation(before, 4, release=True) == ""
     assert unconfirmed(before).endswith("the manifest is refused: spec.postgres.hba: no method")
-    assert unconfirmed(ClusterStatus()).endswith("does the operator run, and a majority of the safekeepers?")
+    assert unconfirmed(ClusterStatus()).endswith("the operator and a majority of the safekeepers are running")
 
 
 def test_a_fence_that_waits_for_the_end_of_a_pause_says_so() -> None:
@@ -108,7 +108,7 @@ def test_a_fence_that_waits_for_the_end_of_a_pause_says_so() -> None:
 
     text = unconfirmed(ClusterStatus(conditions=(paused,)))
 
-    assert text.endswith("the lakebase is paused, and nothing is done: set spec.paused to false")
+    assert text.endswith("the lakebase is paused, so the operator changes nothing: set spec.paused to false")
 
 
 def test_logs_of_all_members_are_one_text_in_order_of_time() -> None:

@@ -37,10 +37,10 @@ def test_the_command_waits_for_the_status_of_its_own_manifest(changes: dict[str,
 @pytest.mark.parametrize(
     ("changes", "text"),
     [
-        ({"last_resharding": FAILED}, "given up: no node"),
-        ({"declared_shards": 3}, "3 page servers were declared meanwhile"),
+        ({"last_resharding": FAILED}, "resharding failed: no node"),
+        ({"declared_shards": 3}, "someone else set spec.pageServers.shards to 3"),
         ({"declared_shards": 0}, "operator is too old to change page servers"),
-        ({"refused_generation": 5}, "the manifest has a mistake"),
+        ({"refused_generation": 5}, "the manifest is invalid"),
         ({"conditions": (Condition(type="Paused", status="True", reason="Declared"),)}, "is paused"),
     ],
 )

@@ -146,13 +146,13 @@ def test_a_restore_goes_to_the_moment_that_was_shown(capsys: pytest.CaptureFixtu
     shown = capsys.readouterr()
     assert shown.out.splitlines() == [
         "demo goes back to 2026-12-22 07:50:00 UTC (LSN 0/3000000). "
-        "The last commit that stays is of 2026-12-22 07:49:59 UTC.",
+        "The last commit that is kept was made at 2026-12-22 07:49:59 UTC.",
         "Lost: about 1,234 transactions (12 MiB of WAL), the last one committed at 2026-12-22 07:59:59 UTC. "
         "Anything committed while this runs is lost too.",
         "The present state is kept for 1d: `lakebase restore --undo` returns to it.",
         "demo is restored to 2026-12-22 07:49:59 UTC (LSN 0/3000000). It took 2.1 s; writes stood still for 120 ms.",
         "Not in the database: the commits after LSN 0/3000000, up to 0/3D00000.",
-        "The state before is kept until 2026-12-23 08:00:00 UTC: `lakebase restore --undo` returns to it.",
+        "The previous state is kept until 2026-12-23 08:00:00 UTC: `lakebase restore --undo` returns to it.",
     ]
     assert "starting PostgreSQL on the restored data" in shown.err
 
@@ -216,7 +216,7 @@ def test_refusals_and_failures_give_the_operators_reason() -> None:
     assert early.failure("--to 0/1 -y") == "cannot restore demo: the reason"
     assert early.kinds() == ["preview"]
     assert Scene(refuse).failure("--to 0/1 -y") == "the restore is refused, and nothing was changed: the reason"
-    assert failing.failure("--to 0/1 -y") == "the restore failed, and demo is as it was: the reason"
+    assert failing.failure("--to 0/1 -y") == "the restore failed, and demo is unchanged: the reason"
     assert "would change nothing" in Scene().failure("--to now -y")
 
 
@@ -227,7 +227,7 @@ def test_a_slow_restore_goes_on_and_keeps_a_second_one_out() -> None:
     )
 
     assert scene.failure("--to 0/1 -y --timeout 9").endswith(
-        "goes on: starting PostgreSQL on the restored data; demo-3: no node"
+        "continues in the background: starting PostgreSQL on the restored data; demo-3: no node"
     )
     assert "a restore of demo is under way" in scene.failure("--to 0/1 -y")
     assert scene.kinds() == ["preview", "restore"]
@@ -291,7 +291,7 @@ def test_ctrl_c_says_that_the_restore_goes_on(capsys: pytest.CaptureFixture[str]
     with pytest.raises(KeyboardInterrupt):
         Scene(interrupted).type("--to 0/1 -y")
 
-    assert "the restore goes on without this command: `lakebase status` shows it" in capsys.readouterr().err
+    assert "the restore continues in the background: `lakebase status` shows its progress" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("state", "chosen"), [("", "aaaa1111-0"), ("AAAA2222", "aaaa2222-0")])

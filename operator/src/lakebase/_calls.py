@@ -172,7 +172,9 @@ class Calls:
     def _abandon(self, made: Named, failure: BaseException) -> None:
         try:
             if self._run(lambda host, _: _delete(host, made, ANSWER_SECONDS)):
-                failure.add_note(f"branch {made.name} was deleted, since it had no name of yours")
+                failure.add_note(
+                    f"branch {made.name} was deleted, because it was a temporary branch (no name was given)"
+                )
         except Error as error:
             failure.add_note(f"branch {made.name} may be left until it expires: {error}")
 
@@ -220,7 +222,7 @@ class Calls:
     ) -> str:
         """As `recover`; returns the name of the copy."""
         if (table is None and database is None) or (at is None) == (before is None):
-            raise Error("name a table or a database, and the moment by either `at` or `before`")
+            raise Error("specify a table or a database, and exactly one of `at` or `before`")
         at = None if at is None else _parsed("at", str, at)
         before = None if before is None else _parsed("before", values.transaction, str(before))
         return self._run(
@@ -275,7 +277,7 @@ def _delete(host: Target, it: Named, timeout: float) -> bool:
 
 def _parsed(argument: str, parse: Callable[[str], _Result], text: object) -> _Result:
     if not isinstance(text, str):
-        raise Error(f"{argument}: write a text, as on the command line, not a {type(text).__name__}")
+        raise Error(f"{argument}: must be a string, as on the command line, not a {type(text).__name__}")
     try:
         return parse(text)
     except ValueError as error:

@@ -111,7 +111,7 @@ class Run:
         try:
             delete_ended(self._calls, self._mark, is_one_machine=self._is_one_machine)
         except Error as error:
-            warnings.warn(f"lakebase: branches of killed runs may be left: {error}", stacklevel=1)
+            warnings.warn(f"lakebase: branches left by killed test runs could not be deleted: {error}", stacklevel=1)
         self._keep_seed()
         return make_seed(
             self._calls,
@@ -133,9 +133,7 @@ class Run:
                 if self._file.exists() and (seed := self._calls.find(self._mark.seed)) is not None:
                     self._calls.extend(seed, self._lease)
             except Error as error:
-                logging.getLogger("lakebase").warning(
-                    "the seed branch was not extended, which is tried again: %s", error
-                )
+                logging.getLogger("lakebase").warning("the seed branch could not be extended, will retry: %s", error)
 
     @cached_property
     def _calls(self) -> "Calls":

@@ -89,7 +89,8 @@ def make_seed(
         admin = _admin(calls, made, is_required=is_superuser) if has_superuser else application
     if not admin.user:
         _warn(
-            f"the lakebase declares no user, so tests may find skipped ids and empty unlogged tables: {_AS_SUPERUSER}"
+            "the lakebase's manifest defines no user, "
+            f"so tests may see gaps in sequence values and empty unlogged tables: {_AS_SUPERUSER}"
         )
         fill(seed)
         return seed
@@ -177,7 +178,9 @@ def _put_into_wal(login: Login, database: str) -> None:
             raise
         # `spec.postgres.hba` may admit a user to some databases only, and then the seed has not used the others.
         if "pg_hba.conf" not in str(error):
-            _warn(f"in the database {database}, tests may find skipped ids and empty unlogged tables: {error}")
+            _warn(
+                f"in the database {database}, tests may see gaps in sequence values and empty unlogged tables: {error}"
+            )
         return
     with connection:
         if problems := _set_logged(connection):
@@ -185,7 +188,10 @@ def _put_into_wal(login: Login, database: str) -> None:
         last_values = _last_values(connection)
         _set_values(connection, last_values)
         if names := ", ".join(str(name) for (name,) in connection.execute(_NOT_SETTABLE, [list(last_values)])):
-            _warn(f"{login.user} may not set {names} in {database}, so tests may find skipped ids: {_AS_SUPERUSER}")
+            _warn(
+                f"{login.user} lacks the privilege to set the sequences {names} in {database}, "
+                f"so tests may see gaps in their values: {_AS_SUPERUSER}"
+            )
 
 
 def _set_logged(connection: Connection) -> str:

@@ -20,7 +20,10 @@ AroundSeed = Callable[[lakebase.Branch], AbstractContextManager[object]]
 _BRANCHES_AHEAD = 2
 """A branch's members start one after the other, so making a single one leaves the processors idle while short tests wait."""
 _FIRST_SEED = pytest.StashKey[Seed | None]()
-_WHERE = "the lakebase of the fixture lakebase_branch: a directory (.lakebase), or kubernetes:[NAMESPACE/]NAME"
+_WHERE = (
+    "the lakebase that the fixture lakebase_branch makes branches of: "
+    "a directory (.lakebase), or kubernetes:[NAMESPACE/]NAME"
+)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -33,8 +33,8 @@ def test_the_password_is_taken_out_of_the_address(address: str) -> None:
 @pytest.mark.parametrize(
     ("address", "cause"),
     [
-        ("jdbc:postgresql://h/d?password=secret", "no connection string"),
-        ("postgresql://u:secret%@h/d", "no connection string"),
+        ("jdbc:postgresql://h/d?password=secret", "not a valid connection string"),
+        ("postgresql://u:secret%@h/d", "not a valid connection string"),
         ("postgresql://u:secret@h", "lacks dbname"),
         ("postgresql://u:my@secret@h/d", "no valid host and port"),
         ("postgresql://u:secret/x@h/d", "lacks user"),

@@ -310,7 +310,7 @@ def test_reshard_says_what_it_waited_for(scene: Scene) -> None:
     scene.operator = lambda _: {"declaredShards": 3, "waiting": ["for a node"]}
     scene.pause()
 
-    assert "not done in time, but the change goes on: for a node" in scene.type("reshard", "3 --timeout 2", 1)
+    assert "but resharding continues in the background: for a node" in scene.type("reshard", "3 --timeout 2", 1)
 
 
 def test_branches_are_created_extended_listed_and_deleted(scene: Scene) -> None:
@@ -345,7 +345,7 @@ def test_backup_waits_for_its_turn_and_reports_the_run(scene: Scene) -> None:
 @pytest.mark.parametrize("timeout", ["1", "600"])
 def test_an_unanswered_backup_is_withdrawn(scene: Scene, timeout: str) -> None:
     """Regression: the request stayed, and kept switchovers and restores out."""
-    assert "which is withdrawn" in scene.type("backup", f"--timeout {timeout}", 1)
+    assert "so it was cancelled" in scene.type("backup", f"--timeout {timeout}", 1)
     assert scene.type("cancel") == "no request is pending\n"
 
 

@@ -425,7 +425,7 @@ def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest
         ({}, ["denied"], "the backup failed: denied"),
         ({}, ["FF/0", "damaged"], "the verification failed: damaged"),
         ({}, ["0/0"], "may lack the newest commits"),
-        ({}, [], "but the backup goes on"),
+        ({}, [], "but the backup continues"),
         ({"paused": True}, [], "is paused"),
         ({"backup": None}, [], "no place for backups"),
     ],

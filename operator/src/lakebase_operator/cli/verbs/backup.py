@@ -42,7 +42,7 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
             if verification.warning:
                 person.remark(verification.warning)
     except KeyboardInterrupt:
-        person.remark(f"the backup goes on in the background: `{lakebase.command('status')}` shows it")
+        person.remark(f"the backup continues in the background: `{lakebase.command('status')}` shows its progress")
         raise
 
 
@@ -88,12 +88,13 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
         is_heard |= status.last_request == request.id or runs.is_requested or runs.started_ms != before.started_ms
         if not is_heard and person.seconds() > answer_by and withdraw(lakebase, person, request):
             raise CommandFailed(
-                "the operator has not taken up the request, which is withdrawn: does it run, or did another replace it?"
+                "the operator has not taken up the request, so it was cancelled: "
+                "check that the operator is running and that no other command replaced the request, then try again"
             )
         waits = status.reason("NoBackupYet")
         doing = (runs.running and runs.running.progress) or (waits and waits.message) or f"the {what} is under way"
         if is_heard and person.seconds() > deadline:
-            raise CommandFailed(f"not done within --timeout, but the {what} goes on: {doing}")
+            raise CommandFailed(f"not done within --timeout, but the {what} continues in the background: {doing}")
         person.progress(doing)
         person.pause()
 

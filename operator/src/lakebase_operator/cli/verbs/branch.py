@@ -52,7 +52,7 @@ def by_options(
     if name is None and (given or change):
         raise CommandFailed(f"{change or given[0]} needs the branch's name: add --name NAME")
     if given and change:
-        raise CommandFailed(f"{given[0]} is for a new branch, and does not go with {change}: leave one of them out")
+        raise CommandFailed(f"{given[0]} is for a new branch, and cannot be used with {change}: leave one of them out")
     if name is None:
         list_branches(target, person, as_json=as_json)
     elif deletes:
@@ -92,7 +92,9 @@ def create(
     host = target.named(target.host_name)
     parent = making["parent"] or target.name
     if target.name not in (host.name, parent):
-        raise CommandFailed(f"{target.name} is a branch itself: name its lakebase {host.name}, or leave --from out")
+        raise CommandFailed(
+            f"{target.name} is itself a branch: run the command on its lakebase {host.name}, or omit --from"
+        )
     if name == host.name:
         raise CommandFailed(f"{name} is the name of the lakebase: choose another name")
     if name == parent:
@@ -232,7 +234,7 @@ def make_branch(host: Target, person: Person, branch: Branch, seconds: float, *,
     except CommandFailed:
         if (found := host.branches.find(name)) is not None and (found.is_over or _failed_statement(found)):
             host.branches.delete(name, seconds)
-            person.remark(f"nothing is left of branch {name}")
+            person.remark(f"branch {name} could not be created, and was removed")
         raise
     origin, took = from_status(name, status).origin, person.seconds() - began_at
     if is_quiet:
@@ -262,6 +264,6 @@ def _existing(host: Target, name: str) -> FoundBranch:
         if (entry.name, entry.state) == (name, BranchState.UNCLAIMED):
             raise CommandFailed(
                 f"branch {name} is unclaimed (it has data, but no manifest): "
-                f"first apply a Branch of that name with spec.id {entry.branch}"
+                f"first apply a Branch manifest with that name and spec.id {entry.branch}"
             )
     raise CommandFailed(f"{host.name} has no branch {name}: `{host.command('branch list')}` lists its branches")

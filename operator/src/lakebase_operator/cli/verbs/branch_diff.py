@@ -32,7 +32,7 @@ def show_diff(target: Target, person: Person, *, name: str, database: str | None
     if diff := schema_diff(target, name, database):
         print(diff, end="")
     else:
-        person.remark(f"branch {name} has the schema of its parent")
+        person.remark(f"branch {name} has the same schema as its parent")
 
 
 def schema_diff(target: Target, name: str, database: str | None) -> str:

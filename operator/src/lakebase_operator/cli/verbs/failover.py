@@ -40,8 +40,8 @@ def carry_out(target: Target, person: Person, request: Request) -> FailoverRecor
         if record := _outcome(target, request, before, status, is_taken=is_taken):
             return record
         if person.seconds() > deadline:
-            why = "; ".join(status.waiting) or "does the operator run?"
-            raise CommandFailed(f"not done within {_REQUEST_SECONDS:g} s, but the request stays in force: {why}")
+            why = "; ".join(status.waiting) or "check that the operator is running"
+            raise CommandFailed(f"not done within {_REQUEST_SECONDS:g} s, but the request is still pending: {why}")
         progress.show("changing the primary", status)
     raise AssertionError("`follow` yields for ever")
 

@@ -40,8 +40,8 @@ def unconfirmed(status: ClusterStatus) -> str:
     """Returns the message for a fence or release that was not confirmed in time."""
     reasons = [*status.waiting, *([refusal(status)] if status.refused_generation else [])]
     if status.holds("Paused"):
-        reasons = ["the lakebase is paused, and nothing is done: set spec.paused to false", *reasons]
-    why = "; ".join(reasons) or "does the operator run, and a majority of the safekeepers?"
+        reasons = ["the lakebase is paused, so the operator changes nothing: set spec.paused to false", *reasons]
+    why = "; ".join(reasons) or "check that the operator and a majority of the safekeepers are running"
     return f"requested, but not confirmed within {FENCE_SECONDS:g} s: {why}"
 
 

@@ -68,7 +68,10 @@ def refuse_left_time(status: ClusterStatus, moment: str) -> None:
     if not isinstance(time, Time):
         return
     if status.lacks_restores:
-        raise CommandFailed("--at: the status was lost, and no primary has reported earlier restores yet: name an LSN")
+        raise CommandFailed(
+            "--at: the status was lost, and no primary has reported earlier restores yet, "
+            "so a time may be ambiguous: specify an LSN instead"
+        )
     if why := why_time_is_left(status, time.unix_ms):
         raise CommandFailed(f"--at: {why}")
 

@@ -39,7 +39,7 @@ def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> No
     tables = _await_tables(target, person, timeout)
     _tell(target, person, tables, as_json=as_json)
     if stopped := [_printable(it.table) for it in tables if it.state is TableState.STOPPED]:
-        raise CommandFailed(f"stopped: {', '.join(stopped)}")
+        raise CommandFailed(f"mirroring of these tables has stopped: {', '.join(stopped)}")
 
 
 def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> None:
@@ -53,7 +53,9 @@ def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> 
     if not verdicts:
         person.remark("no table matches spec.lakehouse.tables")
     if others := [_printable(it.table) for it in verdicts if it.problem]:
-        raise CommandFailed(f"not found equal: {', '.join(others)}")
+        raise CommandFailed(
+            f"these tables differ from their copies in the lake, or could not be compared: {', '.join(others)}"
+        )
 
 
 def _check_target(target: Target) -> None:
@@ -136,7 +138,9 @@ def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json:
         person.tell_json(tables)
         return
     for view in _ask(target, person, "GET /v1/status", _REPORT, person.seconds() + _START_SECONDS).unnamed_views:
-        person.tell(f"{_printable(view)} is a materialized view: to mirror it, name it in spec.lakehouse.tables")
+        person.tell(
+            f"{_printable(view)} is a materialized view: to mirror it, add its exact name to spec.lakehouse.tables"
+        )
     if not tables or declared is None:
         person.tell("no table matches spec.lakehouse.tables yet")
         return

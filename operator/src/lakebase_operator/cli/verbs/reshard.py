@@ -16,8 +16,8 @@ def reshard(target: Target, person: Person, *, count: int, timeout: float) -> No
         generation = target.declare_shards(each)
         while not (text := confirmation(status := target.read_status(), generation, each)):
             if person.seconds() > deadline:
-                why = "; ".join(status.waiting) or "does the operator run?"
-                raise CommandFailed(f"not done in time, but the change goes on: {why}")
+                why = "; ".join(status.waiting) or "check that the operator is running"
+                raise CommandFailed(f"not done within --timeout, but resharding continues in the background: {why}")
             if status.waiting:
                 person.step(cause(status))
             person.pause()
@@ -30,22 +30,30 @@ def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
     Raises: CommandFailed if waiting would not help.
     """
     if status.refused_generation >= generation:
-        raise CommandFailed("the number is set, but the manifest has a mistake: its event ManifestRefused says which")
+        raise CommandFailed(
+            "the number of page servers was saved, but the manifest is invalid: see the event ManifestRefused"
+        )
     if status.observed_generation < generation:
         return ""
     if status.resharding is None and len(status.shards) == count:
         return f"{count} page servers serve" if count > 1 else "1 page server serves"
     if status.holds("Paused"):
-        raise CommandFailed("the number is set, but the lakebase is paused: set spec.paused to false")
+        raise CommandFailed(
+            "the number of page servers was saved, but the lakebase is paused: set spec.paused to false"
+        )
     if not status.declared_shards:
         raise CommandFailed(
-            "the number is set, but the running operator is too old to change page servers: start the newer one"
+            "the number was saved, but the running operator is too old to change page servers: upgrade the operator"
         )
     if status.declared_shards != count:
-        raise CommandFailed(f"{status.declared_shards} page servers were declared meanwhile")
+        raise CommandFailed(
+            f"someone else set spec.pageServers.shards to {status.declared_shards} while this command was waiting"
+        )
     last = status.last_resharding
     if status.resharding is None and last is not None and last.problem and last.generation >= generation:
-        raise CommandFailed(f"given up: {last.problem}. It is tried again later, unless you declare another number")
+        raise CommandFailed(
+            f"resharding failed: {last.problem}. It is tried again later, unless you set another number of page servers"
+        )
     return ""
 
 
@@ -57,6 +65,8 @@ def counts_to_declare(declared: PageServers, status: ClusterStatus, count: int) 
     Raises: CommandFailed if the number follows the load.
     """
     if declared.autoscale is not None:
-        raise CommandFailed("spec.pageServers.autoscale chooses the number: change its min and max, or remove it")
+        raise CommandFailed(
+            "spec.pageServers.autoscale chooses the number of page servers: change its min and max, or remove it"
+        )
     is_ignored = status.ignores_declared_shards and status.declared_shards == count
     return [len(status.shards), count] if is_ignored else [count]

@@ -36,7 +36,7 @@ def restore(
         raise CommandFailed(
             f"{name} is a branch, which cannot be restored in place. "
             f"`{host.command('branch create')} NAME --from {name} --at MOMENT` makes a new branch with its earlier data, "
-            f"and `{host.command('branch reset')} {name}` gives it its parent's present data"
+            f"and `{host.command('branch reset')} {name}` replaces its data with its parent's current data"
         )
     status, serving = present_state(lakebase)
     if undo is None:
@@ -51,7 +51,8 @@ def restore(
     if status.slots:
         names = ", ".join(slot.name for slot in status.slots)
         person.tell(
-            f"Replication slots stay with the present state ({names}): their consumers get errors, and need a new copy."
+            f"Replication slots stay with the present state ({names}) and will be missing afterwards: "
+            "their consumers get errors, and need a new slot and a new initial copy."
         )
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
     person.tell(f"The present state is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it.")
@@ -87,10 +88,12 @@ def carry_out(
     try:
         status, record = _await_record(lakebase, person, request, timeout)
     except KeyboardInterrupt:
-        person.remark(f"the {kind.value} goes on without this command: `{lakebase.command('status')}` shows it")
+        person.remark(
+            f"the {kind.value} continues in the background: `{lakebase.command('status')}` shows its progress"
+        )
         raise
     if record.problem:
-        raise CommandFailed(f"the {kind.value} failed, and {lakebase.name} is as it was: {record.problem}")
+        raise CommandFailed(f"the {kind.value} failed, and {lakebase.name} is unchanged: {record.problem}")
     return status, record
 
 
@@ -105,7 +108,7 @@ def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: f
     parsed = parse_moment(moment)
     position = f"LSN {answer.lsn}"
     target = f"{time_text(parsed.unix_ms)} ({position})" if isinstance(parsed, Time) else position
-    last = f" The last commit that stays is of {time_text(answer.commit_ms)}." if answer.commit_ms else ""
+    last = f" The last commit that is kept was made at {time_text(answer.commit_ms)}." if answer.commit_ms else ""
     wal = f"{size_text(max(0, parse_lsn(answer.newest_lsn) - parse_lsn(answer.lsn)))} of WAL"
     person.tell(f"{lakebase.name} goes back to {target}.{last}\n{_loss(answer, wal)}")
     status = lakebase.read_status()
@@ -130,7 +133,7 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
 
 def _undo_loss(lakebase: Target, person: Person, last: RestoreRecord | None) -> str:
     if last is None:
-        return f"Lost: all that was committed since that state was left. {_ALSO_LOST}"
+        return f"Lost: all that was committed since that state was replaced. {_ALSO_LOST}"
     since = f"since {time_text(last.finished_ms)}"
     # With milliseconds: the beginning of that second still belongs to the state before.
     moment = f"{format_time(last.finished_ms).removesuffix('Z')}.{last.finished_ms % 1000:03d}Z"
@@ -222,7 +225,7 @@ def _await_record(
         stage = _stage(status.restore)
         if person.seconds() > deadline:
             doing = "; ".join(filter(None, (stage, _waits(status))))
-            raise CommandFailed(f"not done within {seconds:g} s, but the {kind} goes on: {doing}")
+            raise CommandFailed(f"not done within {seconds:g} s, but the {kind} continues in the background: {doing}")
         progress.show(stage, status)
         person.pause()
         status = lakebase.read_status()
@@ -282,5 +285,5 @@ def _closing(lakebase: Target, status: ClusterStatus, record: RestoreRecord) -> 
     for kept in status.kept:
         if kept.branch == record.from_branch:
             undo = f"{lakebase.command('restore')} --undo"
-            lines.append(f"The state before is kept until {time_text(kept.until_ms)}: `{undo}` returns to it.")
+            lines.append(f"The previous state is kept until {time_text(kept.until_ms)}: `{undo}` returns to it.")
     return "\n".join(lines)

@@ -55,8 +55,9 @@ def upgrade(
         return
     if to < present:
         raise CommandFailed(
-            f"{lakebase.name} runs PostgreSQL {present}, and an upgrade leads only to a later major: "
-            f"`{lakebase.command('upgrade')} --undo` takes one back, and pg_dump moves data to any other lakebase"
+            f"{lakebase.name} runs PostgreSQL {present}, and you can upgrade only to a later major version: "
+            f"`{lakebase.command('upgrade')} --undo` undoes an upgrade; "
+            "otherwise, use pg_dump to move the data to an older version"
         )
     seconds = _rehearse(lakebase, person, to, timeout, keeps_branch=rehearse)
     if rehearse:
@@ -64,11 +65,15 @@ def upgrade(
     limit = give_up_after or math.ceil(60 + 3 * seconds)
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
     person.tell(
-        "Sessions end, and unlogged tables are emptied, as in a failover. A pooler in transaction mode holds its clients."
+        "Sessions are disconnected and unlogged tables are emptied, as in a failover. "
+        "Clients of a pooler in transaction mode stay connected and wait."
     )
-    person.tell(f"If {to} does not serve after {limit:g} s, {present} goes on.")
     person.tell(
-        f"For {kept_for}, `{lakebase.command('upgrade')} --undo` returns to {present}, without the writes since."
+        f"If PostgreSQL {to} is not ready after {limit:g} s, the upgrade is cancelled and PostgreSQL {present} restarts."
+    )
+    person.tell(
+        f"For {kept_for}, `{lakebase.command('upgrade')} --undo` returns to PostgreSQL {present}, "
+        "but loses all writes made after the upgrade."
     )
     if not yes:
         person.confirm(f"Upgrade {lakebase.name} to PostgreSQL {to}?")
@@ -88,7 +93,7 @@ def upgrade(
     person.tell(f"{lakebase.name} runs PostgreSQL {to}. Writes stood still for {record.standstill_ms / 1000:.1f} s.")
     for kept in status.kept:
         if kept.branch == serving:
-            person.tell(f"The state of {present} is kept until {time_text(kept.until_ms)}.")
+            person.tell(f"The PostgreSQL {present} data is kept for --undo until {time_text(kept.until_ms)}.")
     if lakebase.declared_spec().postgres.major_version != to:
         person.tell(f"Write `majorVersion: {to}` under spec.postgres in its manifest.")
     try:
@@ -96,7 +101,7 @@ def upgrade(
             _tell_rebuilds(person, rebuilds(ask), to, "now")
     except CommandFailed as error:
         # The upgrade is done, so the exit status must not say that it has failed.
-        person.remark(f"indexes were not checked again, so rebuild those that the rehearsal has named: {error}")
+        person.remark(f"indexes were not checked again, so rebuild those that the rehearsal listed: {error}")
 
 
 def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, keeps_branch: bool) -> float:
@@ -110,19 +115,22 @@ def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, k
     spec = {"cluster": lakebase.name, "expiresAfter": lifetime, "postgres": {"majorVersion": major}}
     try:
         _check_slots(lakebase, person, timeout)
-        person.remark(f"rehearsing on the branch {name}; {lakebase.name} goes on as it is")
+        person.remark(f"rehearsing on the branch {name}; {lakebase.name} keeps running unchanged")
         seconds = make_branch(lakebase, person, branch_manifest(name, spec), timeout, is_quiet=True)
         with lakebase.named(name).superuser() as ask:
             statements, warning = rebuilds(ask), _warning_of_release(lakebase, ask)
     except CommandFailed as error:
-        raise CommandFailed(f"the rehearsal has failed, and {lakebase.name} is as it was: {error}") from error
+        raise CommandFailed(f"the rehearsal has failed, and {lakebase.name} is unchanged: {error}") from error
     finally:
         if not keeps_branch and lakebase.branches.find(name) is not None:
             lakebase.branches.delete(name, timeout)
     if keeps_branch:
         # Not its connection string: that has the password, and a rehearsal's output is often kept in a log.
         branch = lakebase.named(name)
-        person.tell(f"The branch {name} stays: `{branch.command('psql')}`, or `{branch.command('dsn')}` for its URI.")
+        person.tell(
+            f"The branch {name} is kept for your tests: "
+            f"connect with `{branch.command('psql')}`, or get its URI with `{branch.command('dsn')}`."
+        )
         time.sleep(lakebase.branches.settle_seconds)
     verdict = warning or f"No objections to PostgreSQL {major}."
     person.tell(f"{verdict} Writes would wait for about {math.ceil(seconds)} s, as long as the rehearsal took.")
@@ -150,7 +158,7 @@ def _warning_of_release(lakebase: Target, ask_branch: Ask) -> str:
 def _tell_rebuilds(person: Person, statements: dict[str, list[str]], major: int, when: str) -> None:
     if statements:
         person.tell(
-            f"PostgreSQL {major} has other rules for text, so queries can miss rows until you run this {when}, "
+            f"PostgreSQL {major} compares or searches text differently, so queries can miss rows until you run this {when}, "
             "as the tables' owner or the superuser:"
         )
     for database, lines in statements.items():
@@ -163,7 +171,7 @@ def _check_slots(lakebase: Target, person: Person, timeout: float) -> None:
     if status.sleep is not None:
         if status.slots:
             raise CommandFailed(
-                "it sleeps, so no consumer of its logical slots is connected: start them, or drop the slots"
+                "the lakebase is asleep, so no consumer of its logical slots is connected: start the consumers, or drop the slots"
             )
         return
     with lakebase.superuser() as ask:
@@ -173,11 +181,11 @@ def _check_slots(lakebase: Target, person: Person, timeout: float) -> None:
             raise CommandFailed(f"the logical slot {name} is invalid: drop it")
         if lag_bytes > _SLOT_LAG_BYTES_MAX:
             raise CommandFailed(
-                f"the logical slot {name} is {size_text(lag_bytes)} behind: let its consumer catch up, or drop it"
+                f"the logical slot {name} is {size_text(lag_bytes)} behind: let its consumer catch up, or drop the slot"
             )
         if not is_read and ((answer := preview(lakebase, person, confirmed, timeout)).problem or answer.commits_after):
             raise CommandFailed(
-                f"the logical slot {name} is behind, and no consumer is connected: start it, or drop the slot"
+                f"the logical slot {name} is behind, and no consumer is connected: start the consumer, or drop the slot"
             )
 
 
@@ -189,7 +197,7 @@ def _await_old_primary(lakebase: Target, person: Person, request: Request, secon
         is_given_up = any(it.request == request.id and it.problem for it in status.restores)
         if not is_given_up or status.holds("Available") or status.holds("Fenced"):
             return
-        person.progress(f"the upgrade is given up: PostgreSQL {status.postgres_major} starts again")
+        person.progress(f"the upgrade was cancelled: restarting PostgreSQL {status.postgres_major}")
         person.pause()
 
 
@@ -200,7 +208,7 @@ def _state_before(lakebase: Target, status: ClusterStatus) -> str:
         raise CommandFailed(f"{lakebase.name} has no upgrade to undo: it runs PostgreSQL {status.postgres_major}")
     if all(kept.branch != record.from_branch for kept in status.kept):
         raise CommandFailed(
-            f"the state before the upgrade has expired: `{lakebase.command('restore')} --to {record.lsn}` leads there while the "
-            "history reaches that far"
+            f"the state before the upgrade has expired: `{lakebase.command('restore')} --to {record.lsn}` restores it if the "
+            "history still reaches back that far"
         )
     return record.from_branch

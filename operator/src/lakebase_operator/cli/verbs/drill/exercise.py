@@ -57,7 +57,9 @@ def drill(target: Target, person: Person, *, seconds: int, timeout: float, as_js
     if lost:
         raise CommandFailed(f"the drill has failed: acknowledged commits are lost, the first with the id {lost[0]}")
     if report.conditional_writes is False:
-        raise CommandFailed("the drill has failed: a store that ignores conditional writes is not safe for a lakebase")
+        raise CommandFailed(
+            "the drill has failed: object storage that ignores conditional writes is not safe for a lakebase"
+        )
 
 
 def _check_ready(target: Target) -> None:
@@ -81,7 +83,10 @@ def _remove_expired(target: Target, person: Person) -> None:
             person.remark(f"deleted the expired branch {name} of an earlier drill")
         elif found is not None:
             deletion = f"{target.command('branch delete')} {name}"
-            person.remark(f"another drill runs, or was killed: its branch expires, or goes with `{deletion}`")
+            person.remark(
+                "another drill is running, or was killed. Its branch will expire automatically; "
+                f"if that drill is not running, you can delete the branch now with `{deletion}`"
+            )
 
 
 def _manifest(target: Target, name: str, load: Load, limit_seconds: float) -> Branch:
@@ -183,8 +188,8 @@ class _Exercise:
         deadline = self._person.seconds() + _FIRST_COMMITS_SECONDS
         while not self._load.count():
             if "pg_hba.conf" in (error := self._load.last_error) or self._person.seconds() > deadline:
-                advice = f"if spec.postgres.hba keeps them out, put `host all {ROLE} all scram-sha-256` first"
-                raise CommandFailed(f"the clients cannot write: {error or 'no answer'}; {advice}")
+                advice = f"if spec.postgres.hba rejects them, add `host all {ROLE} all scram-sha-256` as its first rule"
+                raise CommandFailed(f"the drill's test clients cannot write: {error or 'no answer'}; {advice}")
             self._person.pause()
 
     def _await_complete(self) -> ClusterStatus:
@@ -192,7 +197,7 @@ class _Exercise:
             counts = (status.members.replicas, status.members.spares or "0/0")
             return status.phase == "Ready" and all(len(set(count.split("/"))) == 1 for count in counts)
 
-        return self._await("the branch to be complete again", is_complete)
+        return self._await("the branch and its replicas or spares to be ready", is_complete)
 
     def _await(self, what: str, is_done: Callable[[ClusterStatus], bool]) -> ClusterStatus:
         while not is_done(status := self._branch.read_status()):

@@ -92,7 +92,7 @@ class Load:
     def count(self) -> int:
         """The number of acknowledged commits so far. Raises: CommandFailed if the clients have ended."""
         if self._has_ended:
-            raise CommandFailed(f"the clients have ended: {self.last_error or 'they were killed'}")
+            raise CommandFailed(f"the drill's test clients have exited: {self.last_error or 'they were killed'}")
         return len(self._acknowledged)
 
     def servers(self) -> int:

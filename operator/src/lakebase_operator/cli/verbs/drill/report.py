@@ -15,7 +15,7 @@ _GOOD, _BAD, _BUSY = "green", "bold red", "yellow"
 _BAR_CHARACTERS = 24
 _STEPS = {
     "detect": "the loss is noticed",
-    "fence": "the old one cannot write",
+    "fence": "the old primary is fenced",
     "promote": "the new primary starts",
     "switch": "clients are sent to it",
 }

@@ -52,14 +52,17 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
         elif sides.migration.step is Step.FOLLOWING:
             stream.choose_rights(sides.here, sides.migration.name)
     if sides.migration.step is Step.COPYING:
-        person.remark("copying the tables; that goes on if you end this command, and `migrate start` returns to it")
+        person.remark(
+            "copying the tables; the copy continues if you interrupt this command: then run `migrate start` again to complete it"
+        )
         first_copy.await_copy(lakebase, person, name)
         with connected(lakebase) as sides:
             sides.choose(name)
             if sides.migration.step is Step.COPYING:
                 first_copy.complete(sides, person)
     person.tell(
-        f"The database {name} of {lakebase.name} follows the source, and admits no users until `migrate finish`."
+        f"The database {name} of {lakebase.name} follows the source by logical replication, "
+        "and users cannot connect to it until `migrate finish`."
     )
 
 
@@ -97,13 +100,16 @@ def finish(
         name = sides.migration.database
         is_branch = lakebase.name != lakebase.host_name
         if sides.is_copy and (keep_source_current or not (is_branch or source_is_gone)):
-            raise CommandFailed("this is a copy of the lakebase that migrates: it opens only with --source-is-gone")
+            raise CommandFailed(
+                "this is a copy of the lakebase that migrates, not the original: "
+                "to open its database without touching the source, use --source-is-gone without --keep-source-current"
+            )
         if source_is_gone or is_branch:
             _open_alone(sides, person, yes=yes or is_branch)
             return
         cutover.settle(sides)
         if (step := sides.migration.step) in _GOING_BACK:
-            raise CommandFailed(f"{name} is on its way back to the source: run `migrate back` again")
+            raise CommandFailed(f"{name} is being moved back to the source: run `migrate back` again")
         if step is Step.KEEPING and not keep_source_current:
             if not yes:
                 person.confirm(f"Stop keeping the source of {name} current? There is no way back afterwards.")
@@ -117,8 +123,10 @@ def finish(
         if sides.migration.step is Step.OPEN:
             cutover.tidy_source(sides, sides.there)
         is_kept = sides.migration.step is Step.KEEPING
-        future = "is kept current until `migrate back`, or another `migrate finish`" if is_kept else "gets no changes"
-        person.tell(f"The source admits no users, and {future}.")
+        future = (
+            "is kept current until `migrate back`, or another `migrate finish`" if is_kept else "is no longer updated"
+        )
+        person.tell(f"The source database refuses connections from users, and {future}.")
 
 
 def back(
@@ -135,7 +143,9 @@ def back(
     with connected(lakebase) as sides:
         sides.choose(database)
         if sides.is_copy or sides.migration.step not in (Step.KEEPING, *_GOING_BACK):
-            raise CommandFailed("there is a way back only after `migrate finish --keep-source-current` has ended")
+            raise CommandFailed(
+                "moving back is possible only after `migrate finish --keep-source-current` has completed"
+            )
         cutover.settle(sides)
         migration, began = sides.migration, None
         if migration.step is Step.KEEPING:
@@ -161,7 +171,8 @@ def back(
         cutover.remove_way_back(sides, sides.there)
         record.forget(sides.control, migration)
     person.tell(
-        f"The lakebase's copy admits no users: DROP DATABASE {shown(identifier(migration.database))} removes it."
+        "Users can no longer connect to the database in the lakebase: "
+        f"DROP DATABASE {shown(identifier(migration.database))} removes it."
     )
 
 
@@ -177,20 +188,27 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
             if is_retired and sides.migration.step in _BEFORE_THE_MOVE:
                 undo = f" {undo_advice(sides)}." if sides.is_restored else ""
                 raise CommandFailed(
-                    f"the source admits no users, as after a move.{undo} --source-is-gone drops this copy anyway"
+                    "the source is closed to users, as after `migrate finish`, "
+                    f"so it may be out of date.{undo} To drop the lakebase's copy anyway, add --source-is-gone"
                 )
         if sides.migration.step not in _BEFORE_THE_MOVE:
-            raise CommandFailed(f"{sides.migration.database} has moved, or may have: see `migrate status`")
+            raise CommandFailed(
+                f"{sides.migration.database} has moved to the lakebase, "
+                "or may have, so it is too late to abort: see `migrate status`"
+            )
         source = None if is_alone else sides.there
         cutover.remove_way_back(sides, source)
         is_removed = first_copy.remove_copy(sides, source)
     copy = (
         "The copy is removed"
         if is_removed
-        else f"The database {sides.migration.database} has other contents, and stays: check its owner and rights"
+        else (
+            f"The database {sides.migration.database} has other contents, "
+            "and stays (it was not dropped): check its owner and rights"
+        )
     )
     person.tell(
-        f"{copy}; the copied roles stay. {_left_behind(sides) if is_alone else 'Nothing is left at the source.'}"
+        f"{copy}; the copied roles were not dropped. {_left_behind(sides) if is_alone else 'Nothing is left at the source.'}"
     )
 
 
@@ -200,7 +218,9 @@ def read_source(address: str, password: str, database: str | None) -> tuple[Data
     try:
         parts = {key: str(value) for key, value in conninfo_to_dict(address.strip()).items()}
     except ProgrammingError:
-        raise CommandFailed(f"--from is no connection string: {example}, with special characters as in %40") from None
+        raise CommandFailed(
+            f"--from is not a valid connection string: {example}, with special characters percent-encoded (%40 for @)"
+        ) from None
     typed = parts.pop("password", "")
     if missing := [key for key in ("host", "user", "dbname") if not parts.get(key)]:
         raise CommandFailed(f"--from lacks {' and '.join(missing)}: {example}")
@@ -210,14 +230,14 @@ def read_source(address: str, password: str, database: str | None) -> tuple[Data
         or not parts.get("port", "0").replace(",", "").isdecimal()
     ):
         raise CommandFailed(
-            f"--from has no valid host and port: {example}, and a password with special characters as in %40"
+            f"--from has no valid host and port: {example}, and percent-encode special characters in the password (%40 for @)"
         )
     if "sslpassword" in parts:
         raise CommandFailed("--from has an sslpassword, which would show in process lists: use a key without one")
     if "\n" in (password := password or typed or os.environ.get("PGPASSWORD", "")):
         raise CommandFailed("the source's password has a line break: use a role with another one")
     if len((name := database or parts["dbname"]).encode()) > _NAME_BYTES_MAX:
-        raise CommandFailed(f"the name of a database has at most {_NAME_BYTES_MAX} bytes")
+        raise CommandFailed(f"a database name can have at most {_NAME_BYTES_MAX} bytes")
     return Database("the source", make_conninfo("", **parts), password), name
 
 
@@ -228,7 +248,10 @@ def _standstill(person: Person, began: float | None) -> str:
 def _left_behind(sides: Sides) -> str:
     if sides.is_copy:
         return "The source was not touched."
-    return f"If the source returns, drop its slots, publications and subscriptions {sides.migration.name}*: a slot holds WAL."
+    return (
+        "If the source comes back, drop its replication slots, "
+        f"publications and subscriptions named {sides.migration.name}*: an unused slot fills the disk with WAL."
+    )
 
 
 def _password(lakebase: Target, password_in: str | None) -> str:
@@ -261,16 +284,17 @@ def _move_in(
     """Takes the migration to the step `MOVED`; returns when the pause began."""
     migration, health = sides.migration, Health(sides.migration.database, sides.migration.step)
     if migration.step is Step.PREPARING:
-        raise CommandFailed("`migrate start` has not ended: run it again")
+        raise CommandFailed("`migrate start` has not completed: run it again")
     check_stream(sides, health, read_copy(sides, health, person.now().timestamp()))
     if health.problems or health.copied_tables < health.tables:
-        raise CommandFailed("; ".join(health.problems) or f"the copy still runs: {health.progress}")
+        raise CommandFailed("; ".join(health.problems) or f"the initial copy is still running: {health.progress}")
     users = {it.name for it in roles.read_roles(sides.there) if it.can_log_in} - {"postgres"}
     if names := sorted(users - set(sides.control.texts("SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL"))):
         person.remark(f"the users {names_text(names)} have no password in the lakebase yet")
     if not yes:
         person.confirm(
-            f"End all sessions of the source's {migration.source_database}, close it, and move its writes here?"
+            f"End all sessions of the source database {migration.source_database}, "
+            "block new ones, and move its writes to the lakebase?"
         )
     if migration.step is Step.COPYING:
         first_copy.complete(sides, person)
@@ -308,7 +332,7 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
         state = "empty" if migration.step is Step.COPYING else "as of `migrate start`"
         stale = [shown(it.name) for it in read_tables(sides.here) if it.why_not_streamed]
         person.remark(
-            f"the last changes may be missing, and these are {state}: {names_text([*stale, 'large objects'])}"
+            f"the source's latest changes may be missing, and the following are {state}: {names_text([*stale, 'large objects'])}"
         )
     if not yes:
         person.confirm(f"Open {migration.database} without the source?")
@@ -317,12 +341,15 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
         for creation in postponed.statements(sides.here):
             postponed.make_up(sides.here, creation)
         if names := [shown(it) for it in leftovers.advance_sequences(sides.here)]:
-            person.remark(f"the sequences {names_text(names)} fill no column of numbers, and may be behind: use setval")
+            person.remark(
+                f"the sequences {names_text(names)} fill no column of a numeric type, "
+                "so they were not advanced: set them with setval()"
+            )
     if migration.step not in (Step.OPEN, Step.KEEPING):
         sides.advance(Step.MOVED)
         cutover.open_lakebase(sides)
     cutover.tidy_source(sides, None)
-    person.tell(f"The database {migration.database} of {sides.target.name} takes writes. {_left_behind(sides)}")
+    person.tell(f"The database {migration.database} of {sides.target.name} now accepts writes. {_left_behind(sides)}")
 
 
 @contextmanager
@@ -333,12 +360,17 @@ def _outcome_told(sides: Sides, paused: str) -> Generator[None]:
     except CommandFailed as error:
         again = "run this command again"
         sides.close()
-        advice = f"{paused} opens again by itself, unless its server has restarted or the move is done: {again}"
+        advice = (
+            f"{paused} will accept connections again automatically, "
+            f"unless its server has restarted or the move has completed: {again}"
+        )
         with _advised(advice, error), connected(sides.target) as anew:
             anew.choose(sides.migration.database)
             cutover.settle(anew)
         if anew.migration.step in (Step.MOVED, Step.MOVED_BACK):
-            raise CommandFailed(f"{error}; {paused} is closed, and the move is decided: {again}") from error
+            raise CommandFailed(
+                f"{error}; {paused} is closed to users, and the move can no longer be cancelled: {again} to complete it"
+            ) from error
         raise CommandFailed(f"{error}; nothing has moved, and {paused} is open again") from error
 
 

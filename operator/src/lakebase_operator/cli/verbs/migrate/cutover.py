@@ -27,7 +27,7 @@ _REDEFINED_BYTES = 4 << 20
 """The smallest redefined tables are left to the pause up to this sum, which takes a fraction of a second."""
 _COMPARISONS_MAX = 3
 """The dumps are compared again while definitions change. After so many times, the command gives up."""
-_UNSTEADY = "the schema or the roles were changed while this command ran: run it again when nobody does that"
+_UNSTEADY = "the schema or the roles were changed while this command ran: pause such changes, and run it again"
 
 
 @dataclass(frozen=True)
@@ -107,20 +107,23 @@ def rehearse(way: Way, person: Person, options: Options) -> Agreement:
     """Does before the pause what it can, so that the pause is short and finds no surprise. Raises: CommandFailed."""
     origin, destination = way.origin, way.destination
     if way.holder.is_retired():
-        raise CommandFailed(f"{origin.side} has CONNECTION LIMIT 0, which marks a database that has moved: lift it")
+        raise CommandFailed(
+            f"{origin.side} has CONNECTION LIMIT 0, which marks a database that was already migrated: "
+            "if it was not, run ALTER DATABASE … CONNECTION LIMIT -1"
+        )
     if why := lasting_sessions(origin, way.database):
         raise CommandFailed(why)
     stream.choose_rights(destination, way.stream)
     person.progress("comparing the schemas and the roles")
     agreement = _agree(way, person, options)
-    person.progress(f"{destination.side} catches up")
+    person.progress(f"waiting for {destination.side} to catch up")
     _catch_up(way)
     _make_redefined_equal(way, person)
     leftovers.copy_leftovers(origin, destination, leftovers.unstreamed(way.tables()[0], destination, with_jobs=False))
     for failure in leftovers.refresh_views(origin, destination):
         if not options.ignore_schema_changes:
             raise CommandFailed(
-                f"{failure}; mend that on both sides, or add --ignore-schema-changes to leave it as it is"
+                f"{failure}; fix that on both sides, or add --ignore-schema-changes to leave it as it is"
             )
         person.remark(failure)
     for _ in range(_COMPARISONS_MAX):
@@ -163,22 +166,27 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
     """Subscribes the source to the lakebase, disabled and without a slot. That proves rights and route before any pause."""
     migration, here, there = sides.migration, sides.here, sides.there
     if not here.holds("current_setting('wal_level') = 'logical'"):
-        raise CommandFailed("the way back needs `wal_level: logical` in the lakebase's spec.postgres.parameters")
+        raise CommandFailed(
+            "--keep-source-current needs `wal_level: logical` in the lakebase's spec.postgres.parameters"
+        )
     tables = read_tables(here)
     if names := [shown(it.name) for it in tables if it.why_not_streamed and it.has_triggers and not it.is_of_extension]:
         needs = (
-            f"the way back copies {names_text(names)} without triggers: GRANT SET ON PARAMETER session_replication_role"
+            f"`migrate back` must copy {names_text(names)} without firing triggers: "
+            "GRANT SET ON PARAMETER session_replication_role to the source's user"
         )
         with _explained(needs):
             there.run("BEGIN; SET LOCAL session_replication_role = replica; COMMIT")
     if why := "; ".join(stream.worker_obstacles(there, copies=False)):
-        raise CommandFailed(f"there is no way back: {why}")
+        raise CommandFailed(f"--keep-source-current is not possible: {why}")
     own = {it.name for it in tables if not it.is_of_extension}
     locked = there.texts(
         f"SELECT oid::regclass FROM pg_class WHERE relkind = 'r' AND NOT {may_write('current_user', 'oid')}"
     )
     if names := [shown(it) for it in locked if it in own]:
-        raise CommandFailed(f"the way back writes to {names_text(names)}: GRANT ALL on them to the source's user")
+        raise CommandFailed(
+            f"with --keep-source-current, the way back writes to {names_text(names)}: GRANT ALL on them to the source's user"
+        )
     host, port = split_address(address or sides.shell.address)
     name, password = migration.name_back, draw_password()
     sides.control.run(f"""
@@ -191,7 +199,8 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
     )
     rights = "a superuser, or from PostgreSQL 16 on a member of pg_create_subscription"
     with _explained(
-        f"the way back needs {rights}, and a source that reaches the lakebase at {host}:{port} (--reached-at)"
+        f"--keep-source-current needs the source's user to be {rights}, "
+        f"and the source must be able to reach the lakebase at {host}:{port} (--reached-at)"
     ):
         try:
             stream.subscribe(there, name, conninfo, copies=False)
@@ -202,8 +211,8 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
     if names := _written_by_event_triggers(there, migration.name, name):
         remove_way_back(sides, there)
         raise CommandFailed(
-            f"the source's event triggers would write to {names_text(names)} after the move, so that there is no way back: "
-            "GRANT SET ON PARAMETER session_replication_role to its user, or disable them on both sides"
+            f"the source's event triggers would write to {names_text(names)} after the move, which prevents moving back: "
+            "GRANT SET ON PARAMETER session_replication_role to the source's user, or disable the triggers on both sides"
         )
 
 
@@ -263,7 +272,7 @@ def _agree(way: Way, person: Person, options: Options) -> Agreement:
     if changed := access.differences(sides, agreement.access, is_back=way.is_back):
         problems.append(access_problem(changed, origin.side, destination.side))
     if problems:
-        raise CommandFailed(f"{'; '.join(problems)}; to move without that, add --ignore-schema-changes")
+        raise CommandFailed(f"{'; '.join(problems)}; to migrate without these changes, add --ignore-schema-changes")
     return agreement
 
 

@@ -80,7 +80,7 @@ def prepare(sides: Sides, person: Person) -> None:
     if not stream.is_subscribed(sides.here, migration.name):
         versions = {"origin_tables": redefined.read_versions(there, migration.name)}
         sides.advance(Step.PREPARING, baseline=migration.baseline.model_copy(update=versions))
-    person.remark("creating the slot, which waits for the source's running transactions")
+    person.remark("creating the replication slot, which waits for the source's running transactions")
     stream.create_slot(there, migration.name)
     stream.subscribe(sides.here, migration.name, migration.source.with_password, copies=True)
     sides.advance(Step.COPYING, started_seconds=person.now().timestamp())
@@ -189,7 +189,10 @@ def _watch_copy(sides: Sides, person: Person) -> str:
             failing += 1
         if failing >= _FAILING_REPORTS_MAX:
             logs = sides.target.command("logs")
-            return f"the copy keeps failing, and `{logs}` shows why: mend that and start again, or run `migrate abort`"
+            return (
+                f"the copy keeps failing, and `{logs}` shows why: "
+                "fix the cause and run `migrate start` again, or run `migrate abort`"
+            )
         last, until = found, person.seconds() + _REPORT_SECONDS
         while person.seconds() < until and sides.here.holds(
             "EXISTS (SELECT FROM pg_subscription_rel WHERE srsubstate <> 'r')"

@@ -61,7 +61,10 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
     migration = sides.migration
     health = Health(migration.database, migration.step)
     if sides.is_copy:
-        health.next = "this is a copy of the lakebase that migrates: `migrate finish --source-is-gone` opens it"
+        health.next = (
+            "this is a copy of the lakebase that migrates, not the original: "
+            "`migrate finish --source-is-gone` opens its database without touching the source"
+        )
     elif verb := _INTERRUPTED.get(migration.step):
         health.next = f"unless `migrate {verb}` still runs, run it again with the same options"
     elif migration.step is Step.KEEPING:
@@ -69,7 +72,9 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
         slot = stream.read_slot(sides.control, migration.name_back)
         _note_slot(health, slot, "the lakebase", "`migrate finish` stops keeping the source current")
         if slot is not None and not slot.is_lost and not slot.is_read:
-            health.problems.append("the source does not read the changes at present: see its log")
+            health.problems.append(
+                "the source is not replicating changes from the lakebase: see the source's server log"
+            )
     elif sides.is_restored:
         check_stream(sides, health, read_copy(sides, health, now_seconds))
     else:
@@ -125,7 +130,10 @@ def check_stream(sides: Sides, health: Health, subscription: stream.Subscription
 def undo_advice(sides: Sides) -> str:
     """The sentence for a restore to a moment during a migration, which may have ended since."""
     undo = sides.target.command("restore --undo")
-    return f"If the database had moved by then, `{undo}` brings back the writes since, which a new start would lose"
+    return (
+        "If `migrate finish` had completed before the restore, "
+        f"`{undo}` brings back the later writes, which a new migration would lose"
+    )
 
 
 def schema_problem(changed: list[str], origin: str, destination: str) -> str:
@@ -157,7 +165,7 @@ def _redefined_at_source(sides: Sides) -> list[str]:
 def _note_slot(health: Health, slot: stream.Slot | None, side: str, way_out: str) -> None:
     if slot is None or slot.is_lost:
         health.problems.append(
-            f"{side} has lost the slot, by a failover, a restore or max_slot_wal_keep_size: {way_out}"
+            f"{side} has lost the slot for replication, because of a failover, a restore or max_slot_wal_keep_size: {way_out}"
         )
     else:
         health.lag_bytes, health.held_wal_bytes = slot.lag_bytes, slot.held_bytes

@@ -126,7 +126,7 @@ def compare(
         )
     sampled = sum(bool(part) for _, part in parts)
     whole = len(tables) - len(streamed) + len(parts) - len(copied) - sampled
-    rest = f", and the {_SAMPLE_ROWS:,} highest keys of {sampled} more" if sampled else ""
+    rest = f", and {sampled} more in the {_SAMPLE_ROWS:,} rows with the highest keys" if sampled else ""
     return f"{whole} of {len(tables)} tables are equal in all rows{rest}"
 
 

@@ -81,30 +81,32 @@ _OBSTACLES = {
     "the user cannot read the sequences {}: grant it SELECT on them": (
         f"SELECT name FROM ({SEQUENCES}) AS s WHERE NOT is_readable"
     ),
-    "the user cannot read the large objects of {}: make it a member of those roles": """
+    "the user cannot read the large objects owned by {}: make it a member of those roles": """
         SELECT DISTINCT lomowner::regrole FROM pg_largeobject_metadata WHERE NOT pg_has_role(lomowner, 'USAGE')""",
     "the triggers {} are enabled for replicas, and would run again in the lakebase: ALTER TABLE … ENABLE TRIGGER": f"""
         SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
         WHERE tgenabled IN ('A', 'R') AND relnamespace IN {USER_SCHEMAS}""",
 }
 _NOTES = {
-    "only this database moves, not {}: run `migrate` for each one that you need": """
+    "only this database is migrated, not {}: run `migrate` for each one that you need": """
         SELECT datname FROM pg_database
         WHERE NOT datistemplate AND datname NOT IN (current_database(), 'postgres', 'rdsadmin') ORDER BY 1""",
-    "the publications {} stay behind: create them again, and give their consumers a new copy": """
+    "the publications {} are not migrated: create them in the lakebase, and resynchronize their subscribers": """
         SELECT pubname FROM pg_publication WHERE pubname !~ '^lakebase_migration_' ORDER BY 1""",
-    "the subscriptions {} stay behind: disable them before `finish`, and create them again": """
+    "the subscriptions {} are not migrated: disable them before `migrate finish`, and create them in the lakebase": """
         SELECT subname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()""",
-    "the tablespaces {} stay behind, but not their tables": """
+    "the tablespaces {} are not migrated: their tables are copied to the default tablespace": """
         SELECT DISTINCT spcname FROM pg_class JOIN pg_tablespace t ON t.oid = reltablespace WHERE spcname <> 'pg_global'""",
-    "the security labels of {} stay behind": "SELECT DISTINCT provider FROM pg_seclabel",
-    "user mappings for the servers {} move without the options that this user cannot see": """
+    "the security labels of the providers {} are not migrated": "SELECT DISTINCT provider FROM pg_seclabel",
+    "user mappings for the servers {} are migrated without the options that this user cannot see": """
         SELECT DISTINCT srvname FROM pg_user_mappings WHERE umoptions IS NULL""",
     "the materialized views {} are refreshed, not copied": """
         SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated""",
     "the event triggers {} also fire on this command's CREATE and DROP PUBLICATION, unless its user may turn them off: "
-    "they must let those pass": "SELECT evtname FROM pg_event_trigger WHERE evtenabled <> 'D' ORDER BY 1",
-    "the transactions {} are prepared: `finish` needs them committed or rolled back": """
+    "make sure that they do not reject those statements": (
+        "SELECT evtname FROM pg_event_trigger WHERE evtenabled <> 'D' ORDER BY 1"
+    ),
+    "the transactions {} are prepared: commit them or roll them back before `migrate finish`": """
         SELECT gid FROM pg_prepared_xacts WHERE database = current_database()""",
 }
 
@@ -177,14 +179,17 @@ def version_obstacle(source: int, lakebase: int) -> str:
     if source < OLDEST_MAJOR:
         return f"the source is PostgreSQL {source}, and `migrate` needs {OLDEST_MAJOR} or later: load a dump instead"
     if source > lakebase:
-        return f"the source is PostgreSQL {source}, the lakebase {lakebase}: make one with `majorVersion: {source}`"
+        return (
+            f"the source is PostgreSQL {source}, but the lakebase is only PostgreSQL {lakebase}: "
+            f"create a lakebase with `majorVersion: {source}`"
+        )
     return ""
 
 
 def source_obstacles(server: Server, tables: Sequence[Table], maintenance_database: str) -> Iterator[str]:
     """Yields what the source's settings and its user's rights lack."""
     if server.is_standby:
-        yield "the source is a standby: name its primary"
+        yield "the source is a standby: give the address of its primary in --from"
     if server.wal_level != "logical":
         yield f"the source has wal_level = {server.wal_level}: set it to logical (RDS: rds.logical_replication), and restart"
     for setting, free in (("max_replication_slots", server.free_slots), ("max_wal_senders", server.free_senders)):
@@ -195,14 +200,20 @@ def source_obstacles(server: Server, tables: Sequence[Table], maintenance_databa
     if not server.owns_database:
         yield f"{server.role} does not own the database, and so cannot stop its writes: make it a member of the owner's role"
     if not maintenance_database:
-        yield f"{server.role} must reach a second database to stop the writes: admit it to postgres or template1 in pg_hba.conf"
+        yield (
+            f"{server.role} must reach a second database to stop the writes: "
+            "allow it to connect to postgres or template1 in pg_hba.conf"
+        )
     own = [it for it in tables if not it.is_of_extension]
     if names := [shown(it.name) for it in own if not it.is_owned]:
         yield f"{server.role} does not own the tables {names_text(names)}: make it a member of their owners' roles"
     if names := [shown(it.name) for it in own if it.is_owned and not it.is_readable]:
         yield f"{server.role} cannot read all rows of {names_text(names)}: give it BYPASSRLS, and USAGE on their schemas"
     if server.large_objects > LARGE_OBJECTS_MAX:
-        yield f"the source has {server.large_objects:,} large objects, and at most {LARGE_OBJECTS_MAX:,} can move: load a dump"
+        yield (
+            f"the source has {server.large_objects:,} large objects, "
+            f"and at most {LARGE_OBJECTS_MAX:,} can be migrated: use pg_dump instead"
+        )
 
 
 def table_notes(server: Server, tables: Sequence[Table]) -> Iterator[str]:
@@ -215,7 +226,10 @@ def table_notes(server: Server, tables: Sequence[Table]) -> Iterator[str]:
     if server.large_objects:
         yield f"large objects ({server.large_objects:,}) are compared and copied while writes wait"
     if names := [shown(it.name) for it in tables if it.is_of_extension and not it.is_readable]:
-        yield f"the rows of {names_text(names)} stay behind, since {server.role} cannot read them all: add them again"
+        yield (
+            f"the rows of {names_text(names)} are not migrated, since {server.role} cannot read them all: "
+            "insert them in the lakebase yourself"
+        )
     if server.keeps_all_wal:
         yield "the source keeps WAL until the lakebase has it: watch `migrate status`, or set max_slot_wal_keep_size"
 
@@ -224,15 +238,15 @@ def _role_notes(there: Session, here: Session, database: str) -> Iterator[str]:
     present = roles.role_names(here)
     users = [it for it in roles.read_roles(there) if it.can_log_in]
     if names := [it.name for it in users if it.name in present]:
-        yield f"the lakebase has its own users {names_text(names)}: their passwords from the source do not work here"
+        yield f"the users {names_text(names)} already exist in the lakebase: their passwords from the source do not work here"
     if names := [it.name for it in users if it.name not in present and not it.verifier]:
-        yield f"the users {names_text(names)} come without a password: declare them in spec.roles, or use ALTER ROLE"
+        yield f"the users {names_text(names)} are migrated without a password: add them to spec.roles, or use ALTER ROLE"
     if advice := md5_advice(
         [it.name for it in users if it.name not in present and (it.verifier or "").startswith("md5")]
     ):
         yield advice
     if names := sorted({it.name for it in roles.read_settings(there, here)[1]}):
-        yield f"the defaults of roles or of the database for {names_text(names)} stay behind"
+        yield f"the per-role or per-database settings for {names_text(names)} stay behind on the source, and are not migrated"
     if why := lasting_sessions(there, database):
         yield why
 
@@ -254,7 +268,10 @@ def _setting_notes(shell: PrimaryShell, source: Database, lakebase: Database) ->
         and not (here.value in _UTC and it.value in _UTC)
     ]
     if differing:
-        yield f"the server's settings stay behind, so add those that you need to spec.postgres.parameters: {', '.join(differing)}"
+        yield (
+            "the source server's settings are not migrated, "
+            f"so add those that you need to spec.postgres.parameters: {', '.join(differing)}"
+        )
 
 
 def _restore_obstacles(
@@ -277,27 +294,33 @@ def _restore_obstacles(
             if "max_locks_per_transaction" in str(error):
                 yield "the schema needs more locks: raise max_locks_per_transaction in the lakebase's spec.postgres.parameters"
             else:
-                yield f"the schema cannot be made in {error}: change or drop that object at the source"
+                yield f"the schema cannot be created in {error}: change or drop that object at the source"
 
 
 def _database_obstacles(
     shell: PrimaryShell, lakebase: Database, name: str, theirs: roles.Properties, ours: roles.Properties | None
 ) -> Iterator[str]:
     if name in _OWN_DATABASES:
-        yield f"the database {name} is the lakebase's own: name another one with --database"
+        yield f"the database {name} is reserved in a lakebase: choose another name with --database"
     elif ours is None:
         options = f"lc_collate = {literal(theirs.collation)}, lc_ctype = {literal(theirs.character_type)}"
         if theirs.encoding == "UTF8" and _trial(shell, lakebase, f"CREATE COLLATION pg_temp.tried ({options});"):
             yield (
                 f"the lakebase lacks the locale {theirs.collation}: add it to the machine or the image, "
-                f"or create the database {name} with another one first"
+                f"or create the database {name} with another locale first"
             )
     else:
         with Session(shell, lakebase.named(name)) as session:
             if found := [shown(it) for it in session.texts(CONTENTS)]:
-                yield f"the lakebase's database {name} is not empty ({names_text(found)}): name another one with --database"
+                yield (
+                    f"the lakebase's database {name} is not empty ({names_text(found)}): "
+                    "choose another database with --database"
+                )
         if ours.encoding != theirs.encoding:
-            yield f"{name} has the encoding {ours.encoding}, and the source {theirs.encoding}: name a new one with --database"
+            yield (
+                f"{name} has the encoding {ours.encoding}, but the source has {theirs.encoding}: "
+                "choose a new database name with --database"
+            )
 
 
 def _maintenance_database(shell: PrimaryShell, source: Database, moving: str) -> str:

@@ -186,7 +186,9 @@ class Session:
         (greeting,) = self.run(f"{self.database.password}\n{_GREETING}")
         version, is_direct = greeting.split("|")
         if is_direct != "t":
-            raise Pooled(f"the address of {self.side} is that of a pooler or a proxy: name the server itself")
+            raise Pooled(
+                f"the address of {self.side} is that of a pooler or a proxy: use the address of the PostgreSQL server itself"
+            )
         major = int(version) // 10_000
         self.run(SETTINGS + _WITHOUT_EVENT_TRIGGERS)
         return major
@@ -267,5 +269,5 @@ def _reason(output: bytes, password: str) -> str:
     kept = [it.strip() for it in lines if not re.match(r"LINE \d+:|\s*\^$|QUERY:|command terminated", it)]
     reason = re.sub(r"^(psql: error:|ERROR:) +", "", " ".join(kept)) or "the connection has ended"
     if "no password supplied" in reason:
-        return f"{reason}: set PGPASSWORD, or see --help for a file or a Secret"
+        return f"{reason}: set PGPASSWORD, or see --help for how to read the password from a file or a Secret"
     return re.sub(r"password=\S+", "password=…", reason) if password else reason

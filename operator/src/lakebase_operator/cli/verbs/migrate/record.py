@@ -111,7 +111,7 @@ def lock(session: Session) -> None:
         session.run(f"SELECT pg_advisory_lock({_LOCK})")
     except CommandFailed as error:
         if "lock timeout" in str(error):
-            raise CommandFailed("another `migrate` command is at work: wait for it, or end it") from error
+            raise CommandFailed("another `migrate` command is running: wait for it, or stop it") from error
         raise
 
 

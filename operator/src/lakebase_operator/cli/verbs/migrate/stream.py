@@ -112,7 +112,7 @@ def worker_obstacles(subscriber: Session, *, copies: bool) -> Iterator[str]:
         limit, free = map(int, found.split("|"))
         if free < needed:
             yield (
-                f"{setting} ({limit}) of {subscriber.side} leaves {max(free, 0)} free, and the stream needs {needed}: "
+                f"{setting} ({limit}) of {subscriber.side} leaves {max(free, 0)} free, and replication needs {needed}: "
                 "raise it, or finish another migration first"
             )
 
@@ -230,5 +230,5 @@ def _drop_slots(publisher: Session, which: str) -> None:
           EXCEPTION WHEN object_in_use OR undefined_object THEN PERFORM pg_sleep(0.05);
           END;
         END LOOP;
-        RAISE 'the slot of the migration stays in use';
+        RAISE 'the replication slot of the migration cannot be dropped, because it is still in use';
         END $$""")
