@@ -284,7 +284,7 @@ def test_a_change_that_is_taken_back_leaves_nothing_and_the_next_outlives_a_safe
 
         assert record is not None
         assert (record.is_done, wait_shards(lakebase, 1)) == (False, [0])
-        assert "1 page servers were declared meanwhile" in errors
+        assert "someone else set spec.pageServers.shards to 1" in errors
 
         with stuck_change(lakebase, 2):
             lakebase.command("kill", "demo-sk-1", "--lose-disk")

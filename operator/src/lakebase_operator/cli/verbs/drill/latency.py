@@ -51,7 +51,7 @@ def between(of: str, before: Histogram, after: Histogram) -> Latency:
     """Returns what a histogram has recorded between two readings. Raises: CommandFailed."""
     grown = {key: number - before[key] for key, number in after.items()}
     if min(grown.values()) < 0 or not grown["count"]:
-        raise CommandFailed("it has restarted or was idle, so there are no figures")
+        raise CommandFailed("the server restarted or was idle during the drill, so its latency is unknown")
     count, seconds = grown.pop("count"), grown.pop("sum")
     bound = min(float(bound) for bound, number in grown.items() if number >= 0.99 * count)
     return Latency(of, int(count), _ms(seconds / count), None if math.isinf(bound) else _ms(bound))
