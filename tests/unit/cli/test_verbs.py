@@ -310,7 +310,7 @@ def test_reshard_says_what_it_waited_for(scene: Scene) -> None:
     scene.operator = lambda _: {"declaredShards": 3, "waiting": ["for a node"]}
     scene.pause()
 
-    assert "not done in time, but the change goes on: for a node" in scene.type("reshard", "3 --timeout 2", 1)
+    assert "but resharding continues in the background: for a node" in scene.type("reshard", "3 --timeout 2", 1)
 
 
 def test_branches_are_created_extended_listed_and_deleted(scene: Scene) -> None:
@@ -345,7 +345,7 @@ def test_backup_waits_for_its_turn_and_reports_the_run(scene: Scene) -> None:
 @pytest.mark.parametrize("timeout", ["1", "600"])
 def test_an_unanswered_backup_is_withdrawn(scene: Scene, timeout: str) -> None:
     """Regression: the request stayed, and kept switchovers and restores out."""
-    assert "which is withdrawn" in scene.type("backup", f"--timeout {timeout}", 1)
+    assert "so it was cancelled" in scene.type("backup", f"--timeout {timeout}", 1)
     assert scene.type("cancel") == "no request is pending\n"
 
 
@@ -693,7 +693,7 @@ def test_only_a_compute_of_the_branch_can_be_killed(scene: Scene) -> None:
     with scene.target() as target:
         for owner in (target, target.named("dev")):
             for name, _, _ in members:
-                with pytest.raises(CommandFailed, match="is left alone"):
+                with pytest.raises(CommandFailed, match="was not killed"):
                     owner.kill_compute(name)
 
     assert all(each() for each in runs)
@@ -751,7 +751,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "lakehouse": (play_mirror, "", "SELECT * FROM iceberg_scan('s3://lake/it''s')"),
     "lakehouse sync": (play_mirror, "--json", '"table": "public.t\\u001b", "state": "current"'),
     "lakehouse verify": (play_mirror, "", "public.t?: equal, 1,000 rows"),
-    "export": (play_export, "", "--cluster=c --branch=present|the copy is on volume claim out"),
+    "export": (play_export, "", "--cluster=c --branch=present|was exported to the PersistentVolumeClaim out"),
     "switchover": (play_failover, "", "demo-1 is the primary now, in place of demo-0"),
     "failover": (play_failover, "--force", "demo-1 is the primary now, in place of demo-0"),
     "cancel": (lambda scene: scene.request(WAITING), "", "the switchover is withdrawn"),
