@@ -284,7 +284,7 @@ def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalL
 
 def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase, app: Connection) -> None:
     """With those tables excepted, the preview shows the rest, and changes nothing."""
-    names = ("plain", "dropped", "altered", "widened", "always", "secured")
+    names = ("plain", "dropped", "altered", "renewed", "widened", "always", "secured")
     commit(app, *(f"CREATE TABLE {name} AS SELECT 1 AS n" for name in names), "CREATE UNLOGGED TABLE unlogged ()")
     commit(
         app,
@@ -292,7 +292,9 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase, a
         "ALTER TABLE always ENABLE ALWAYS TRIGGER t",
     )
     updates = (f"UPDATE {name} SET n = 2" for name in names)
-    xid = commit(app, *updates, "DROP TABLE dropped; ALTER TABLE altered ADD m int")
+    xid = commit(
+        app, *updates, "DROP TABLE dropped; ALTER TABLE altered ADD m int; ALTER TABLE renewed DROP n, ADD n int"
+    )
     commit(
         app, "ALTER TABLE widened ADD m int; ALTER TABLE secured ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"
     )
@@ -310,7 +312,10 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase, a
 
 
 def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, app: Connection) -> None:
-    """Regression: they ran in the superuser's sessions, in the planner and at COMMIT, and an owner's `=` was picked by name."""
+    """Regression: they ran in the superuser's sessions, in the planner and at COMMIT, and an owner's `=` was picked by name.
+
+    They could also turn a name into statements by changing the quoting, and their owner could log in to the branches.
+    """
     commit(
         app,
         GUARD,
@@ -328,9 +333,21 @@ def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, ap
           END IF;
           RETURN true;
         END $$;
-        CREATE TABLE t (mood feeling, word word, n int CHECK (n > guard() AND holds_cursor()), PRIMARY KEY (mood, word));
-        CREATE INDEX ON t ((n + guard())); CREATE STATISTICS s ON (n + guard()) FROM t;
-        CREATE TABLE bystander (n int) PARTITION BY RANGE ((n + guard())); CREATE TABLE part PARTITION OF bystander DEFAULT;
+        CREATE FUNCTION changes_quoting() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+          IF session_user <> 'app' THEN PERFORM set_config('standard_conforming_strings', 'off', false); END IF;
+          RETURN 0;
+        END $$;
+        CREATE FUNCTION in_closed_branch() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
+          IF session_user <> 'app' AND (SELECT rolcanlogin FROM pg_roles WHERE rolname = 'app') THEN
+            RAISE 'the owner can log in to the branch';
+          END IF;
+          RETURN 0;
+        END $$;
+        CREATE TABLE t (mood feeling, word word, n int CHECK (n > guard() AND holds_cursor()),
+          CONSTRAINT "it\\'s" PRIMARY KEY (mood, word));
+        CREATE INDEX ON t ((n + guard() + changes_quoting())); CREATE STATISTICS s ON (n + guard()) FROM t;
+        CREATE TABLE bystander (n int) PARTITION BY RANGE ((n + guard() + in_closed_branch()));
+        CREATE TABLE part PARTITION OF bystander DEFAULT;
         CREATE INDEX ON part ((n + guard())); INSERT INTO bystander VALUES (1);
         ALTER TABLE part ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; CREATE POLICY p ON part USING (true);
         INSERT INTO t VALUES ('a', 'x', 1)

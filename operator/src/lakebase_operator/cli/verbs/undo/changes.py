@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from lakebase_operator.cli.target import PrimaryShell
 from lakebase_operator.cli.verbs.migrate.psql import Session
-from lakebase_operator.cli.verbs.undo.logins import lift_connection_limit, readers_session
+from lakebase_operator.cli.verbs.undo.logins import readers_session, reserve_branch
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
 from lakebase_operator.platform.user_messages import CommandFailed
@@ -172,17 +172,18 @@ def _open_reader(
 ) -> tuple[Session, dict[int, Table], dict[str, str]]:
     """Returns a session that can read all tables, these tables, and the digests of `_DEFINITIONS`.
 
-    The planner evaluates the constant parts of expressions in indexes, statistics and, to exclude a table, constraints. The
-    branch is thrown away, so these are hidden from it. Should some code run all the same, it is not in a superuser's session.
+    The planner evaluates the constant parts of expressions in indexes, statistics and, to exclude a table, constraints. A
+    virtual column with `satisfies_hash_partition` does so in partition keys. The branch is thrown away, so all these are hidden
+    from the session. Should some code run all the same, it is not in a superuser's session.
     """
     with connect(shell, database, PAST) as superuser:
+        reserve_branch(superuser)
         tables = read_tables(superuser)
         digests = {name: _digest(superuser, query) for name, query in _DEFINITIONS.items()}
         superuser.run(f"""
             UPDATE pg_class SET relhasindex = false WHERE relhasindex AND oid = ANY ({oid_array(list(tables))});
-            DELETE FROM pg_statistic_ext; {_VISIBILITY}
+            DELETE FROM pg_statistic_ext; DELETE FROM pg_partitioned_table WHERE partexprs IS NOT NULL; {_VISIBILITY}
         """)
-        lift_connection_limit(superuser)
         reader = stack.enter_context(readers_session(shell, superuser))
     reader.run("SET constraint_exclusion = off")
     return reader, tables, digests

@@ -20,7 +20,8 @@ from lakebase_operator.platform.scram_verifiers import new_verifier
 from lakebase_operator.platform.user_messages import CommandFailed
 
 _PREFIX = "lakebase_undo_"
-_RESET = f"SET client_encoding = 'UTF8'; SET search_path = pg_catalog, pg_temp; {SETTINGS} {OWN_SETTINGS}"
+_READING = "SET client_encoding = 'UTF8'; SET standard_conforming_strings = on; SET search_path = pg_catalog, pg_temp;"
+_RESET = f"{SETTINGS} {OWN_SETTINGS}"
 # Drops the role `{own}` and those of killed commands. One that has come to own something stays, without login or memberships.
 _DROP_ROLES = """
 DO $$ DECLARE one regrole; statement text; BEGIN
@@ -46,6 +47,8 @@ class Confined(Session):
     """A session whose statements psql passes on unread.
 
     An owner's code can change the session's encoding and quoting, and psql would then find its own commands in names and values.
+    So would the server find statements, such as a COMMIT before `refuse_side_effects`. Any statement may have run such code, so
+    the settings by which text and names are read are restored before each.
     """
 
     _has_greeted = False
@@ -57,7 +60,8 @@ class Confined(Session):
     def send(self, statements: str) -> None:
         """Several statements are one transaction, unless they begin or end one."""
         encoded = f"pg_catalog.decode('{statements.encode().hex()}', 'hex')"
-        super().send(f"SELECT pg_catalog.convert_from({encoded}, 'UTF8') \\gexec" if self._has_greeted else statements)
+        confined = f"{_READING} SELECT pg_catalog.convert_from({encoded}, 'UTF8') \\gexec"
+        super().send(confined if self._has_greeted else statements)
 
 
 def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool) -> list[str]:
@@ -104,10 +108,17 @@ def readers_session(shell: PrimaryShell, superuser: Session) -> Session:
     return _log_in(shell, superuser, _new_name(), "BYPASSRLS IN ROLE pg_read_all_data", "origin")
 
 
-def lift_connection_limit(past: Session) -> None:
-    """Lets others than the superuser into a database of a throw-away branch."""
+def reserve_branch(past: Session) -> None:
+    """Leaves a throw-away branch to superusers, and to the roles that are created from now on.
+
+    Most roles have their passwords there, too. An owner who logged in could add an index whose function the reader would run.
+    """
     (database,) = past.texts("SELECT current_database()")
-    past.run(f"ALTER DATABASE {identifier(database)} CONNECTION LIMIT -1")
+    past.run(f"""
+        UPDATE pg_authid SET rolcanlogin = false WHERE rolcanlogin AND NOT rolsuper;
+        SELECT pg_terminate_backend(pid, 30000) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid WHERE NOT rolsuper;
+        ALTER DATABASE {identifier(database)} CONNECTION LIMIT -1
+    """)
 
 
 def as_owner(session: Session, owner: str, statements: str) -> list[str]:

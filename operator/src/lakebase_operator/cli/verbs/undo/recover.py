@@ -23,7 +23,7 @@ from lakebase_operator.cli.verbs.migrate.psql import (
     identifier,
     literal,
 )
-from lakebase_operator.cli.verbs.undo.logins import as_owner, lift_connection_limit, owners_session, read_owners
+from lakebase_operator.cli.verbs.undo.logins import as_owner, owners_session, read_owners, reserve_branch
 from lakebase_operator.cli.verbs.undo.past import past_branches, typed_moment
 from lakebase_operator.cli.verbs.undo.sessions import (
     PAST,
@@ -113,10 +113,10 @@ def _recover_table(
     trusts_owners: bool,
 ) -> str:
     """past, live: the superuser's sessions."""
+    reserve_branch(past)
     originals = _family(past, typed)
     original, owner = readable(originals[0].name), originals[0].owner
     owners = read_owners(past, _touched(past, originals), trusts_owners=trusts_owners)
-    lift_connection_limit(past)
     with owners_session(then, person, past, owners) as source:
         past.run(f"CREATE SCHEMA {schema}; GRANT ALL ON SCHEMA {schema} TO {', '.join(owners)}")
         copy = _describe(then, past, source, originals, schema)

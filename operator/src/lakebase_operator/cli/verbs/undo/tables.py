@@ -11,6 +11,8 @@ class Column:
     """A column of a table."""
 
     name: str
+    number: int
+    """`attnum`, which tells a column from a dropped one of the same name."""
     type: str
     is_generated: bool
     is_identity: bool
@@ -82,7 +84,7 @@ def read_tables(session: Session) -> dict[int, Table]:
           relfilenode::int8 AS file, coalesce(pg_partition_root(c.oid)::oid, c.oid)::int8 AS root,
           relpersistence = 'u' AS is_unlogged,
           ARRAY(SELECT jsonb_build_object('name', quote_ident(attname), 'type', format_type(atttypid, atttypmod),
-                  'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a')
+                  'number', attnum, 'is_generated', attgenerated <> '', 'is_identity', attidentity = 'a')
                 FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum) AS columns
         FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
         WHERE relkind IN ('r', 'p', 'm', 'f') AND relpersistence <> 't' AND c.oid >= 16384
