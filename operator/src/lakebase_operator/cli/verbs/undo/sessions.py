@@ -24,7 +24,7 @@ def application_database(target: Target) -> str:
 def superuser_at(shell: PrimaryShell, database: str, side: str) -> Database:
     """Returns the way to a database. side: its name in messages."""
     # A database's owner can set these for all who connect to it.
-    options = "-c role=none -c search_path=pg_catalog,pg_temp -c event_triggers=off"
+    options = "-c role=none -c search_path=pg_catalog,pg_temp -c event_triggers=off -c standard_conforming_strings=on"
     where = make_conninfo(host=shell.host, port=shell.port, user="postgres", dbname=database, options=options)
     return Database(side, where)
 
