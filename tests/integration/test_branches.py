@@ -120,6 +120,8 @@ def test_branches_begin_at_their_moment_and_outlive_their_parent(lakebase: Local
     assert by_time.command("psql", "-Atc", "select count(*) from t").stdout == "3\n"
     assert "child-0 (primary" in child.command("status").stdout
     assert {now.name, "child"} <= set(lakebase.command("branch").stdout.split())
+    # A branch serves before its host's status has noted that.
+    lakebase.wait_status("all branches made", lambda status: all(it.state == "Made" for it in status.branches))
     [listed] = [it for it in json.loads(lakebase.command("branch", "--json").stdout) if it["name"] == "child"]
     # Each of the three safekeepers has a segment of its WAL.
     assert (listed["state"], listed["diskBytes"] > 3 * 16 * 2**20) == ("Made", True)

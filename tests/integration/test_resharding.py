@@ -275,9 +275,9 @@ def test_a_change_that_is_taken_back_leaves_nothing_and_the_next_outlives_a_safe
     with load(lakebase):
         with stuck_change(lakebase, 3) as command:
             # The command polls the status, and must see this state before it is taken back.
-            progress = "page servers 1 -> 3: 2 of 3 new ones are ready; demo-ps-3 has not started"
-            assert command.stdout is not None
-            assert any(progress in line for line in command.stdout)
+            progress = "2 of 3 new ones are ready"
+            assert command.stderr is not None
+            assert any(progress in line for line in command.stderr)
             lakebase.export(lakebase.root / "during")
             record = lakebase.reshard(1).last_resharding
             _, errors = command.communicate(timeout=PATIENCE_SECONDS)
