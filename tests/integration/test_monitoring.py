@@ -125,7 +125,7 @@ def test_a_demand_that_one_machine_cannot_meet_is_an_alarm(lakebase: LocalLakeba
     wait_for("its end", lambda: "LakebaseNotFaultTolerant" not in prometheus.firing())
 
     assert alert.annotations["summary"] == f"{NAMESPACE}/{NAME} would not survive the loss of one node or zone"
-    assert "but everything runs on this machine" in lakebase.command("status").stdout
+    assert "but not the loss of this machine" in lakebase.command("status").stdout
 
 
 @pytest.mark.promise("A replication slot raises an alert before it reaches its limit")
