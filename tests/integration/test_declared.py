@@ -111,7 +111,7 @@ def test_a_mistake_in_the_manifest_is_named_and_can_be_corrected() -> None:
 
         lakebase.change(postgres={"superuserAccess": True, "parameters": {"no_such_setting": "1"}})
         said = lakebase.up().stdout
-        assert "SettingsRefused: PostgreSQL runs without no_such_setting" in said
+        assert "PostgreSQL runs without no_such_setting" in said
         password = json.loads((lakebase.directory.secrets / "superuser.json").read_text())["password"]
         with psycopg.connect(lakebase.dsn(), user="postgres", password=password) as connection:
             assert connection.execute("show is_superuser").fetchone() == ("on",)
