@@ -17,18 +17,17 @@ images:
 # both the namespaces and the CRDs must exist beforehand. A lakebase must not have two operators, so a release for all namespaces
 # must be the only release.
 namespaces: []
-# With `namespaces`: also lets the operator list nodes, by a ClusterRole. Without that it sees no zones and no cordons, and moves
-# no safekeeper to a better place.
+# With `namespaces`: also lets the operator list nodes, by a ClusterRole. Without that it cannot see zones or cordoned nodes,
+# so it does not move safekeepers apart.
 readNodes: false
 
 crds:
   # Whether the chart installs the CRDs (otherwise: kubectl apply -f crds/). Uninstalling the chart keeps the CRDs, and so every
-  # lakebase. If the CRDs already exist and do not belong to this release, the release leaves them unchanged and says so in its
-  # notes.
+  # lakebase. If the CRDs already exist and do not belong to this release, the release leaves them unchanged.
   enabled: true
 
 # The user ID and group ID of all pods, of the operator and of lakebases. A change restarts members one at a time. Empty: the
-# cluster chooses the IDs, as OpenShift does. A manifest can override the IDs (overlay.*.spec.securityContext).
+# platform chooses the IDs, as OpenShift does. A manifest can override the IDs (overlay.*.spec.securityContext).
 user: 10001
 
 # The DNS suffix of Services. Certificates contain the fully qualified Service names.
@@ -36,7 +35,7 @@ clusterDomain: cluster.local
 
 serviceAccount:
   # Annotations of the operator's service account, such as eks.amazonaws.com/role-arn. The role must be allowed to read the
-  # buckets of lakebases that have no keys.
+  # buckets of lakebases that have no `objectStorage.credentials`.
   annotations: {}
 
 # Labels of the operator's pods, such as azure.workload.identity/use: "true".

@@ -22,7 +22,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: A database of its own that begins as a lakebase was at some moment. No data is copied.
+        description: A writable copy of a lakebase as of a point in time. No data is copied.
         required:
         - spec
         properties:
@@ -52,8 +52,8 @@ spec:
                   ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
                   ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                 type: string
-                description: 'The branch''s data and members are removed this long after it was declared. It can change until then.
-                  Unset: never.'
+                description: 'The branch and its data are deleted this long after its creation. You can change this until then. Unset:
+                  never.'
                 x-kubernetes-validations:
                 - message: write 1s to 3650d, or leave it out for never
                   rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+ ?d').find('[0-9.]+'))
@@ -72,7 +72,8 @@ spec:
                 maxItems: 100
                 type: array
               id:
-                description: 'UUID of an unclaimed branch in object storage, to take it up again. Empty: a new branch.'
+                description: 'To reuse a branch that is in object storage but has no manifest: its UUID, from `status`. Empty: a new
+                  branch.'
                 maxLength: 36
                 pattern: ^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$
                 type: string
@@ -84,8 +85,8 @@ spec:
                     - 17
                     - 18
                     type: integer
-                    description: A later major than the lakebase's makes the branch an upgraded copy, for trying. It is read once, when
-                      the branch is made, and does not go with `parent` or `at`.
+                    description: A version above the lakebase's makes the branch an upgraded copy for testing. It cannot change later,
+                      or be combined with `parent` or `at`.
                     format: int64
                   superuserAccess:
                     description: Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser.
@@ -120,7 +121,7 @@ spec:
                     type: integer
                     format: int64
                   spares:
-                    description: Computes that wait for a failover without PostgreSQL. The number of the lakebase is not inherited.
+                    description: Computes that wait for a failover without running PostgreSQL. Not inherited from the lakebase.
                     maximum: 4
                     minimum: 0
                     type: integer
@@ -253,8 +254,8 @@ spec:
                           type: string
                         type: object
                       ipFamilyPolicy:
-                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
-                          to or from two addresses restarts the pods behind the Service.'
+                        description: 'As in a Kubernetes Service. Unset: `SingleStack`. If the cluster''s first IP family is IPv4, switching
+                          between single and dual stack restarts the pods behind the Service.'
                         enum:
                         - SingleStack
                         - PreferDualStack
@@ -278,16 +279,16 @@ spec:
                           type: string
                         type: object
                       ipFamilyPolicy:
-                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
-                          to or from two addresses restarts the pods behind the Service.'
+                        description: 'As in a Kubernetes Service. Unset: `SingleStack`. If the cluster''s first IP family is IPv4, switching
+                          between single and dual stack restarts the pods behind the Service.'
                         enum:
                         - SingleStack
                         - PreferDualStack
                         - RequireDualStack
                         type: string
                       sessionAffinity:
-                        description: With `None`, a cancel request can reach another compute than its statement, and is lost. The default
-                          is `ClientIP`, but `None` for the type LoadBalancer, since some clouds refuse `ClientIP`.
+                        description: '`ClientIP` sends all connections from one address to the same compute. With `None`, cancelling
+                          a query may fail. The default is `ClientIP`, but `None` for the type LoadBalancer.'
                         enum:
                         - ClientIP
                         - None
@@ -310,8 +311,8 @@ spec:
                           type: string
                         type: object
                       ipFamilyPolicy:
-                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
-                          to or from two addresses restarts the pods behind the Service.'
+                        description: 'As in a Kubernetes Service. Unset: `SingleStack`. If the cluster''s first IP family is IPv4, switching
+                          between single and dual stack restarts the pods behind the Service.'
                         enum:
                         - SingleStack
                         - PreferDualStack
@@ -337,7 +338,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               bootstrap:
-                description: Progress of the creation of the lakebase, as far as it cannot be observed elsewhere.
+                description: Progress of the lakebase's creation.
                 properties:
                   importAttempts:
                     description: How often the import was started for the generation of the spec in `importGeneration`.
@@ -375,11 +376,11 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               postgresMajor:
-                description: The major version of PostgreSQL that writes this log.
+                description: The major version of PostgreSQL that runs.
                 type: integer
                 format: int64
               term:
-                description: The highest term granted. During a failover it is the failover's term.
+                description: The number of the current primary's term. During a failover it is the new primary's.
                 type: integer
                 format: int64
               fencedTerm:
@@ -387,7 +388,7 @@ spec:
                 type: integer
                 format: int64
               primary:
-                description: The compute that was granted the current term. During a failover it is the old primary.
+                description: The primary's name. During a failover it is the old primary.
                 type: string
               unproven:
                 description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once the
@@ -639,7 +640,7 @@ spec:
                 type: integer
                 format: int64
               failover:
-                description: A change of the writer in progress. Storing this record grants its term to its target.
+                description: A failover or switchover in progress.
                 properties:
                   phase:
                     description: The current phase of a change of the writer. The change begins when it is recorded here, and ends with
@@ -732,7 +733,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               commitLsn:
-                description: The committed WAL position when this status was last written. A new position alone causes no write.
+                description: The committed WAL position when the status last changed for another reason.
                 type: string
               failovers:
                 description: The last five changes of the writer, newest first.
@@ -781,8 +782,7 @@ spec:
                       type: string
                     acknowledgedCommitsLost:
                       type: integer
-                      description: '0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise: the
-                        number is unknown.'
+                      description: 0 if the new primary has every commit that any member reported. Absent if that could not be verified.
                       format: int64
                     finishedMs:
                       description: When the change finished, as Unix time in milliseconds.
@@ -831,8 +831,8 @@ spec:
                 format: int64
               acceptedSpec:
                 type: object
-                description: 'On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator,
-                  while a later spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.'
+                description: 'On Kubernetes: the last valid spec, if it is at most 256 KiB. The operator follows it while the current
+                  spec is refused.'
                 x-kubernetes-preserve-unknown-fields: true
               previousSpec:
                 type: object
@@ -840,8 +840,7 @@ spec:
                   API server refuses the new pod of a lost member, the member starts as this spec says.'
                 x-kubernetes-preserve-unknown-fields: true
               refusedGeneration:
-                description: 'The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy:
-                  Retain` apply all the same.'
+                description: The generation of a spec that the operator has refused (`ManifestRefused`), or 0.
                 type: integer
                 format: int64
               phase:
@@ -890,11 +889,10 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               endOfLog:
-                description: The end of the log, set while page servers are ahead of it (`PagesAheadOfLog`). An export as of this position
-                  has every commit.
+                description: 'With `PagesAheadOfLog`: the end of the safekeepers'' WAL. An export as of this position has every commit.'
                 type: string
               conditions:
-                description: Answers to questions; for `kubectl wait`.
+                description: The health of the lakebase, for `kubectl wait`.
                 type: array
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys:
@@ -947,7 +945,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               survives:
-                description: What the lakebase would survive now; the condition `FaultTolerant` says why not more. Absent in a Branch.
+                description: The largest loss that the lakebase would survive now; see the condition `FaultTolerant`. Absent in a Branch.
                 type: string
               spreads:
                 description: Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status
@@ -1009,8 +1007,8 @@ spec:
                 items:
                   type: string
                 type: array
-                description: 'Declared changes that are not in force yet; each line names its member. Empty: all are in force. Absent:
-                  the status was written by an older operator, which does not track this.'
+                description: Changes of the manifest that have not taken effect yet, by member. Absent if an older operator wrote the
+                  status.
               volumes:
                 description: 'On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can
                   be corrected.'
@@ -1029,15 +1027,15 @@ spec:
                     type: integer
                     format: int64
                   sizeBytes:
-                    description: Layers in object storage that only the history needs.
+                    description: Size of the layers that only the history needs.
                     type: integer
                     format: int64
                   walBytes:
-                    description: About so much WAL of the history is in object storage, too.
+                    description: Approximate size of the history's WAL, which is also in object storage.
                     type: integer
                     format: int64
                   keeps:
-                    description: What the page servers keep at least, in words, as in `1 day`.
+                    description: The retention in words, as in `1 day`.
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -1080,12 +1078,12 @@ spec:
                       type: integer
                       format: int64
                     isInterrupted:
-                      description: A restore or an upgrade has ended its stream for good.
+                      description: True if the migration cannot continue, because of a restore or an upgrade.
                       type: boolean
                     stalledMs:
                       type: integer
-                      description: Since when the source keeps WAL that the lakebase does not take, in Unix milliseconds. Absent while
-                        the lakebase follows, and once the source has no slot for it.
+                      description: When the lakebase stopped applying the source's changes, so that WAL piles up at the source. Absent
+                        while changes are applied, and once the source has no slot for the migration.
                       format: int64
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
@@ -1221,7 +1219,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   backups:
-                    description: The runs of the backup job, or of the verification job.
+                    description: The job's schedule and failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -1302,7 +1300,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   proofs:
-                    description: The runs of the backup job, or of the verification job.
+                    description: The job's schedule and failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -1388,7 +1386,7 @@ spec:
                 description: Only with `spec.bootstrap.restore`, once a page server has reported.
                 properties:
                   bytes:
-                    description: What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more.
+                    description: What is left to copy from the backup. At 0 the lakebase no longer needs the backup or its credentials.
                     type: integer
                     format: int64
                   atMs:
@@ -1409,7 +1407,7 @@ spec:
                   lsn:
                     type: string
                   at:
-                    description: The time that belongs to `lsn`, in UTC.
+                    description: The point in time at which the branch begins, in UTC.
                     type: string
                   expires:
                     description: 'When the branch is removed, in UTC; empty: never.'
@@ -1420,7 +1418,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               branches:
-                description: In a LakebaseCluster all its branches; in a Branch those that are being made of it.
+                description: In a LakebaseCluster, all its branches; in a Branch, its children that are still being created.
                 items:
                   description: A named branch, as the lakebase and the branch's parent know it.
                   properties:
@@ -1533,7 +1531,7 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       bootstrap:
-                        description: Progress of the creation of the lakebase, as far as it cannot be observed elsewhere.
+                        description: Progress of the lakebase's creation.
                         properties:
                           importAttempts:
                             description: How often the import was started for the generation of the spec in `importGeneration`.
@@ -1574,11 +1572,11 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       postgresMajor:
-                        description: The major version of PostgreSQL that writes this log.
+                        description: The major version of PostgreSQL that runs.
                         type: integer
                         format: int64
                       term:
-                        description: The highest term granted. During a failover it is the failover's term.
+                        description: The number of the current primary's term. During a failover it is the new primary's.
                         type: integer
                         format: int64
                       fencedTerm:
@@ -1587,7 +1585,7 @@ spec:
                         type: integer
                         format: int64
                       primary:
-                        description: The compute that was granted the current term. During a failover it is the old primary.
+                        description: The primary's name. During a failover it is the old primary.
                         type: string
                       unproven:
                         description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once
@@ -1841,7 +1839,7 @@ spec:
                         type: integer
                         format: int64
                       failover:
-                        description: A change of the writer in progress. Storing this record grants its term to its target.
+                        description: A failover or switchover in progress.
                         properties:
                           phase:
                             description: The current phase of a change of the writer. The change begins when it is recorded here, and
@@ -1935,7 +1933,7 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       commitLsn:
-                        description: The committed WAL position when this status was last written. A new position alone causes no write.
+                        description: The committed WAL position when the status last changed for another reason.
                         type: string
                       failovers:
                         description: The last five changes of the writer, newest first.
@@ -1984,8 +1982,8 @@ spec:
                               type: string
                             acknowledgedCommitsLost:
                               type: integer
-                              description: '0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise:
-                                the number is unknown.'
+                              description: 0 if the new primary has every commit that any member reported. Absent if that could not
+                                be verified.
                               format: int64
                             finishedMs:
                               description: When the change finished, as Unix time in milliseconds.

@@ -34,8 +34,8 @@ spec:
                 description: The PostgreSQL that computes run.
                 properties:
                   majorVersion:
-                    description: 'The major version with which `bootstrap.initdb` creates the database. A change alone upgrades nothing:
-                      `lakebase upgrade` does, and `status.postgresMajor` says what runs.'
+                    description: The major version of a new database. To upgrade an existing one, run `lakebase upgrade`; changing this
+                      field is not enough.
                     enum:
                     - 17
                     - 18
@@ -46,8 +46,8 @@ spec:
                     description: 'Container image of the computes, on Kubernetes. Empty: the operator''s default engine image.'
                     type: string
                   allowUntestedMinor:
-                    description: Start a minor release of PostgreSQL that is newer than this release of Lakebase without checking it
-                      first. Such a release runs without this field, too, once it has passed the check.
+                    description: Skip the compatibility check that runs before a PostgreSQL minor release is started that Lakebase was
+                      not tested with.
                     type: boolean
                   hba:
                     description: Lines of `pg_hba.conf`. They come before the default rule, which requires a password. A change needs
@@ -62,8 +62,8 @@ spec:
                   parameters:
                     additionalProperties:
                       type: string
-                    description: PostgreSQL settings; write each value as a string. Changing a setting that PostgreSQL reads only at
-                      its start restarts the computes one by one.
+                    description: PostgreSQL settings; write each value as a string. Changing a setting that needs a restart restarts
+                      the computes one by one. `synchronous_standby_names` and the fixed settings in docs/reference/compute.md are refused.
                     maxProperties: 200
                     type: object
                     x-kubernetes-validations:
@@ -83,7 +83,7 @@ spec:
                     description: What computes serve at `/metrics/postgres`. A change restarts nothing.
                     properties:
                       enabled:
-                        description: False serves nothing. The metrics name databases and tables, and their port needs no login.
+                        description: False turns these metrics off. They reveal database and table names, and their port needs no login.
                         type: boolean
                         default: true
                       queries:
@@ -91,8 +91,8 @@ spec:
                           description: A query that runs at each scrape, read-only and for at most 3 s.
                           properties:
                             name:
-                              description: 'Each column that is no label becomes the metric `NAME_COLUMN`: a counter if it ends with
-                                `_total`, else a gauge.'
+                              description: 'Each result column that is not a label becomes the metric `NAME_COLUMN`: a counter if it
+                                ends with `_total`, else a gauge.'
                               maxLength: 63
                               pattern: ^[a-zA-Z][a-zA-Z0-9_]*$
                               type: string
@@ -138,7 +138,8 @@ spec:
                 type: object
                 default: {}
               bootstrap:
-                description: The initial contents of the lakebase. Read once, when the lakebase is created.
+                description: 'The initial contents of the lakebase: one of `initdb`, `import` and `restore`. Read once, when the lakebase
+                  is created.'
                 properties:
                   initdb:
                     description: Start with a new, empty database.
@@ -176,7 +177,7 @@ spec:
                         properties:
                           path:
                             type: string
-                            description: Absolute path of the data directory on this machine, for `lakebase-operator local`.
+                            description: Absolute path of the data directory on this machine. Not for Kubernetes.
                           volumeClaim:
                             description: A data directory on a volume of the same namespace, on Kubernetes.
                             properties:
@@ -210,8 +211,9 @@ spec:
                         x-kubernetes-validations:
                         - message: 'PostgreSQL uses it itself: write another'
                           rule: '!(self in [''postgres'', ''template0'', ''template1'']) && !self.startsWith(''pg_'')'
-                        description: 'The user that applications connect as. The operator creates this user and `database` if they are
-                          missing, and sets the user''s password. Unset: no user is created, and the imported users keep their passwords.'
+                        description: 'The user that applications connect as; set it together with `database`. The operator creates both
+                          if they are missing, and sets the user''s password. Unset: no user is created, and the imported users keep
+                          their passwords.'
                     required:
                     - from
                     type: object
@@ -232,7 +234,7 @@ spec:
                         pattern: ^(https?://([^\[\]/:@?#\s]+|\[[0-9a-fA-F:]+\])(:[0-9]{1,5})?(/[^@?#\s]*)?)?$
                         type: string
                       credentials:
-                        description: A Secret with the keys to the backup, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers
+                        description: A Secret with the backup's credentials, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers
                           are copied.
                         properties:
                           secretName:
@@ -253,8 +255,8 @@ spec:
                         maxLength: 2048
                         pattern: ^[A-Za-z0-9:/_.-]+$
                         type: string
-                        description: 'The `backup.to.kmsKey`, for a bucket that refuses writes without it: the restore writes an empty
-                          object there, which keeps the backup from removal. Reading needs no name of a key.'
+                        description: The `backup.to.kmsKey`. Needed only if the backup's bucket refuses writes without that key, because
+                          a restore writes a marker there.
                       of:
                         description: UUID of the lakebase that was backed up. Needed only if `from` has the backups of several.
                         maxLength: 36
@@ -270,10 +272,10 @@ spec:
                       number:
                         minimum: 1
                         type: integer
-                        description: 'The number of the backup. Unset: the newest one, or one that has the moment `at`.'
+                        description: 'The number of the backup. Unset: a backup that covers `at`, or else the newest.'
                         format: int64
                       copyFirst:
-                        description: Copy all layers before the lakebase starts. Its page servers then never get the keys to the backup.
+                        description: Copy all layers before the lakebase starts, so that page servers never get the backup's credentials.
                         type: boolean
                       database:
                         maxLength: 63
@@ -324,8 +326,7 @@ spec:
                       - message: 'PostgreSQL or the operator uses this name: write another'
                         rule: '!(self in [''postgres'', ''public'', ''none'']) && !self.startsWith(''pg_'') && !self.startsWith(''lakebase_'')'
                     ensure:
-                      description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object as
-                        it is.'
+                      description: '`absent` drops the object; deleting the entry from the manifest does not.'
                       enum:
                       - present
                       - absent
@@ -405,8 +406,7 @@ spec:
                       - message: 'PostgreSQL or the operator uses this name: write another'
                         rule: '!(self in [''postgres'', ''template0'', ''template1''])'
                     ensure:
-                      description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object as
-                        it is.'
+                      description: '`absent` drops the object; deleting the entry from the manifest does not.'
                       enum:
                       - present
                       - absent
@@ -440,15 +440,14 @@ spec:
                       description: Read only when the database is created.
                     schemas:
                       items:
-                        description: A schema. Only an empty one is dropped.
+                        description: 'A schema. `ensure: absent` drops it only if it is empty.'
                         properties:
                           name:
                             maxLength: 63
                             minLength: 1
                             type: string
                           ensure:
-                            description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object
-                              as it is.'
+                            description: '`absent` drops the object; deleting the entry from the manifest does not.'
                             enum:
                             - present
                             - absent
@@ -478,8 +477,7 @@ spec:
                             minLength: 1
                             type: string
                           ensure:
-                            description: '`absent` drops the object. An entry that is merely deleted from the manifest leaves the object
-                              as it is.'
+                            description: '`absent` drops the object; deleting the entry from the manifest does not.'
                             enum:
                             - present
                             - absent
@@ -494,7 +492,7 @@ spec:
                             maxLength: 63
                             minLength: 1
                             type: string
-                            description: 'Unset: it is created in the schema that it demands, or else in `public`.'
+                            description: 'Unset: the schema that the extension requires, or else `public`.'
                         required:
                         - name
                         type: object
@@ -524,15 +522,15 @@ spec:
                     format: int64
                     default: 2
                   spares:
-                    description: Computes that wait for a failover without PostgreSQL. They replay no WAL, serve no reads, and start
-                      with a cold cache.
+                    description: Computes that wait for a failover without running PostgreSQL. They serve no reads, and start with an
+                      empty cache.
                     maximum: 4
                     minimum: 0
                     type: integer
                     format: int64
                   resources:
-                    description: Resource requests and limits of the container, as in a pod. On Kubernetes, `shared_buffers`, `effective_cache_size`
-                      and `maintenance_work_mem` follow the memory, unless they are declared.
+                    description: Resource requests and limits of the container, as in a pod. On Kubernetes, the defaults of `shared_buffers`,
+                      `effective_cache_size` and `maintenance_work_mem` are derived from the memory.
                     properties:
                       requests:
                         description: Processors and memory of a container. The local platform ignores them.
@@ -580,8 +578,8 @@ spec:
                         type: object
                     type: object
                   cache:
-                    description: Local disk for pages that were read or written recently. It is deleted with its compute. The disk also
-                      gets room for `walSize`, for `temporarySize`, and 512Mi for logs and small files.
+                    description: Local disk for recently used pages, at least 16Mi. The whole disk is larger by `walSize`, `temporarySize`,
+                      and 512Mi for logs and small files.
                     properties:
                       size:
                         pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
@@ -590,8 +588,7 @@ spec:
                         - message: 'a number alone is bytes: write a unit, as in 20Gi'
                           rule: type(self) != int || self >= 1000000
                       storageClass:
-                        description: 'Name of the StorageClass, on Kubernetes. Empty: the default class; computes then use the disk
-                          of their node.'
+                        description: 'The Kubernetes StorageClass. Empty: the default class, or for a compute its node''s disk.'
                         type: string
                     required:
                     - size
@@ -604,18 +601,17 @@ spec:
                     x-kubernetes-validations:
                     - message: 'a number alone is bytes: write a unit, as in 20Gi'
                       rule: type(self) != int || self >= 1000000
-                    description: 'The most WAL on each compute''s disk; less than 512Mi counts as that. Beyond it, statements wait for
-                      a checkpoint. Unset: twice `max_wal_size` and what slots may keep, which is 2Gi, or 6Gi with `wal_level: logical`;
-                      slots may also take spare room.'
+                    description: 'Limit for WAL on each compute''s disk; values below 512Mi are raised to 512Mi. At the limit, statements
+                      wait for a checkpoint. Unset: twice `max_wal_size` plus room for slots, by default 2Gi, or 6Gi with `wal_level:
+                      logical`.'
                   temporarySize:
                     pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
                     - message: 'a number alone is bytes: write a unit, as in 20Gi'
                       rule: type(self) != int || self >= 1000000
-                    description: 'The most that the sorts and temporary tables of all sessions take on each compute''s disk. Beyond
-                      it, a statement fails. Less than 1Mi counts as that. Unset: a quarter of the cache, at least 256Mi, and more while
-                      the disk has room to spare.'
+                    description: 'Limit for temporary files and tables on each compute''s disk, at least 1Mi. A statement that would
+                      exceed it fails. Unset: a quarter of the cache, at least 256Mi, and more while the disk has free space.'
                   sleepAfter:
                     maxLength: 64
                     minLength: 1
@@ -623,8 +619,8 @@ spec:
                       ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
                       ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
-                    description: 'The computes are removed when the database was unused for this long, such as `10min`. The next connection
-                      starts one, and waits for it. Unset: never.'
+                    description: 'The computes stop when the database was unused for this long. The next connection starts one, and
+                      waits for it. Unset: never.'
                     x-kubernetes-validations:
                     - message: write at least 5s, or leave it out for never
                       rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
@@ -638,8 +634,8 @@ spec:
                       ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
                       ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
-                    description: 'The page servers are removed, too, after this long without a compute, such as `1h`; with the last
-                      of them, the safekeepers stop. Needs `sleepAfter`. Unset: never.'
+                    description: 'The page servers stop after the computes have slept this long. The safekeepers stop once no page server
+                      of the lakebase or its branches runs. Needs `sleepAfter`. Unset: never.'
                     x-kubernetes-validations:
                     - message: write at least 5s, or leave it out for never
                       rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
@@ -666,11 +662,10 @@ spec:
                   rule: '!has(self.storageSleepAfter) || has(self.sleepAfter)'
                 default: {}
               pooler:
-                description: PgBouncer in front of the primary. Its clients wait through planned changes of the primary, instead of
-                  failing.
+                description: PgBouncer in front of the primary. During a switchover, its clients wait instead of failing.
                 properties:
                   instances:
-                    description: Number of pods. One machine runs one process.
+                    description: Number of pods. Outside Kubernetes there is always one pooler.
                     maximum: 16
                     minimum: 1
                     type: integer
@@ -686,7 +681,8 @@ spec:
                   parameters:
                     additionalProperties:
                       type: string
-                    description: Settings of PgBouncer; write each value as a string. A change needs no restart.
+                    description: The PgBouncer settings that docs/reference/pooler.md lists; write each value as a string. A change
+                      needs no restart.
                     maxProperties: 41
                     type: object
                     x-kubernetes-validations:
@@ -748,8 +744,8 @@ spec:
                         type: object
                     type: object
                   image:
-                    description: 'An image of the operator, which has PgBouncer, on Kubernetes. Empty: the operator''s own when the
-                      pod is created.'
+                    description: 'Image of the pooler pods. It must be an operator image, which contains PgBouncer. Empty: the operator''s
+                      own.'
                     type: string
                 type: object
               safekeepers:
@@ -763,9 +759,8 @@ spec:
                     format: int64
                     default: 3
                   storage:
-                    description: The WAL disk of each safekeeper. Below 18Gi the primary is slowed earlier when object storage lags,
-                      so that the disks do not fill up. On Kubernetes the size can grow, but not fall below a size that all volumes
-                      have reached. The local platform ignores the size.
+                    description: The WAL disk of each safekeeper, on Kubernetes. It can grow, but not shrink. Below 18Gi, writes are
+                      slowed earlier when object storage lags.
                     properties:
                       size:
                         pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
@@ -774,8 +769,7 @@ spec:
                         - message: 'a number alone is bytes: write a unit, as in 20Gi'
                           rule: type(self) != int || self >= 1000000
                       storageClass:
-                        description: 'Name of the StorageClass, on Kubernetes. Empty: the default class; computes then use the disk
-                          of their node.'
+                        description: 'The Kubernetes StorageClass. Empty: the default class, or for a compute its node''s disk.'
                         type: string
                     required:
                     - size
@@ -853,16 +847,15 @@ spec:
                 description: The page servers, which build pages from the WAL and keep them in object storage.
                 properties:
                   shards:
-                    description: Number of shards, each with one page server. It can change to any other number while clients work;
-                      old and new page servers then run side by side for a while. With `autoscale`, only the number that a new lakebase
-                      begins with.
+                    description: Number of shards, each with one page server. It can change without downtime. With `autoscale`, it is
+                      only the initial number.
                     maximum: 256
                     minimum: 1
                     type: integer
                     format: int64
                     default: 1
                   autoscale:
-                    description: Split page servers that are busy or behind for minutes, and merge neighbours that were idle for a day.
+                    description: Add page servers when they are busy or behind for minutes, and merge them after a day of being idle.
                     properties:
                       min:
                         maximum: 256
@@ -882,8 +875,7 @@ spec:
                     - message: write a max that is at least min
                       rule: self.min <= self.max
                   cache:
-                    description: Local disk of each page server, for layers and for WAL on its way to object storage. The size can grow,
-                      like that of `safekeepers.storage`.
+                    description: Local disk of each page server. It can grow, but not shrink.
                     properties:
                       size:
                         pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
@@ -892,8 +884,7 @@ spec:
                         - message: 'a number alone is bytes: write a unit, as in 20Gi'
                           rule: type(self) != int || self >= 1000000
                       storageClass:
-                        description: 'Name of the StorageClass, on Kubernetes. Empty: the default class; computes then use the disk
-                          of their node.'
+                        description: 'The Kubernetes StorageClass. Empty: the default class, or for a compute its node''s disk.'
                         type: string
                     required:
                     - size
@@ -954,7 +945,7 @@ spec:
                 description: The object storage that holds the only durable copy of the pages.
                 properties:
                   url:
-                    description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.'
+                    description: '`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It cannot change.'
                     maxLength: 1024
                     pattern: ^(file:///.+|(s3|gs|az)://[^/@?#\s]+(/[^@?#]*)?)$
                     type: string
@@ -975,9 +966,8 @@ spec:
                     - secretName
                     type: object
                   serviceAccountName:
-                    description: 'A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity),
-                      instead of `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the namespace''s
-                      default.'
+                    description: 'A ServiceAccount with a cloud role (IRSA, EKS Pod Identity, workload identity), instead of `credentials`.
+                      Only pods that access the store use it, so computes do not. Empty: the namespace''s default.'
                     type: string
                   certificateAuthority:
                     description: A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust it
@@ -1028,9 +1018,8 @@ spec:
                         - secretName
                         type: object
                       serviceAccountName:
-                        description: 'A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity),
-                          instead of `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the
-                          namespace''s default.'
+                        description: 'A ServiceAccount with a cloud role (IRSA, EKS Pod Identity, workload identity), instead of `credentials`.
+                          Only pods that access the store use it, so computes do not. Empty: the namespace''s default.'
                         type: string
                       certificateAuthority:
                         description: A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust
@@ -1063,14 +1052,14 @@ spec:
                     type: string
                     default: 0 * * * *
                   keep:
-                    description: 'Which backups are kept: the newest, and each that one of these fields asks for. Without any field,
+                    description: 'Which backups are kept: the newest, and every backup that one of these fields selects. With no fields,
                       all are kept.'
                     properties:
                       last:
                         maximum: 1000
                         minimum: 0
                         type: integer
-                        description: This many of the newest backups. Without this field, a backup that a person asks for stays for
+                        description: This many of the newest backups. If this is unset, a backup made by `backup create` is kept for
                           three days.
                         format: int64
                       hourly:
@@ -1133,8 +1122,8 @@ spec:
                       ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
                       ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
-                    description: 'For a bucket with Object Lock: a layer is copied again when its copy has this age, such as `20d`,
-                      which renews its lock.'
+                    description: 'For a bucket with Object Lock: a layer is copied again at this age, in whole days, which renews its
+                      lock.'
                     x-kubernetes-validations:
                     - message: write whole days, 1d to 3650d
                       rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
@@ -1150,16 +1139,15 @@ spec:
                         * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
                         ?ms').find('[0-9.]+')) * 1.0 + 0.5) % 86400000 == 0
                   prune:
-                    description: 'False for keys that cannot delete: backups that are not kept stay until `lakebase engine backup prune`
-                      removes them.'
+                    description: Set to false if the credentials cannot delete. Expired backups then remain until you run `lakebase
+                      engine backup prune`.
                     type: boolean
                     default: true
                   maxRateMib:
                     maximum: 1000000
                     minimum: 1
                     type: integer
-                    description: 'The most MiB that a backup copies each second, on average. Without it: 40 on one machine, where commits
-                      use the same disk, and no limit on Kubernetes.'
+                    description: 'Limit for a backup''s average copy rate, in MiB/s. Unset: 40 on one machine, and no limit on Kubernetes.'
                     format: int64
                 required:
                 - to
@@ -1191,9 +1179,8 @@ spec:
                         - secretName
                         type: object
                       serviceAccountName:
-                        description: 'A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity),
-                          instead of `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the
-                          namespace''s default.'
+                        description: 'A ServiceAccount with a cloud role (IRSA, EKS Pod Identity, workload identity), instead of `credentials`.
+                          Only pods that access the store use it, so computes do not. Empty: the namespace''s default.'
                         type: string
                       certificateAuthority:
                         description: A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust
@@ -1242,8 +1229,8 @@ spec:
                     maxItems: 1000
                     type: array
                   excludeColumns:
-                    description: Columns that never reach the lake, also after a renaming. Each is `SCHEMA.TABLE.COLUMN`, and may have
-                      `*`.
+                    description: Columns that are never mirrored, even after they are renamed. Each is `SCHEMA.TABLE.COLUMN`, and may
+                      contain `*`.
                     items:
                       maxLength: 200
                       pattern: ^[^"]+\.[^"]+\.[^"]+$
@@ -1257,12 +1244,12 @@ spec:
                         pattern: ^[^"]+$
                         type: string
                       type: array
-                    description: 'By `SCHEMA.TABLE`: the only columns that are mirrored, so that one that is added later stays out.
-                      Both may have `*`.'
+                    description: Maps `SCHEMA.TABLE` to the only columns to mirror, so columns added later are left out. All names may
+                      contain `*`.
                     maxProperties: 1000
                     type: object
                   columnTypes:
-                    description: Decimals for plain `numeric` and for `money`, and rules for values that Iceberg cannot hold.
+                    description: How to convert columns whose values Iceberg cannot hold exactly.
                     items:
                       description: How some columns are mirrored. For each of `type` and `outOfRange`, the first entry that sets it
                         for a column counts.
@@ -1279,8 +1266,8 @@ spec:
                           description: '`decimal(P,S)`, for columns of `numeric` and `money`. Values are rounded to S digits behind
                             the point.'
                         outOfRange:
-                          description: '`Stop` stops the table, which is the default. `SetNull` writes NULL. `Clamp` writes a bound,
-                            and NULL for NaN.'
+                          description: 'For a value that Iceberg cannot hold: `Stop` (the default) stops mirroring the table, `SetNull`
+                            writes NULL, and `Clamp` writes the nearest valid value, or NULL for NaN.'
                           enum:
                           - Stop
                           - SetNull
@@ -1292,7 +1279,7 @@ spec:
                     maxItems: 1000
                     type: array
                   asText:
-                    description: Columns that are mirrored as PostgreSQL prints them, which holds every value. Each is `SCHEMA.TABLE.COLUMN`.
+                    description: Columns to mirror as text, which preserves every value. Each is `SCHEMA.TABLE.COLUMN`.
                     items:
                       maxLength: 200
                       pattern: ^[^"]+\.[^"]+\.[^"]+$
@@ -1300,7 +1287,7 @@ spec:
                     maxItems: 1000
                     type: array
                   every:
-                    description: The time from one round to the next. Each round commits the tables that have changed.
+                    description: How often changes are committed to the Iceberg tables.
                     maxLength: 64
                     minLength: 1
                     pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
@@ -1319,7 +1306,7 @@ spec:
                         ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 3600000
                     default: 10s
                   keepFor:
-                    description: How long replaced files stay, and so the longest time that a query of the lake may take.
+                    description: How long replaced Iceberg files are kept. A query of the lake that runs longer may fail.
                     maxLength: 64
                     minLength: 1
                     pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
@@ -1338,7 +1325,7 @@ spec:
                         + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 2592000000
                     default: 1h
                   catalog:
-                    description: 'Unset: readers find a table by its directory, and need no server.'
+                    description: 'An Iceberg REST catalog. Unset: readers open a table by its directory.'
                     properties:
                       url:
                         description: The address without `/v1`.
@@ -1366,7 +1353,7 @@ spec:
                     description: 'Container image of the mirror, on Kubernetes. Empty: the operator''s default.'
                     type: string
                   resources:
-                    description: Those of the mirror. Its replica has those of the computes.
+                    description: For the mirror. The replica that it reads from gets `compute.resources`.
                     properties:
                       requests:
                         description: Processors and memory of a container. The local platform ignores them.
@@ -1414,8 +1401,8 @@ spec:
                         type: object
                     type: object
                   scratchSize:
-                    description: 'On Kubernetes: the room that the mirror requests on its node''s disk. It needs 30 bytes for each row,
-                      and 500Mi.'
+                    description: 'On Kubernetes: disk space that the mirror requests on its node. It needs 500Mi plus 30 bytes for each
+                      mirrored row.'
                     pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -1435,8 +1422,8 @@ spec:
                       ?(?:h|hrs?|hours?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:m|mins?|minutes?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
                       ?(?:s|secs?|seconds?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:ms) ?)?$
                     type: string
-                    description: 'Every moment of this period, such as `7d`, stays readable. `status.history` has its cost. Unset: a
-                      day. With `1s`, only `historySize` counts.'
+                    description: 'How far back you can branch or restore, such as `7d`. `status.history` shows the storage used. Unset:
+                      a day. With `1s`, only `historySize` counts.'
                     x-kubernetes-validations:
                     - message: write 1s to 3650d
                       rule: int(double('0' + self.find('[0-9.]+ ?w').find('[0-9.]+')) * 604800000.0 + double('0' + self.find('[0-9.]+
@@ -1448,8 +1435,7 @@ spec:
                         * 60000.0 + double('0' + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+
                         ?ms').find('[0-9.]+')) * 1.0 + 0.5) <= 315360000000
                   historySize:
-                    description: Every position within this many bytes of recent WAL stays readable, however old it is. Object storage
-                      keeps that WAL, too.
+                    description: The history also covers at least this much of the latest WAL, however old that is.
                     pattern: ^(\+?([0-9]+\.?[0-9]*|\.[0-9]+)([KMGTPE]i|[kMGTPE]|[eE][+-]?[0-9]{1,2})|[0-9]{7,}([0-9]{3}m)?)$
                     x-kubernetes-int-or-string: true
                     x-kubernetes-validations:
@@ -1483,7 +1469,7 @@ spec:
                 description: When the operator replaces a primary that seems to have failed.
                 properties:
                   detection:
-                    description: How long two independent signals must agree that the primary is gone before a failover begins.
+                    description: How long the primary must be unreachable before a failover begins.
                     maxLength: 64
                     minLength: 1
                     pattern: ^(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:w|weeks?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?) ?(?:d|days?) ?)?(?:([0-9]{1,12}(?:\.[0-9]{1,6})?)
@@ -1506,9 +1492,9 @@ spec:
                 default:
                   detection: 1500ms
               mustSurvive:
-                description: 'The loss that the lakebase has to survive. A new lakebase waits for three nodes or zones, and an existing
-                  one moves its safekeepers there. Unset: it starts anywhere, spreads when there is room, and warns unless it survives
-                  the loss of a node. `Nothing`: no moves and no warning.'
+                description: 'With `Node` or `Zone`, a new lakebase waits for three nodes or zones, and an existing one moves its safekeepers
+                  apart. Unset: it starts anywhere, spreads when there is room, and warns if it would not survive losing a node. `Nothing`
+                  disables moves and warnings.'
                 enum:
                 - Nothing
                 - Node
@@ -1518,8 +1504,8 @@ spec:
                 description: True stops all actions of the operator on this lakebase, failover included.
                 type: boolean
               fenced:
-                description: 'True keeps every writer out: no commit is acknowledged. When it is false again, a writer is elected as
-                  in a failover.'
+                description: 'True stops all writes: no commit is acknowledged. When it is false again, a primary is chosen as in a
+                  failover.'
                 type: boolean
               services:
                 description: 'The Services that clients connect to: `rw` leads to the primary, `ro` to the read replicas.'
@@ -1540,8 +1526,8 @@ spec:
                           type: string
                         type: object
                       ipFamilyPolicy:
-                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
-                          to or from two addresses restarts the pods behind the Service.'
+                        description: 'As in a Kubernetes Service. Unset: `SingleStack`. If the cluster''s first IP family is IPv4, switching
+                          between single and dual stack restarts the pods behind the Service.'
                         enum:
                         - SingleStack
                         - PreferDualStack
@@ -1565,16 +1551,16 @@ spec:
                           type: string
                         type: object
                       ipFamilyPolicy:
-                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
-                          to or from two addresses restarts the pods behind the Service.'
+                        description: 'As in a Kubernetes Service. Unset: `SingleStack`. If the cluster''s first IP family is IPv4, switching
+                          between single and dual stack restarts the pods behind the Service.'
                         enum:
                         - SingleStack
                         - PreferDualStack
                         - RequireDualStack
                         type: string
                       sessionAffinity:
-                        description: With `None`, a cancel request can reach another compute than its statement, and is lost. The default
-                          is `ClientIP`, but `None` for the type LoadBalancer, since some clouds refuse `ClientIP`.
+                        description: '`ClientIP` sends all connections from one address to the same compute. With `None`, cancelling
+                          a query may fail. The default is `ClientIP`, but `None` for the type LoadBalancer.'
                         enum:
                         - ClientIP
                         - None
@@ -1597,8 +1583,8 @@ spec:
                           type: string
                         type: object
                       ipFamilyPolicy:
-                        description: 'As in a Service. Unset: one address, of the cluster''s first family. Where that is IPv4, a change
-                          to or from two addresses restarts the pods behind the Service.'
+                        description: 'As in a Kubernetes Service. Unset: `SingleStack`. If the cluster''s first IP family is IPv4, switching
+                          between single and dual stack restarts the pods behind the Service.'
                         enum:
                         - SingleStack
                         - PreferDualStack
@@ -1619,15 +1605,14 @@ spec:
                 type: object
               deletionPolicy:
                 description: What happens to the volumes of safekeepers and page servers, and to the objects in the bucket, when the
-                  cluster is deleted. After `Retain` the same manifest finds its data again; after `Delete` it creates a new lakebase.
+                  lakebase is deleted. After `Retain` the same manifest finds its data again; after `Delete` it creates a new lakebase.
                 enum:
                 - Retain
                 - Delete
                 type: string
                 default: Retain
               overlay:
-                description: 'Patches that are merged into the pods of each role: labels, tolerations, affinity, volumes, priority class.
-                  The local platform ignores them.'
+                description: Patches that are merged into each role's pods on Kubernetes, such as labels, tolerations, affinity or volumes.
                 properties:
                   compute:
                     properties:
@@ -1715,7 +1700,7 @@ spec:
                         x-kubernetes-preserve-unknown-fields: true
                     type: object
                   lakehouse:
-                    description: For the mirror. Its replica gets the patch of the computes.
+                    description: For the mirror. The replica that it reads from gets `overlay.compute`.
                     properties:
                       metadata:
                         properties:
@@ -1749,7 +1734,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               bootstrap:
-                description: Progress of the creation of the lakebase, as far as it cannot be observed elsewhere.
+                description: Progress of the lakebase's creation.
                 properties:
                   importAttempts:
                     description: How often the import was started for the generation of the spec in `importGeneration`.
@@ -1787,11 +1772,11 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               postgresMajor:
-                description: The major version of PostgreSQL that writes this log.
+                description: The major version of PostgreSQL that runs.
                 type: integer
                 format: int64
               term:
-                description: The highest term granted. During a failover it is the failover's term.
+                description: The number of the current primary's term. During a failover it is the new primary's.
                 type: integer
                 format: int64
               fencedTerm:
@@ -1799,7 +1784,7 @@ spec:
                 type: integer
                 format: int64
               primary:
-                description: The compute that was granted the current term. During a failover it is the old primary.
+                description: The primary's name. During a failover it is the old primary.
                 type: string
               unproven:
                 description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once the
@@ -2051,7 +2036,7 @@ spec:
                 type: integer
                 format: int64
               failover:
-                description: A change of the writer in progress. Storing this record grants its term to its target.
+                description: A failover or switchover in progress.
                 properties:
                   phase:
                     description: The current phase of a change of the writer. The change begins when it is recorded here, and ends with
@@ -2144,7 +2129,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               commitLsn:
-                description: The committed WAL position when this status was last written. A new position alone causes no write.
+                description: The committed WAL position when the status last changed for another reason.
                 type: string
               failovers:
                 description: The last five changes of the writer, newest first.
@@ -2193,8 +2178,7 @@ spec:
                       type: string
                     acknowledgedCommitsLost:
                       type: integer
-                      description: '0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise: the
-                        number is unknown.'
+                      description: 0 if the new primary has every commit that any member reported. Absent if that could not be verified.
                       format: int64
                     finishedMs:
                       description: When the change finished, as Unix time in milliseconds.
@@ -2243,8 +2227,8 @@ spec:
                 format: int64
               acceptedSpec:
                 type: object
-                description: 'On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator,
-                  while a later spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.'
+                description: 'On Kubernetes: the last valid spec, if it is at most 256 KiB. The operator follows it while the current
+                  spec is refused.'
                 x-kubernetes-preserve-unknown-fields: true
               previousSpec:
                 type: object
@@ -2252,8 +2236,7 @@ spec:
                   API server refuses the new pod of a lost member, the member starts as this spec says.'
                 x-kubernetes-preserve-unknown-fields: true
               refusedGeneration:
-                description: 'The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy:
-                  Retain` apply all the same.'
+                description: The generation of a spec that the operator has refused (`ManifestRefused`), or 0.
                 type: integer
                 format: int64
               phase:
@@ -2302,11 +2285,10 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               endOfLog:
-                description: The end of the log, set while page servers are ahead of it (`PagesAheadOfLog`). An export as of this position
-                  has every commit.
+                description: 'With `PagesAheadOfLog`: the end of the safekeepers'' WAL. An export as of this position has every commit.'
                 type: string
               conditions:
-                description: Answers to questions; for `kubectl wait`.
+                description: The health of the lakebase, for `kubectl wait`.
                 type: array
                 x-kubernetes-list-type: map
                 x-kubernetes-list-map-keys:
@@ -2359,7 +2341,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               survives:
-                description: What the lakebase would survive now; the condition `FaultTolerant` says why not more. Absent in a Branch.
+                description: The largest loss that the lakebase would survive now; see the condition `FaultTolerant`. Absent in a Branch.
                 type: string
               spreads:
                 description: Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status
@@ -2421,8 +2403,8 @@ spec:
                 items:
                   type: string
                 type: array
-                description: 'Declared changes that are not in force yet; each line names its member. Empty: all are in force. Absent:
-                  the status was written by an older operator, which does not track this.'
+                description: Changes of the manifest that have not taken effect yet, by member. Absent if an older operator wrote the
+                  status.
               volumes:
                 description: 'On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can
                   be corrected.'
@@ -2441,15 +2423,15 @@ spec:
                     type: integer
                     format: int64
                   sizeBytes:
-                    description: Layers in object storage that only the history needs.
+                    description: Size of the layers that only the history needs.
                     type: integer
                     format: int64
                   walBytes:
-                    description: About so much WAL of the history is in object storage, too.
+                    description: Approximate size of the history's WAL, which is also in object storage.
                     type: integer
                     format: int64
                   keeps:
-                    description: What the page servers keep at least, in words, as in `1 day`.
+                    description: The retention in words, as in `1 day`.
                     type: string
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
@@ -2492,12 +2474,12 @@ spec:
                       type: integer
                       format: int64
                     isInterrupted:
-                      description: A restore or an upgrade has ended its stream for good.
+                      description: True if the migration cannot continue, because of a restore or an upgrade.
                       type: boolean
                     stalledMs:
                       type: integer
-                      description: Since when the source keeps WAL that the lakebase does not take, in Unix milliseconds. Absent while
-                        the lakebase follows, and once the source has no slot for it.
+                      description: When the lakebase stopped applying the source's changes, so that WAL piles up at the source. Absent
+                        while changes are applied, and once the source has no slot for the migration.
                       format: int64
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
@@ -2633,7 +2615,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   backups:
-                    description: The runs of the backup job, or of the verification job.
+                    description: The job's schedule and failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -2714,7 +2696,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   proofs:
-                    description: The runs of the backup job, or of the verification job.
+                    description: The job's schedule and failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -2800,7 +2782,7 @@ spec:
                 description: Only with `spec.bootstrap.restore`, once a page server has reported.
                 properties:
                   bytes:
-                    description: What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more.
+                    description: What is left to copy from the backup. At 0 the lakebase no longer needs the backup or its credentials.
                     type: integer
                     format: int64
                   atMs:
@@ -2821,7 +2803,7 @@ spec:
                   lsn:
                     type: string
                   at:
-                    description: The time that belongs to `lsn`, in UTC.
+                    description: The point in time at which the branch begins, in UTC.
                     type: string
                   expires:
                     description: 'When the branch is removed, in UTC; empty: never.'
@@ -2832,7 +2814,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               branches:
-                description: In a LakebaseCluster all its branches; in a Branch those that are being made of it.
+                description: In a LakebaseCluster, all its branches; in a Branch, its children that are still being created.
                 items:
                   description: A named branch, as the lakebase and the branch's parent know it.
                   properties:
@@ -2945,7 +2927,7 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       bootstrap:
-                        description: Progress of the creation of the lakebase, as far as it cannot be observed elsewhere.
+                        description: Progress of the lakebase's creation.
                         properties:
                           importAttempts:
                             description: How often the import was started for the generation of the spec in `importGeneration`.
@@ -2986,11 +2968,11 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       postgresMajor:
-                        description: The major version of PostgreSQL that writes this log.
+                        description: The major version of PostgreSQL that runs.
                         type: integer
                         format: int64
                       term:
-                        description: The highest term granted. During a failover it is the failover's term.
+                        description: The number of the current primary's term. During a failover it is the new primary's.
                         type: integer
                         format: int64
                       fencedTerm:
@@ -2999,7 +2981,7 @@ spec:
                         type: integer
                         format: int64
                       primary:
-                        description: The compute that was granted the current term. During a failover it is the old primary.
+                        description: The primary's name. During a failover it is the old primary.
                         type: string
                       unproven:
                         description: Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once
@@ -3253,7 +3235,7 @@ spec:
                         type: integer
                         format: int64
                       failover:
-                        description: A change of the writer in progress. Storing this record grants its term to its target.
+                        description: A failover or switchover in progress.
                         properties:
                           phase:
                             description: The current phase of a change of the writer. The change begins when it is recorded here, and
@@ -3347,7 +3329,7 @@ spec:
                         type: object
                         x-kubernetes-preserve-unknown-fields: true
                       commitLsn:
-                        description: The committed WAL position when this status was last written. A new position alone causes no write.
+                        description: The committed WAL position when the status last changed for another reason.
                         type: string
                       failovers:
                         description: The last five changes of the writer, newest first.
@@ -3396,8 +3378,8 @@ spec:
                               type: string
                             acknowledgedCommitsLost:
                               type: integer
-                              description: '0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise:
-                                the number is unknown.'
+                              description: 0 if the new primary has every commit that any member reported. Absent if that could not
+                                be verified.
                               format: int64
                             finishedMs:
                               description: When the change finished, as Unix time in milliseconds.

@@ -29,10 +29,10 @@ class BackupStorage(ObjectStorage):
 
 
 class Keep(Model):
-    """Which backups are kept: the newest, and each that one of these fields asks for. Without any field, all are kept."""
+    """Which backups are kept: the newest, and every backup that one of these fields selects. With no fields, all are kept."""
 
     last: _Count | None = None
-    """This many of the newest backups. Without this field, a backup that a person asks for stays for three days."""
+    """This many of the newest backups. If this is unset, a backup made by `backup create` is kept for three days."""
     hourly: _Count | None = None
     """One backup for each of this many hours."""
     daily: _Count | None = None
@@ -75,13 +75,11 @@ class Backup(Model):
             (f"{SELF_MS} >= {DAY_MS} && {SELF_MS} <= {_RENEW_MS_MAX} && {SELF_MS} % {DAY_MS} == 0", _WHOLE_DAYS)
         ),
     )
-    """For a bucket with Object Lock: a layer is copied again when its copy has this age, such as `20d`, which renews its lock."""
+    """For a bucket with Object Lock: a layer is copied again at this age, in whole days, which renews its lock."""
     prune: bool = True
-    """False for keys that cannot delete: backups that are not kept stay until `lakebase engine backup prune` removes them."""
+    """Set to false if the credentials cannot delete. Expired backups then remain until you run `lakebase engine backup prune`."""
     max_rate_mib: Annotated[int, Field(ge=1, le=1_000_000, strict=True)] | None = None
-    """The most MiB that a backup copies each second, on average. Without it: 40 on one machine, where commits use the same disk,
-    and no limit on Kubernetes.
-    """
+    """Limit for a backup's average copy rate, in MiB/s. Unset: 40 on one machine, and no limit on Kubernetes."""
 
 
 def parse_keep_hours(text: str) -> int:

@@ -65,7 +65,7 @@ class Run(OperatorModel):
 
 
 class Runs(OperatorModel):
-    """The runs of the backup job, or of the verification job."""
+    """The job's schedule and failures."""
 
     running: Run | None = None
     ended: int = 0
@@ -121,7 +121,7 @@ class Borrowing(OperatorModel):
     """How much a lakebase that began with `bootstrap.restore` still reads from that backup."""
 
     bytes: int
-    """What is left to copy. At 0 the lakebase needs neither that backup nor its keys any more."""
+    """What is left to copy from the backup. At 0 the lakebase no longer needs the backup or its credentials."""
     at_ms: int = 0
     """When `bytes` was noted."""
     problem: str = ""

@@ -50,7 +50,7 @@ class BranchCompute(Model):
 
     replicas: Annotated[int, Field(ge=0, le=REPLICAS_MAX)] = 0
     spares: SpareCount = 0
-    """Computes that wait for a failover without PostgreSQL. The number of the lakebase is not inherited."""
+    """Computes that wait for a failover without running PostgreSQL. Not inherited from the lakebase."""
     resources: Resources | None = None
     """Unset: those of the lakebase's computes."""
 
@@ -68,8 +68,8 @@ class BranchPostgres(Model):
     """How the PostgreSQL of a branch differs from that of the lakebase."""
 
     major_version: Major | None = Field(default=None, exclude_if=lambda value: value is None)
-    """A later major than the lakebase's makes the branch an upgraded copy, for trying. It is read once, when the branch is made,
-    and does not go with `parent` or `at`.
+    """A version above the lakebase's makes the branch an upgraded copy for testing. It cannot change later, or be combined
+    with `parent` or `at`.
     """
     superuser_access: bool = False
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
@@ -97,13 +97,13 @@ class BranchSpec(Model):
     expires_after: Annotated[DurationMs, within(_EXPIRES_ADVICE, 1000, PERIOD_MS_MAX)] | None = Field(
         default=None, json_schema_extra=rules((f"{SELF_MS} >= 1000 && {SELF_MS} <= {PERIOD_MS_MAX}", _EXPIRES_ADVICE))
     )
-    """The branch's data and members are removed this long after it was declared. It can change until then. Unset: never."""
+    """The branch and its data are deleted this long after its creation. You can change this until then. Unset: never."""
     on_create_sql: tuple[str, ...] = Field(
         default=(), max_length=TEXTS_MAX, validation_alias="onCreateSQL", serialization_alias="onCreateSQL"
     )
     """SQL statements that the superuser runs once in the lakebase's declared database, before any client can connect."""
     id: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
-    """UUID of an unclaimed branch in object storage, to take it up again. Empty: a new branch."""
+    """To reuse a branch that is in object storage but has no manifest: its UUID, from `status`. Empty: a new branch."""
     postgres: BranchPostgres = BranchPostgres()
     compute: BranchCompute = BranchCompute()
     page_servers: BranchPageServers = BranchPageServers()
@@ -111,7 +111,7 @@ class BranchSpec(Model):
 
 
 class Branch(Model):
-    """A database of its own that begins as a lakebase was at some moment. No data is copied."""
+    """A writable copy of a lakebase as of a point in time. No data is copied."""
 
     api_version: Literal["lakebase.dev/v1alpha1"]
     kind: Literal["Branch"]

@@ -11,11 +11,11 @@ class History(OperatorModel):
     begins_ms: int = 0
     """0 if the page servers do not know the time."""
     size_bytes: int = 0
-    """Layers in object storage that only the history needs."""
+    """Size of the layers that only the history needs."""
     wal_bytes: int = 0
-    """About so much WAL of the history is in object storage, too."""
+    """Approximate size of the history's WAL, which is also in object storage."""
     keeps: str = ""
-    """What the page servers keep at least, in words, as in `1 day`."""
+    """The retention in words, as in `1 day`."""
 
 
 class BranchState(StrEnum):
@@ -77,7 +77,7 @@ class Origin(OperatorModel):
     """Name of the lakebase or the branch that it was made of."""
     lsn: str = ""
     at: str = ""
-    """The time that belongs to `lsn`, in UTC."""
+    """The point in time at which the branch begins, in UTC."""
     expires: str = ""
     """When the branch is removed, in UTC; empty: never."""
     holds_alone: str = ""

@@ -141,22 +141,20 @@ class Postgres(Model):
     """The PostgreSQL that computes run."""
 
     major_version: Major = POSTGRES_MAJOR
-    """The major version with which `bootstrap.initdb` creates the database. A change alone upgrades nothing: `lakebase upgrade`
-    does, and `status.postgresMajor` says what runs.
+    """The major version of a new database. To upgrade an existing one, run `lakebase upgrade`; changing this field is not
+    enough.
     """
     image: str = ""
     """Container image of the computes, on Kubernetes. Empty: the operator's default engine image."""
     allow_untested_minor: bool = False
-    """Start a minor release of PostgreSQL that is newer than this release of Lakebase without checking it first. Such a
-    release runs without this field, too, once it has passed the check.
-    """
+    """Skip the compatibility check that runs before a PostgreSQL minor release is started that Lakebase was not tested with."""
     hba: tuple[str, ...] = Field(default=(), max_length=TEXTS_MAX)
     """Lines of `pg_hba.conf`. They come before the default rule, which requires a password. A change needs no restart."""
     superuser_access: bool = False
     """Whether `postgres` may connect over the network, with the password of the Secret NAME-superuser."""
     parameters: Parameters = Field(default_factory=dict)
-    """PostgreSQL settings; write each value as a string. Changing a setting that PostgreSQL reads only at its start restarts
-    the computes one by one.
+    """PostgreSQL settings; write each value as a string. Changing a setting that needs a restart restarts the computes one by
+    one. `synchronous_standby_names` and the fixed settings in docs/reference/compute.md are refused.
     """
     metrics: PostgresMetrics | None = Field(default=None, exclude_if=lambda value: value is None)
 
@@ -204,7 +202,7 @@ class ImportSource(Model):
     )
 
     path: str | None = None
-    """Absolute path of the data directory on this machine, for `lakebase-operator local`."""
+    """Absolute path of the data directory on this machine. Not for Kubernetes."""
     volume_claim: VolumeClaimReference | None = None
 
     @field_validator("path")
@@ -231,8 +229,8 @@ class Import(Model):
     source: ImportSource = Field(validation_alias="from", serialization_alias="from")
     database: Identifier | None = None
     owner: Identifier | None = None
-    """The user that applications connect as. The operator creates this user and `database` if they are missing, and sets the
-    user's password. Unset: no user is created, and the imported users keep their passwords.
+    """The user that applications connect as; set it together with `database`. The operator creates both if they are missing,
+    and sets the user's password. Unset: no user is created, and the imported users keep their passwords.
     """
 
     @model_validator(mode="after")
@@ -252,12 +250,12 @@ class Restore(Model):
     endpoint: Endpoint = ""
     """`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3."""
     credentials: SecretReference | None = None
-    """A Secret with the keys to the backup, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers are copied."""
+    """A Secret with the backup's credentials, such as `AWS_ACCESS_KEY_ID`. It is needed until all layers are copied."""
     certificate_authority: SecretReference | None = None
     """A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust it already."""
     kms_key: KmsKey | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The `backup.to.kmsKey`, for a bucket that refuses writes without it: the restore writes an empty object there, which keeps
-    the backup from removal. Reading needs no name of a key.
+    """The `backup.to.kmsKey`. Needed only if the backup's bucket refuses writes without that key, because a restore writes a
+    marker there.
     """
     of: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
     """UUID of the lakebase that was backed up. Needed only if `from` has the backups of several."""
@@ -266,9 +264,9 @@ class Restore(Model):
     )
     """A time with its zone, as in `2026-12-22T08:00:00Z`, or a position in WAL. Empty: the end of the backup."""
     number: Annotated[int, Field(ge=1, strict=True)] | None = None
-    """The number of the backup. Unset: the newest one, or one that has the moment `at`."""
+    """The number of the backup. Unset: a backup that covers `at`, or else the newest."""
     copy_first: bool = False
-    """Copy all layers before the lakebase starts. Its page servers then never get the keys to the backup."""
+    """Copy all layers before the lakebase starts, so that page servers never get the backup's credentials."""
     database: Identifier = "app"
     owner: Identifier = "app"
     """The user that applications connect as. It gets a new password; other users keep theirs."""
@@ -291,7 +289,7 @@ class Restore(Model):
 
 
 class Bootstrap(Model):
-    """The initial contents of the lakebase. Read once, when the lakebase is created."""
+    """The initial contents of the lakebase: one of `initdb`, `import` and `restore`. Read once, when the lakebase is created."""
 
     initdb: Initdb | None = None
     import_: Import | None = Field(default=None, validation_alias="import", serialization_alias="import")
@@ -317,7 +315,7 @@ class Volume(Model):
 
     size: SizeBytes
     storage_class: str = ""
-    """Name of the StorageClass, on Kubernetes. Empty: the default class; computes then use the disk of their node."""
+    """The Kubernetes StorageClass. Empty: the default class, or for a compute its node's disk."""
 
 
 def _only_grows(where: str, role: str) -> tuple[str, str]:
@@ -374,36 +372,37 @@ class Compute(Model):
 
     replicas: Annotated[int, Field(ge=0, le=REPLICAS_MAX)] = 2
     spares: SpareCount = 0
-    """Computes that wait for a failover without PostgreSQL. They replay no WAL, serve no reads, and start with a cold cache."""
+    """Computes that wait for a failover without running PostgreSQL. They serve no reads, and start with an empty cache."""
     resources: Resources = Resources()
-    """Resource requests and limits of the container, as in a pod. On Kubernetes, `shared_buffers`, `effective_cache_size` and
-    `maintenance_work_mem` follow the memory, unless they are declared.
+    """Resource requests and limits of the container, as in a pod. On Kubernetes, the defaults of `shared_buffers`,
+    `effective_cache_size` and `maintenance_work_mem` are derived from the memory.
     """
     cache: Volume = Volume(size=10 << 30)
-    """Local disk for pages that were read or written recently. It is deleted with its compute. The disk also gets room
-    for `walSize`, for `temporarySize`, and 512Mi for logs and small files.
+    """Local disk for recently used pages, at least 16Mi. The whole disk is larger by `walSize`, `temporarySize`, and 512Mi
+    for logs and small files.
     """
     wal_size: SizeBytes | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The most WAL on each compute's disk; less than 512Mi counts as that. Beyond it, statements wait for a checkpoint. Unset:
-    twice `max_wal_size` and what slots may keep, which is 2Gi, or 6Gi with `wal_level: logical`; slots may also take spare room.
+    """Limit for WAL on each compute's disk; values below 512Mi are raised to 512Mi. At the limit, statements wait for a
+    checkpoint. Unset: twice `max_wal_size` plus room for slots, by default 2Gi, or 6Gi with `wal_level: logical`.
     """
     temporary_size: SizeBytes | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The most that the sorts and temporary tables of all sessions take on each compute's disk. Beyond it, a statement fails.
-    Less than 1Mi counts as that. Unset: a quarter of the cache, at least 256Mi, and more while the disk has room to spare.
+    """Limit for temporary files and tables on each compute's disk, at least 1Mi. A statement that would exceed it fails.
+    Unset: a quarter of the cache, at least 256Mi, and more while the disk has free space.
     """
     sleep_after: Annotated[DurationMs, within(_SLEEP_AFTER_ADVICE, SLEEP_AFTER_MS_MIN)] | None = Field(
         default=None, json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE))
     )
-    """The computes are removed when the database was unused for this long, such as `10min`. The next connection starts one, and
-    waits for it. Unset: never.
+    """The computes stop when the database was unused for this long. The next connection starts one, and waits for it. Unset:
+    never.
     """
     storage_sleep_after: Annotated[DurationMs, within(_SLEEP_AFTER_ADVICE, SLEEP_AFTER_MS_MIN)] | None = Field(
         default=None,
         exclude_if=lambda value: value is None,
         json_schema_extra=rules((f"{SELF_MS} >= {SLEEP_AFTER_MS_MIN}", _SLEEP_AFTER_ADVICE)),
     )
-    """The page servers are removed, too, after this long without a compute, such as `1h`; with the last of them, the
-    safekeepers stop. Needs `sleepAfter`. Unset: never."""
+    """The page servers stop after the computes have slept this long. The safekeepers stop once no page server of the lakebase
+    or its branches runs. Needs `sleepAfter`. Unset: never.
+    """
     monitoring_roles: tuple[Annotated[str, Field(min_length=1, max_length=63)], ...] = Field(
         default=(), max_length=TEXTS_MAX
     )
@@ -441,9 +440,8 @@ class Safekeepers(Model):
 
     count: Literal[3, 5] = 3
     storage: Volume = Volume(size=20 << 30)
-    """The WAL disk of each safekeeper. Below 18Gi the primary is slowed earlier when object storage lags, so that the disks do
-    not fill up. On Kubernetes the size can grow, but not fall below a size that all volumes have reached. The local platform
-    ignores the size.
+    """The WAL disk of each safekeeper, on Kubernetes. It can grow, but not shrink. Below 18Gi, writes are slowed earlier when
+    object storage lags.
     """
     replace_after: Annotated[DurationMs, within(f"below 1min {_REPLACE_AFTER_ADVICE}", 60_000)] = Field(
         default=600_000, json_schema_extra=rules((f"{SELF_MS} >= 60000", _REPLACE_AFTER_ADVICE))
@@ -490,15 +488,13 @@ class PageServers(Model):
     """The page servers, which build pages from the WAL and keep them in object storage."""
 
     shards: Annotated[int, Field(ge=1, le=SHARDS_MAX)] = 1
-    """Number of shards, each with one page server. It can change to any other number while clients work; old and new page
-    servers then run side by side for a while. With `autoscale`, only the number that a new lakebase begins with.
+    """Number of shards, each with one page server. It can change without downtime. With `autoscale`, it is only the initial
+    number.
     """
     autoscale: Autoscale | None = None
-    """Split page servers that are busy or behind for minutes, and merge neighbours that were idle for a day."""
+    """Add page servers when they are busy or behind for minutes, and merge them after a day of being idle."""
     cache: Volume = Volume(size=50 << 30)
-    """Local disk of each page server, for layers and for WAL on its way to object storage. The size can grow, like that of
-    `safekeepers.storage`.
-    """
+    """Local disk of each page server. It can grow, but not shrink."""
     resources: Resources = Resources()
 
     @property
@@ -516,13 +512,11 @@ class Retention(Model):
 
     # The default is the engine's. One in this model would change every page server's file, so a new operator would restart them.
     history: _Period | None = Field(default=None, json_schema_extra=_RETENTION_RULE)
-    """Every moment of this period, such as `7d`, stays readable. `status.history` has its cost. Unset: a day. With `1s`,
+    """How far back you can branch or restore, such as `7d`. `status.history` shows the storage used. Unset: a day. With `1s`,
     only `historySize` counts.
     """
     history_size: SizeBytes = 1 << 30
-    """Every position within this many bytes of recent WAL stays readable, however old it is. Object storage keeps that WAL,
-    too.
-    """
+    """The history also covers at least this much of the latest WAL, however old that is."""
     undo_for: _Period = Field(default=86_400_000, json_schema_extra=_RETENTION_RULE)
     """How long the state before a restore is kept. A change applies to later restores."""
 
@@ -537,7 +531,7 @@ class Failover(Model):
             (f"{SELF_MS} <= 600000", "that is no failover: write at most 10min"),
         ),
     )
-    """How long two independent signals must agree that the primary is gone before a failover begins."""
+    """How long the primary must be unreachable before a failover begins."""
 
 
 class ServiceType(StrEnum):
@@ -562,8 +556,8 @@ class Service(Model):
     type: ServiceType = ServiceType.CLUSTER_IP
     annotations: dict[str, str] = Field(default_factory=dict)
     ip_family_policy: IpFamilyPolicy | None = Field(default=None, exclude_if=lambda value: value is None)
-    """As in a Service. Unset: one address, of the cluster's first family. Where that is IPv4, a change to or from two
-    addresses restarts the pods behind the Service.
+    """As in a Kubernetes Service. Unset: `SingleStack`. If the cluster's first IP family is IPv4, switching between single
+    and dual stack restarts the pods behind the Service.
     """
 
     @property
@@ -583,8 +577,8 @@ class ReadService(Service):
     """The Kubernetes Service of an endpoint that leads to several computes."""
 
     session_affinity: SessionAffinity | None = None
-    """With `None`, a cancel request can reach another compute than its statement, and is lost. The default is `ClientIP`, but
-    `None` for the type LoadBalancer, since some clouds refuse `ClientIP`.
+    """`ClientIP` sends all connections from one address to the same compute. With `None`, cancelling a query may fail. The
+    default is `ClientIP`, but `None` for the type LoadBalancer.
     """
 
 
@@ -603,7 +597,7 @@ class Services(Model):
 
 
 class DeletionPolicy(StrEnum):
-    """What happens to the volumes of safekeepers and page servers, and to the objects in the bucket, when the cluster is
+    """What happens to the volumes of safekeepers and page servers, and to the objects in the bucket, when the lakebase is
     deleted. After `Retain` the same manifest finds its data again; after `Delete` it creates a new lakebase.
     """
 
@@ -643,9 +637,7 @@ PodPatch = Annotated[
 
 
 class Overlay(Model):
-    """Patches that are merged into the pods of each role: labels, tolerations, affinity, volumes, priority class. The local
-    platform ignores them.
-    """
+    """Patches that are merged into each role's pods on Kubernetes, such as labels, tolerations, affinity or volumes."""
 
     compute: PodPatch = Field(default_factory=dict)
     safekeepers: PodPatch = Field(default_factory=dict)
@@ -653,7 +645,7 @@ class Overlay(Model):
     pooler: PodPatch = Field(default_factory=dict)
     door: PodPatch = Field(default_factory=dict)
     lakehouse: PodPatch = Field(default_factory=dict, exclude_if=lambda patch: not patch)
-    """For the mirror. Its replica gets the patch of the computes."""
+    """For the mirror. The replica that it reads from gets `overlay.compute`."""
 
 
 class ClusterSpec(Model):
@@ -694,14 +686,14 @@ class ClusterSpec(Model):
     retention: Retention = Retention()
     failover: Failover = Failover()
     must_survive: Survives | None = Field(default=None, exclude_if=lambda value: value is None)
-    """The loss that the lakebase has to survive. A new lakebase waits for three nodes or zones, and an existing one moves its
-    safekeepers there. Unset: it starts anywhere, spreads when there is room, and warns unless it survives the loss of a node.
-    `Nothing`: no moves and no warning.
+    """With `Node` or `Zone`, a new lakebase waits for three nodes or zones, and an existing one moves its safekeepers apart.
+    Unset: it starts anywhere, spreads when there is room, and warns if it would not survive losing a node. `Nothing` disables
+    moves and warnings.
     """
     paused: bool = False
     """True stops all actions of the operator on this lakebase, failover included."""
     fenced: bool = False
-    """True keeps every writer out: no commit is acknowledged. When it is false again, a writer is elected as in a failover."""
+    """True stops all writes: no commit is acknowledged. When it is false again, a primary is chosen as in a failover."""
     services: Services = Services()
     certificate_authority: SecretReference | None = None
     """On Kubernetes: a Secret with a certificate authority that clients already trust (`tls.crt` and `tls.key`, as

@@ -35,7 +35,7 @@ _SCALE: Schema = {"specReplicasPath": ".spec.compute.replicas", "statusReplicasP
 _DROPPED = {"title", "$defs", "discriminator"}
 
 _CONDITIONS: Schema = {
-    "description": "Answers to questions; for `kubectl wait`.",
+    "description": "The health of the lakebase, for `kubectl wait`.",
     "type": "array",
     "x-kubernetes-list-type": "map",
     "x-kubernetes-list-map-keys": ["type"],

@@ -131,7 +131,9 @@ class ColumnType(Model):
     type: _DecimalType | None = None
     """`decimal(P,S)`, for columns of `numeric` and `money`. Values are rounded to S digits behind the point."""
     out_of_range: OutOfRange | None = None
-    """`Stop` stops the table, which is the default. `SetNull` writes NULL. `Clamp` writes a bound, and NULL for NaN."""
+    """For a value that Iceberg cannot hold: `Stop` (the default) stops mirroring the table, `SetNull` writes NULL, and
+    `Clamp` writes the nearest valid value, or NULL for NaN.
+    """
 
 
 class Lakehouse(Model):
@@ -147,27 +149,27 @@ class Lakehouse(Model):
     exclude: tuple[_TableEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX)
     """Tables that are left out, written like `tables`."""
     exclude_columns: tuple[_ColumnEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX, exclude_if=lambda it: not it)
-    """Columns that never reach the lake, also after a renaming. Each is `SCHEMA.TABLE.COLUMN`, and may have `*`."""
+    """Columns that are never mirrored, even after they are renamed. Each is `SCHEMA.TABLE.COLUMN`, and may contain `*`."""
     only_columns: Annotated[dict[str, tuple[_ColumnName, ...]], AfterValidator(_check_tables)] = Field(
         default_factory=dict, max_length=_ENTRIES_MAX, exclude_if=lambda it: not it
     )
-    """By `SCHEMA.TABLE`: the only columns that are mirrored, so that one that is added later stays out. Both may have `*`."""
+    """Maps `SCHEMA.TABLE` to the only columns to mirror, so columns added later are left out. All names may contain `*`."""
     column_types: tuple[ColumnType, ...] = Field(default=(), max_length=_ENTRIES_MAX, exclude_if=lambda it: not it)
-    """Decimals for plain `numeric` and for `money`, and rules for values that Iceberg cannot hold."""
+    """How to convert columns whose values Iceberg cannot hold exactly."""
     as_text: tuple[_ColumnEntry, ...] = Field(default=(), max_length=_ENTRIES_MAX)
-    """Columns that are mirrored as PostgreSQL prints them, which holds every value. Each is `SCHEMA.TABLE.COLUMN`."""
+    """Columns to mirror as text, which preserves every value. Each is `SCHEMA.TABLE.COLUMN`."""
     every: Annotated[DurationMs, within(*_EVERY)] = Field(default=10_000, json_schema_extra=_duration_rule(*_EVERY))
-    """The time from one round to the next. Each round commits the tables that have changed."""
+    """How often changes are committed to the Iceberg tables."""
     keep_for: Annotated[DurationMs, within(*_KEEP)] = Field(default=3_600_000, json_schema_extra=_duration_rule(*_KEEP))
-    """How long replaced files stay, and so the longest time that a query of the lake may take."""
+    """How long replaced Iceberg files are kept. A query of the lake that runs longer may fail."""
     catalog: RestCatalog | None = None
-    """Unset: readers find a table by its directory, and need no server."""
+    """An Iceberg REST catalog. Unset: readers open a table by its directory."""
     image: str = ""
     """Container image of the mirror, on Kubernetes. Empty: the operator's default."""
     resources: Resources = Resources()
-    """Those of the mirror. Its replica has those of the computes."""
+    """For the mirror. The replica that it reads from gets `compute.resources`."""
     scratch_size: SizeBytes = 4 << 30
-    """On Kubernetes: the room that the mirror requests on its node's disk. It needs 30 bytes for each row, and 500Mi."""
+    """On Kubernetes: disk space that the mirror requests on its node. It needs 500Mi plus 30 bytes for each mirrored row."""
 
 
 @dataclass(frozen=True)

@@ -15,8 +15,8 @@ class MigrationStatus(OperatorModel):
     started_ms: int
     """Unix time in milliseconds."""
     is_interrupted: bool = False
-    """A restore or an upgrade has ended its stream for good."""
+    """True if the migration cannot continue, because of a restore or an upgrade."""
     stalled_ms: int | None = None
-    """Since when the source keeps WAL that the lakebase does not take, in Unix milliseconds. Absent while the lakebase follows,
-    and once the source has no slot for it.
+    """When the lakebase stopped applying the source's changes, so that WAL piles up at the source. Absent while changes are
+    applied, and once the source has no slot for the migration.
     """

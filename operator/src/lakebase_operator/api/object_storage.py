@@ -88,14 +88,14 @@ class ObjectStorage(Model):
             **rules(("self == oldSelf", "the data is there: export the lakebase, and import it elsewhere")),
         }
     )
-    """`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`."""
+    """`s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`. It cannot change."""
     endpoint: Endpoint = ""
     """`http://HOST:PORT` of an S3-compatible store. Empty: Amazon S3."""
     credentials: SecretReference | None = None
     """A Secret whose keys become environment variables of the engine, such as `AWS_ACCESS_KEY_ID`."""
     service_account_name: str = ""
-    """A ServiceAccount of the same namespace with a cloud role (IRSA, EKS Pod Identity, workload identity), instead of
-    `credentials`. All pods that use the store run with it; computes do not use the store. Empty: the namespace's default.
+    """A ServiceAccount with a cloud role (IRSA, EKS Pod Identity, workload identity), instead of `credentials`. Only pods
+    that access the store use it, so computes do not. Empty: the namespace's default.
     """
     certificate_authority: SecretReference | None = None
     """A Secret whose `ca.crt` is the authority of the store's certificate, if the system does not trust it already. On the

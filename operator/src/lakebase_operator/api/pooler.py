@@ -60,10 +60,10 @@ class PoolMode(StrEnum):
 
 
 class Pooler(Model):
-    """PgBouncer in front of the primary. Its clients wait through planned changes of the primary, instead of failing."""
+    """PgBouncer in front of the primary. During a switchover, its clients wait instead of failing."""
 
     instances: Annotated[int, Field(ge=1, le=INSTANCES_MAX)] = 2
-    """Number of pods. One machine runs one process."""
+    """Number of pods. Outside Kubernetes there is always one pooler."""
     mode: PoolMode = PoolMode.TRANSACTION
     """With `session`, clients keep their session's state, and lose their connection when the primary changes."""
     parameters: dict[str, str] = Field(
@@ -76,10 +76,10 @@ class Pooler(Model):
             )
         ),
     )
-    """Settings of PgBouncer; write each value as a string. A change needs no restart."""
+    """The PgBouncer settings that docs/reference/pooler.md lists; write each value as a string. A change needs no restart."""
     resources: Resources = Resources()
     image: str = ""
-    """An image of the operator, which has PgBouncer, on Kubernetes. Empty: the operator's own when the pod is created."""
+    """Image of the pooler pods. It must be an operator image, which contains PgBouncer. Empty: the operator's own."""
 
     @field_validator("parameters")
     @classmethod

@@ -20,7 +20,9 @@ class MetricsQuery(Model):
     """A query that runs at each scrape, read-only and for at most 3 s."""
 
     name: _MetricName
-    """Each column that is no label becomes the metric `NAME_COLUMN`: a counter if it ends with `_total`, else a gauge."""
+    """Each result column that is not a label becomes the metric `NAME_COLUMN`: a counter if it ends with `_total`, else a
+    gauge.
+    """
     database: _SqlName
     role: _SqlName = Field(
         json_schema_extra=rules(
@@ -46,7 +48,7 @@ class PostgresMetrics(Model):
     """What computes serve at `/metrics/postgres`. A change restarts nothing."""
 
     enabled: bool = True
-    """False serves nothing. The metrics name databases and tables, and their port needs no login."""
+    """False turns these metrics off. They reveal database and table names, and their port needs no login."""
     queries: tuple[MetricsQuery, ...] = Field(
         default=(),
         max_length=QUERIES_MAX,

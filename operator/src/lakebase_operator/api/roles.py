@@ -57,7 +57,7 @@ _ConnectionLimit = Annotated[int, Field(ge=-1, le=(1 << 31) - 1)]
 
 
 class Ensure(StrEnum):
-    """`absent` drops the object. An entry that is merely deleted from the manifest leaves the object as it is."""
+    """`absent` drops the object; deleting the entry from the manifest does not."""
 
     PRESENT = "present"
     ABSENT = "absent"
@@ -127,7 +127,7 @@ class DeclaredRole(_Entry):
 
 
 class DeclaredSchema(_Entry):
-    """A schema. Only an empty one is dropped."""
+    """A schema. `ensure: absent` drops it only if it is empty."""
 
     name: Annotated[Name, _other_than(("lakebase", "information_schema"), "pg_")]
     owner: _Owner | None = None
@@ -140,7 +140,7 @@ class DeclaredExtension(_Entry):
     version: Name | None = None
     """Unset: the default version at its creation, and no update later."""
     schema_: Name | None = Field(default=None, validation_alias="schema", serialization_alias="schema")
-    """Unset: it is created in the schema that it demands, or else in `public`."""
+    """Unset: the schema that the extension requires, or else `public`."""
 
 
 class DeclaredDatabase(_Entry):

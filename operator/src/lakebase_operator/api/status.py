@@ -244,7 +244,7 @@ class FenceAnswer(OperatorModel):
 
 
 class FailoverState(OperatorModel):
-    """A change of the writer in progress. Storing this record grants its term to its target."""
+    """A failover or switchover in progress."""
 
     phase: FailoverPhase
     cause: FailoverCause
@@ -303,7 +303,7 @@ class FailoverRecord(OperatorModel):
     highest_commit_lsn_seen: str
     # Needs a default: Kubernetes drops null fields, so a missing field must be read as None.
     acknowledged_commits_lost: int | None = None
-    """0 if the end of the log is at or beyond every commit that a member reported. Absent otherwise: the number is unknown."""
+    """0 if the new primary has every commit that any member reported. Absent if that could not be verified."""
     finished_ms: int
     """When the change finished, as Unix time in milliseconds."""
 
@@ -364,7 +364,7 @@ class Volumes(OperatorModel):
 
 
 class Bootstrap(OperatorModel):
-    """Progress of the creation of the lakebase, as far as it cannot be observed elsewhere."""
+    """Progress of the lakebase's creation."""
 
     import_attempts: int = 0
     """How often the import was started for the generation of the spec in `importGeneration`."""
@@ -393,13 +393,13 @@ class Grants(OperatorModel):
     identity: Identity | None = None
     bootstrap: Bootstrap = Bootstrap()
     postgres_major: int = POSTGRES_MAJOR
-    """The major version of PostgreSQL that writes this log."""
+    """The major version of PostgreSQL that runs."""
     term: int = 0
-    """The highest term granted. During a failover it is the failover's term."""
+    """The number of the current primary's term. During a failover it is the new primary's."""
     fenced_term: int = 0
     """The last term that was granted to no writer, because `spec.fenced` was true or the lakebase fell asleep."""
     primary: str = ""
-    """The compute that was granted the current term. During a failover it is the old primary."""
+    """The primary's name. During a failover it is the old primary."""
     unproven: tuple[str, ...] = ()
     """Earlier writers whose read leases may still be valid; `?` stands for an unknown writer. Empty once the current writer
     has a lease, which it gets only after theirs have expired.
@@ -421,7 +421,7 @@ class Grants(OperatorModel):
     """Blocks per stripe, as in `cluster.json`. It never changes in a lakebase."""
     failover: FailoverState | None = None
     commit_lsn: str = "0/0"
-    """The committed WAL position when this status was last written. A new position alone causes no write."""
+    """The committed WAL position when the status last changed for another reason."""
     failovers: tuple[FailoverRecord, ...] = ()
     """The last five changes of the writer, newest first."""
     entries: tuple[EntryRecord, ...] | None = None
@@ -523,17 +523,13 @@ class ClusterStatus(Grants):
 
     observed_generation: int = 0
     accepted_spec: dict[str, object] | None = None
-    """On Kubernetes: the spec of `observedGeneration`. It stays in force, also over a restart of the operator, while a later
-    spec has a mistake that the API server did not catch. A spec of more than 256 KiB is not stored.
-    """
+    """On Kubernetes: the last valid spec, if it is at most 256 KiB. The operator follows it while the current spec is refused."""
     previous_spec: dict[str, object] | None = None
     """On Kubernetes, while a change of the pods waits for its first pod: the spec before that change. If the API server refuses
     the new pod of a lost member, the member starts as this spec says.
     """
     refused_generation: int = 0
-    """The generation of a later spec that the operator has refused, or 0. Its `paused`, `fenced` and `deletionPolicy: Retain`
-    apply all the same.
-    """
+    """The generation of a spec that the operator has refused (`ManifestRefused`), or 0."""
     phase: str = ""
     declared_shards: int = 0
     """`spec.pageServers.shards` as the operator last saw it."""
@@ -546,15 +542,13 @@ class ClusterStatus(Grants):
     """Identifier of the last request that was accepted or refused."""
     refusal: Refusal | None = None
     end_of_log: str = ""
-    """The end of the log, set while page servers are ahead of it (`PagesAheadOfLog`). An export as of this position has every
-    commit.
-    """
+    """With `PagesAheadOfLog`: the end of the safekeepers' WAL. An export as of this position has every commit."""
     conditions: tuple[Condition, ...] = ()
     summary: str = ""
     """The most important problem, in one line. Empty if all is well."""
     members: MemberCounts = MemberCounts()
     survives: Survives | None = None
-    """What the lakebase would survive now; the condition `FaultTolerant` says why not more. Absent in a Branch."""
+    """The largest loss that the lakebase would survive now; see the condition `FaultTolerant`. Absent in a Branch."""
     spreads: bool = False
     """Safekeepers move without `spec.mustSurvive`. False if an earlier release made the lakebase, or its status was rebuilt."""
     move_attempts: MoveAttempts | None = None
@@ -566,9 +560,7 @@ class ClusterStatus(Grants):
     first_errors: tuple[FirstError, ...] = ()
     """The repeating errors that `conditions` and `waiting` quote."""
     not_in_force: tuple[str, ...] | None = None
-    """Declared changes that are not in force yet; each line names its member. Empty: all are in force. Absent: the status was
-    written by an older operator, which does not track this.
-    """
+    """Changes of the manifest that have not taken effect yet, by member. Absent if an older operator wrote the status."""
     volumes: Volumes | None = None
     """On Kubernetes: the smallest volume sizes that can still be declared. A size that no volume ever had can be corrected."""
     history: History | None = None
@@ -588,7 +580,7 @@ class ClusterStatus(Grants):
     origin: Origin | None = None
     """Only in a Branch."""
     branches: tuple[BranchEntry, ...] = ()
-    """In a LakebaseCluster all its branches; in a Branch those that are being made of it."""
+    """In a LakebaseCluster, all its branches; in a Branch, its children that are still being created."""
     branch_list_version: int = 0
     """Version of the branch list in object storage that this status follows; 0 until the first branch or restore."""
     removing: tuple[str, ...] = ()
