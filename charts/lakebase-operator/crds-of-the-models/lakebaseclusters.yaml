@@ -681,8 +681,8 @@ spec:
                   parameters:
                     additionalProperties:
                       type: string
-                    description: The PgBouncer settings that docs/reference/pooler.md lists; write each value as a string. A change
-                      needs no restart.
+                    description: The PgBouncer settings that docs/guides/pooler.md lists; write each value as a string. A change needs
+                      no restart.
                     maxProperties: 41
                     type: object
                     x-kubernetes-validations:

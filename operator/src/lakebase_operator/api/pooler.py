@@ -76,7 +76,7 @@ class Pooler(Model):
             )
         ),
     )
-    """The PgBouncer settings that docs/reference/pooler.md lists; write each value as a string. A change needs no restart."""
+    """The PgBouncer settings that docs/guides/pooler.md lists; write each value as a string. A change needs no restart."""
     resources: Resources = Resources()
     image: str = ""
     """Image of the pooler pods. It must be an operator image, which contains PgBouncer. Empty: the operator's own."""
