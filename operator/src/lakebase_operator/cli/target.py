@@ -125,6 +125,10 @@ class Branches(Protocol):
         """Changes `spec.expiresAfter`. Refuses if the name has passed to another branch since `find`."""
         ...
 
+    def mark_deleted(self, name: str) -> None:
+        """Deletes the branch's manifest, and leaves the rest to the operator."""
+        ...
+
     def delete(self, name: str, seconds: float) -> None:
         """Deletes the branch's manifest, and returns when its name can be declared again."""
         ...

@@ -94,9 +94,12 @@ class KubernetesBranches:
         changes["metadata"] = {"uid": self._uids[name]}
         self._session.wait(self._api.merge(BRANCH, self._namespace, name, changes))
 
+    def mark_deleted(self, name: str) -> None:
+        self._session.wait(self._api.delete(BRANCH, self._namespace, name, self._uids[name]))
+
     def delete(self, name: str, seconds: float) -> None:
         uid, deadline = self._uids[name], self._person.seconds() + seconds
-        self._session.wait(self._api.delete(BRANCH, self._namespace, name, uid))
+        self.mark_deleted(name)
         while (found := self._session.get(BRANCH, name)) is not None and metadata(found)["uid"] == uid:
             if self._person.seconds() > deadline:
                 raise CommandFailed(f"branch {name} is marked for deletion, but is still there: does the operator run?")

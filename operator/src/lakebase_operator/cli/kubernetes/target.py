@@ -159,7 +159,7 @@ class KubernetesTarget(Target):
 
     def accepted_spec(self) -> ClusterSpec:
         try:
-            return AcceptedManifest(record=lambda _: None).read(self.find()).spec
+            return AcceptedManifest(record=lambda _: None).read(self.find_host()).spec
         except ManifestError as error:
             raise CommandFailed(f"the manifest has a mistake, correct that first: {error}") from error
 

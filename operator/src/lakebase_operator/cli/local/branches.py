@@ -149,10 +149,13 @@ class LocalBranches:
         spec = known.manifest.spec.model_copy(update={"expires_after": expires_after_ms})
         change_branch(own, known, known.manifest.model_copy(update={"spec": spec}))
 
+    def mark_deleted(self, name: str) -> None:
+        delete_branch(self._directory.of_branch(name), self._uids.get(name, ""))
+
     def delete(self, name: str, seconds: float = ANSWER_SECONDS) -> None:
         """Deletes a branch, and waits until its members, disks and ports are gone. The lakebase then removes its data."""
         own = self._directory.of_branch(name)
-        delete_branch(own, self._uids.get(name, ""))
+        self.mark_deleted(name)
         deadline = self._person.seconds() + min(seconds, ANSWER_SECONDS)
         while is_deleted(own):
             if self._person.seconds() > deadline:

@@ -7,10 +7,11 @@ import threading
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 
-from lakebase_operator.cli.person import ANSWER_SECONDS, Person
+from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.cli.verbs.branch import await_ready, branch_manifest
 from lakebase_operator.cli.verbs.history import find_target
+from lakebase_operator.cli.verbs.undo.sessions import PAST, connect
 from lakebase_operator.platform.user_messages import CommandFailed
 
 READ_ONLY = "-c default_transaction_read_only=on"
@@ -47,26 +48,39 @@ def past_branches(
         "cluster": host.name,
         "parent": None if target.name == host.name else target.name,
         "expiresAfter": lifetime,
-        # With any statement here, the branch rolls back prepared transactions, whose locks would block the reading.
-        "onCreateSQL": ["SELECT 1"],
         # A vacuum would remove the traces by which `revert` finds a transaction's rows.
         "postgres": {"parameters": {"autovacuum": "off"}},
     }
-    names = [f"past-{secrets.token_hex(4)}" for _ in moments]
     with ExitStack() as stack:
         if threading.current_thread() is threading.main_thread():
             stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
-        for name, moment in zip(names, moments, strict=True):
+
+        def declare(moment: str, *statements: str) -> str:
+            name = f"past-{secrets.token_hex(4)}"
             stack.callback(_delete, host, person, name)
-            host.branches.create(branch_manifest(name, {**spec, "at": moment or None}))
+            host.branches.create(branch_manifest(name, {**spec, "at": moment or None, "onCreateSQL": list(statements)}))
+            return name
+
+        names = list(map(declare, moments))
+        for index, moment in enumerate(moments):
+            await_ready(host.branches, person, names[index], seconds)
+            if _has_prepared_transactions(host.named(names[index])):
+                # Their locks would block the reading. A branch with any statement rolls them back, at the cost of a restart.
+                _delete(host, person, names[index])
+                names[index] = declare(moment, "SELECT 1")
         for name in names:
             await_ready(host.branches, person, name, seconds)
         yield [host.named(name) for name in names]
 
 
+def _has_prepared_transactions(branch: Target) -> bool:
+    with branch.primary_shell() as shell, connect(shell, "postgres", PAST) as session:
+        return session.holds("EXISTS (TABLE pg_prepared_xacts)")
+
+
 def _delete(host: Target, person: Person, name: str) -> None:
     try:
         if host.branches.find(name) is not None:
-            host.branches.delete(name, 4 * ANSWER_SECONDS)
+            host.branches.mark_deleted(name)
     except CommandFailed as error:
         person.remark(f"branch {name} is left, and expires: {error}")
