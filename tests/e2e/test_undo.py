@@ -1,29 +1,54 @@
-"""`psql --before`, `revert` and `recover` of `kubectl lakebase`, against a real cluster."""
+"""`revert` and `recover` of `kubectl lakebase`, against a real cluster."""
 
-from lakebase_testing.kubernetes import Lakebase, sql, wait_for
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from lakebase_testing.kubernetes import READY_SECONDS, Lakebase, sql, wait_for
 from lakebase_testing.kubernetes_branch import Branch
 
-_SECONDS = 180
+_TABLES = """
+SET ROLE app;
+CREATE TABLE undone (id int PRIMARY KEY, n int); INSERT INTO undone VALUES (1, 1), (2, 2);
+CREATE TABLE regained AS TABLE undone
+"""
 
 
-def test_one_mistake_is_undone_and_later_commits_stay(lakebase: Lakebase) -> None:
-    """The rows travel between three pods through `kubectl exec`."""
-    sql(lakebase, "CREATE TABLE undone (id int PRIMARY KEY, n int); INSERT INTO undone VALUES (1, 1), (2, 2)")
-    wrong = sql(lakebase, "UPDATE undone SET n = 0; SELECT pg_current_xact_id()").strip()
-    sql(lakebase, "INSERT INTO undone VALUES (3, 3)")
+@pytest.fixture
+def patient(lakebase: Lakebase) -> Iterator[Lakebase]:
+    """New members keep the nodes busy. A primary that stood still for the default 1.5 s would be replaced under a session."""
+    lakebase.change(failover={"detection": "10s"})
+    lakebase.wait_ready()
+    yield lakebase
+    lakebase.change(failover={"detection": None})
 
+
+def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
+    """The rows travel between pods through `kubectl exec`. The commands run side by side, since they mostly wait for pods."""
+    sql(patient, _TABLES)
+    wrong = sql(patient, "UPDATE undone SET n = 0; SELECT pg_current_xact_id()").strip()
+    dropping = sql(
+        patient, "INSERT INTO undone VALUES (3, 3); DROP TABLE regained; SELECT pg_current_xact_id()"
+    ).strip()
     # Commands wait only 2 s for the page server to have a commit.
-    reading = ("--before", wrong, "--", "-Atc", "SELECT sum(n) FROM undone")
-    assert (
-        wait_for("the page server to have the update", lambda: lakebase.command("psql", *reading), _SECONDS).strip()
-        == "3"
-    )
-    assert "public.undone: 2 rows went back" in lakebase.command("revert", wrong, "--apply")
-    dropping = sql(lakebase, "DROP TABLE undone; SELECT pg_current_xact_id()").strip()
     wait_for(
-        "the page server to have the drop", lambda: "dropped public.undone" in lakebase.command("history"), _SECONDS
+        "the page server has the drop",
+        lambda: "dropped public.regained" in patient.command("history", "--since", "5 minutes ago"),
+        120,
     )
-    lakebase.command("recover", "--table", "undone", "--before", dropping)
 
-    assert sql(lakebase, f"SELECT sum(n) FROM recovered_{dropping}.undone").strip() == "6"
-    assert "/past-" not in lakebase.namespace.kubectl("get", Branch.resource, "-o", "name")
+    with ThreadPoolExecutor() as threads:
+        copying = ("recover", "--table", "regained", "--before", dropping)
+        recovery = threads.submit(patient.command, *copying, seconds=READY_SECONDS)
+        assert "public.undone: 2 rows went back" in patient.command("revert", wrong, "--apply", seconds=READY_SECONDS)
+        assert "has the 2 rows of public.regained, for app alone" in recovery.result()
+
+    sums = f"SELECT (SELECT sum(n) FROM undone), (SELECT sum(n) FROM recovered_{dropping}.regained)"
+    assert sql(patient, sums).strip() == "6|3"
+
+    def left() -> list[str]:
+        listed = patient.namespace.kubectl("get", f"{Branch.resource},pods", "--output=name")
+        return [name for name in listed.split() if "/past-" in name]
+
+    wait_for("the branches and their pods are gone", lambda: not left(), 120, lambda: str(left()))

@@ -244,9 +244,9 @@ class Lakebase:
         """Changes these parts of the spec, and leaves the others as they are."""
         self.namespace.patch(self.resource, self.name, {"spec": spec})
 
-    def command(self, verb: str, *arguments: str, text: str | None = None) -> str:
+    def command(self, verb: str, *arguments: str, text: str | None = None, seconds: float = _COMMAND_SECONDS) -> str:
         """Runs `kubectl lakebase VERB`; returns its output. Raises: CommandFailed."""
-        return run(*self._line(verb, *arguments), text=text)
+        return run(*self._line(verb, *arguments), text=text, seconds=seconds)
 
     def spawn(self, verb: str, *arguments: str, output: int) -> subprocess.Popen[str]:
         """Starts `kubectl lakebase VERB` with its output on a terminal, and returns at once."""
