@@ -33,6 +33,8 @@ DO $$ DECLARE one regrole; statement text; BEGIN
     FOR statement IN
       SELECT format('REVOKE ALL ON DATABASE %I FROM %s CASCADE', datname, one)
       FROM pg_database, aclexplode(datacl) WHERE grantee = one
+      UNION SELECT format('REVOKE ALL ON SCHEMA %I FROM %s CASCADE', nspname, one)
+      FROM pg_namespace, aclexplode(nspacl) WHERE grantee = one
       UNION SELECT format('REVOKE %s FROM %s CASCADE', roleid::regrole, one) FROM pg_auth_members WHERE member = one
     LOOP EXECUTE statement; END LOOP;
     BEGIN EXECUTE format('DROP ROLE %s', one);
@@ -53,8 +55,9 @@ class Confined(Session):
 
     _has_greeted = False
 
-    def __init__(self, shell: PrimaryShell, database: Database) -> None:
+    def __init__(self, shell: PrimaryShell, database: Database, role: str) -> None:
         super().__init__(shell, database)
+        self.role = role
         self._has_greeted = True
 
     def send(self, statements: str) -> None:
@@ -66,11 +69,11 @@ class Confined(Session):
 
 def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool) -> list[str]:
     """Returns the quoted owners of tables that one session must touch. Raises: CommandFailed for several, unless trusted."""
-    tables = f"FROM pg_class WHERE oid = ANY ({oid_array(sorted(oids))})"
-    owners = session.texts(f"SELECT DISTINCT relowner::regrole::text {tables} ORDER BY 1")
+    tables = f"FROM pg_class, {acting_role('relowner')} AS owner WHERE oid = ANY ({oid_array(sorted(oids))})"
+    owners = session.texts(f"SELECT DISTINCT owner::regrole::text {tables} ORDER BY 1")
     if len(owners) > 1 and not trusts_owners:
         owned = session.texts(f"""
-            SELECT format('%s belongs to %s', min(oid::regclass::text), relowner::regrole) {tables} GROUP BY relowner ORDER BY 1
+            SELECT format('%s belongs to %s', min(oid::regclass::text), owner::regrole) {tables} GROUP BY owner ORDER BY 1
         """)
         raise CommandFailed(
             f"nothing was changed, since tables of several owners are involved: {', '.join(map(readable, owned))}. "
@@ -79,18 +82,27 @@ def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool)
     return owners
 
 
+def acting_role(owner: str) -> str:
+    """Returns the expression for the role whose members act as an owner. pg_database_owner admits no members of its own."""
+    return f"""coalesce(
+        nullif({owner}, 'pg_database_owner'::regrole), (SELECT datdba FROM pg_database WHERE datname = current_database())
+    )"""
+
+
 @contextmanager
 def owners_session(
     shell: PrimaryShell, person: Person, superuser: Session, owners: Sequence[str], *, fires_triggers: bool = True
-) -> Generator[Session]:
+) -> Generator[Confined]:
     """Yields a session with the rights of these quoted roles and no others, in the superuser's database."""
     role = _new_name()
-    among = f"FROM pg_roles WHERE oid = ANY (ARRAY[{', '.join(map(literal, owners))}]::regrole[]::oid[])"
+    oids = ", ".join(acting_role(f"{literal(owner)}::regrole::oid") for owner in owners)
+    among = f"FROM pg_roles WHERE oid IN ({oids})"
+    members_of = superuser.texts(f"SELECT oid::regrole {among}")
     # Members do not inherit these.
     attributes = superuser.texts(
         f"SELECT 'SUPERUSER' {among} AND rolsuper UNION SELECT 'BYPASSRLS' {among} AND rolbypassrls"
     )
-    rights = f"{' '.join(attributes)} IN ROLE {', '.join(owners)}"
+    rights = f"{' '.join(attributes)} IN ROLE {', '.join(members_of)}"
     try:
         with _log_in(shell, superuser, role, rights, "origin" if fires_triggers else "replica") as session:
             yield session
@@ -152,7 +164,7 @@ def _new_name() -> str:
     return f"{_PREFIX}{secrets.token_hex(8)}"
 
 
-def _log_in(shell: PrimaryShell, superuser: Session, role: str, rights: str, replication_role: str) -> Session:
+def _log_in(shell: PrimaryShell, superuser: Session, role: str, rights: str, replication_role: str) -> Confined:
     """Creates the role, and takes its login away before any user's code has run, which could change the password."""
     password = secrets.token_hex(32)
     (database,) = superuser.texts("SELECT current_database()")
@@ -170,7 +182,7 @@ def _log_in(shell: PrimaryShell, superuser: Session, role: str, rights: str, rep
     options = "-c role=none -c search_path=pg_catalog,pg_temp"
     where = make_conninfo(superuser.database.conninfo, user=role, options=options)
     try:
-        session = Confined(shell, Database(superuser.side, where, password))
+        session = Confined(shell, Database(superuser.side, where, password), role)
     except CommandFailed as error:
         needs = "a free connection, and that spec.postgres.hba admits it with a password at the local socket"
         raise CommandFailed(f"{error}\nThis command logs in as a temporary role, which needs {needs}.") from error

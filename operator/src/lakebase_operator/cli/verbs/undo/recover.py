@@ -113,6 +113,9 @@ def _recover_table(
     trusts_owners: bool,
 ) -> str:
     """past, live: the superuser's sessions."""
+    # Both would change the schema's privileges, and PostgreSQL would fail the second with an internal error.
+    if not live.holds(f"pg_try_advisory_lock(hashtextextended('lakebase {schema}', 0))"):
+        raise CommandFailed(f"another `recover` is copying a table into {schema}: run this one after it")
     reserve_branch(past)
     originals = _family(past, typed)
     original, owner = readable(originals[0].name), originals[0].owner
@@ -130,11 +133,11 @@ def _recover_table(
         with owners_session(now, person, live, [owner]) as destination:
             live.run("BEGIN")
             open_schema(live, schema, [owner])
-            live.run(f"GRANT CREATE ON SCHEMA {schema} TO {owner}; COMMIT")
-            try:
-                rows, added = _create(source, destination, copy, owner, keys)
-            finally:
-                live.run(f"REVOKE CREATE ON SCHEMA {schema} FROM {owner}")
+            live.run(f"GRANT CREATE ON SCHEMA {schema} TO {destination.role} WITH GRANT OPTION; COMMIT")
+            # The owner may create only within this transaction, so a killed command leaves it no right.
+            destination.run(f"BEGIN; GRANT CREATE ON SCHEMA {schema} TO {owner}")
+            rows, added = _create(source, destination, copy, owner, keys)
+            destination.run(f"REVOKE CREATE ON SCHEMA {schema} FROM {owner} CASCADE; COMMIT")
     person.tell(f"{name} has the {rows:,} row{'s' * (rows != 1)} of {original}, for {readable(owner)} alone.")
     if left_out := [it for it in copy.parts if it not in added]:
         person.tell("\n  ".join(["Left out, and yours to add:", *(f"{readable(it.definition)};" for it in left_out)]))
@@ -177,8 +180,7 @@ def _describe(then: PrimaryShell, past: Session, source: Session, originals: Seq
 
 
 def _create(source: Session, live: Session, copy: _Copy, owner: str, keys: Sequence[_Part]) -> tuple[int, list[_Part]]:
-    """Makes the copy in one transaction. Returns the number of its rows, and those of the foreign keys that it has got."""
-    live.run("BEGIN")
+    """Makes the copy in the open transaction. Returns the number of its rows, and those of the foreign keys that it has got."""
     as_owner(live, owner, copy.before_rows)
     rows = sum(_copy_table(source, live, table, owner) for table in copy.tables if table.kind == "r")
     as_owner(live, owner, copy.after_rows)
@@ -186,9 +188,7 @@ def _create(source: Session, live: Session, copy: _Copy, owner: str, keys: Seque
         acl = f"(SELECT relacl FROM pg_class WHERE oid = {literal(name)}::regclass)"
         # Without the word TABLE or SEQUENCE, it takes both.
         revoke_defaults(live, name, acl, f"{literal(owner)}::regrole")
-    added = [key for key in keys if _succeeds(live, owner, key.definition)]
-    live.run("COMMIT")
-    return rows, added
+    return rows, [key for key in keys if _succeeds(live, owner, key.definition)]
 
 
 def _family(past: Session, typed: str) -> list[Table]:
