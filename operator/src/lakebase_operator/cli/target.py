@@ -91,6 +91,10 @@ class PrimaryShell:
     """libpq's parameters for the primary's socket."""
     address: str
     """The read-write endpoint, as `HOST:PORT`."""
+    safekeepers: Sequence[str] = ()
+    """The connection strings for reading WAL."""
+    scratch: str = ""
+    """A directory with room for two segments of WAL; empty: the usual one for temporary files."""
 
 
 @dataclass(frozen=True)

@@ -23,6 +23,7 @@ from lakebase_operator.cli.kubernetes.history import page_servers
 from lakebase_operator.cli.kubernetes.kubectl import inside, read
 from lakebase_operator.cli.kubernetes.session import Session, connected
 from lakebase_operator.cli.requests import wake_storage
+from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
 from lakebase_operator.cli.target import ComputeDisk, PageServerShell, PrimaryShell, Target, living
 from lakebase_operator.cli.users import find_user
 from lakebase_operator.cli.views.backups import backup_text, backups_json
@@ -212,7 +213,9 @@ class KubernetesTarget(Target):
         prefix = ["kubectl", *inside(self.namespace, status.primary, Role.COMPUTE, "--stdin")]
         major, address = status.postgres_major, f"{naming.read_write(self.name)}.{self.namespace}.svc:{port}"
         bin_dir = PodSite.postgres_bin_dir(major)
-        return nullcontext(PrimaryShell(prefix, None, (), major, bin_dir, f"{DATA}/run", str(port), address))
+        # The pod's /tmp is in memory, and smaller than two segments of WAL.
+        logins, run = safekeeper_logins(PodSite(""), status), f"{DATA}/run"
+        return nullcontext(PrimaryShell(prefix, None, (), major, bin_dir, run, str(port), address, logins, run))
 
     def wake(self) -> ClusterStatus:
         """Returns a status with a primary. Wakes a sleeping lakebase by connecting to its proxy from a page server's pod."""

@@ -156,6 +156,9 @@ class LocalTarget(Target):
 
     @contextmanager
     def primary_shell(self) -> Generator[PrimaryShell]:
+        from lakebase_operator.cli.safekeeper_logins import safekeeper_logins
+        from lakebase_operator.platform.local.site import LocalSite
+
         self.check_running()
         settings, port = self._directory.settings(), self._directory.endpoint(READ_WRITE)
         major = self.read_status().postgres_major
@@ -166,7 +169,8 @@ class LocalTarget(Target):
         with self.primary_socket() as (host, socket_port):
             descriptors = [int(link.readlink().name) for link in Path(host).iterdir()]
             address = join_address(settings.loopback, port)
-            yield PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address)
+            logins = safekeeper_logins(LocalSite(self._directory, settings), self.read_status())
+            yield PrimaryShell((), environment, descriptors, major, bin_dir, host, socket_port, address, logins)
 
     def wake(self, psql: str, environment: Mapping[str, str]) -> None:
         """Connects to a sleeping lakebase, which wakes it, and waits for its primary."""

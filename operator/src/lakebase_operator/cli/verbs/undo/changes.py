@@ -1,9 +1,9 @@
 """Finds all rows that one transaction changed in a database, in the branches just before and just after its commit record.
 
 Both branches have the same pages, and differ only in whether the transaction has committed. So its rows are those that only one
-of them sees at the same place, whatever wrote them: a statement, a cascade or a trigger. A block with such a row cannot be
-all-visible at that moment, so only the blocks that the visibility map does not mark are read. A table that got a new file, as by
-TRUNCATE, is compared whole.
+of them sees at the same place, whatever wrote them: a statement, a cascade or a trigger. Only the blocks that the
+transaction's WAL names are read (`written.py`). Where that would be slower or the WAL is gone, the visibility map names them: a
+block with such a row cannot be all-visible at that moment. A table that got a new file, as by TRUNCATE, is compared whole.
 
 The search covers the tables of all owners, so none of their code may run. See `_open_reader`.
 """
@@ -17,8 +17,12 @@ from lakebase_operator.cli.verbs.migrate.psql import Session
 from lakebase_operator.cli.verbs.undo.logins import readers_session, reserve_branch
 from lakebase_operator.cli.verbs.undo.sessions import PAST, connect, copy_rows, readable
 from lakebase_operator.cli.verbs.undo.tables import Table, oid_array, read_tables
+from lakebase_operator.cli.verbs.undo.written import FindBlocks
 from lakebase_operator.platform.user_messages import CommandFailed
 
+_FEW_BLOCKS = 1024
+"""So many blocks are read sooner than a segment of WAL."""
+_BLOCK_BYTES = 8192
 _LARGE_OBJECTS = ("pg_largeobject", "pg_largeobject_metadata")
 # TRUNCATE and ANALYZE write to some of these without changing a definition, and `_open_reader` to the others.
 _CATALOGS = """
@@ -37,28 +41,31 @@ _JOBS = """
 SELECT objid FROM pg_depend JOIN pg_extension e ON e.oid = refobjid AND refclassid = e.tableoid
 WHERE extname = 'pg_cron' AND classid = 'pg_class'::regclass AND objid = to_regclass('cron.job')
 """
-# The function is that of the extension pg_visibility, which need not be installed in the database.
+# The functions are those of the extension pg_visibility, which need not be installed in the database.
 _VISIBILITY = """
 CREATE FUNCTION pg_catalog.lakebase_visibility(regclass, OUT block bigint, OUT is_visible bool, OUT is_frozen bool)
   RETURNS SETOF record LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_rel';
-GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility TO PUBLIC
+CREATE FUNCTION pg_catalog.lakebase_marked(regclass, OUT visible bigint, OUT frozen bigint)
+  RETURNS record LANGUAGE c STRICT AS '$libdir/pg_visibility', 'pg_visibility_map_summary';
+GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility, pg_catalog.lakebase_marked TO PUBLIC
 """
 _PREPARE = """
 SET enable_seqscan = off;
 CREATE TEMP TABLE suspects (relation oid, place tid, writer xid);
 CREATE TEMP TABLE asked (LIKE suspects);
 CREATE TEMP TABLE changed (LIKE suspects);
-CREATE PROCEDURE pg_temp.suspect(relations oid[], condition text) LANGUAGE plpgsql AS $$
-DECLARE relation regclass;
+CREATE TEMP TABLE blocks (relation oid, numbers int8[]);
+CREATE PROCEDURE pg_temp.suspect(condition text) LANGUAGE plpgsql AS $$
+DECLARE relation regclass; numbers int8[];
 BEGIN
-  FOREACH relation IN ARRAY relations LOOP
+  FOR relation, numbers IN TABLE pg_temp.blocks LOOP
     EXECUTE format($query$
       INSERT INTO pg_temp.suspects SELECT $1, found.* FROM (
         SELECT format('(%%s,0)', min(block))::tid AS low, format('(%%s,0)', max(block) + 1)::tid AS high
-        FROM (SELECT block, block - row_number() OVER (ORDER BY block) AS run FROM lakebase_visibility($1) WHERE NOT is_visible) b
+        FROM (SELECT block, block - row_number() OVER (ORDER BY block) AS run FROM unnest($2) AS block) b
         GROUP BY run ORDER BY 1
       ) AS runs, LATERAL (SELECT ctid, xmin FROM ONLY %s t WHERE t.ctid >= runs.low AND t.ctid < runs.high AND %s OFFSET 0) found
-    $query$, relation, condition) USING relation;
+    $query$, relation, condition) USING relation, numbers;
   END LOOP;
 END $$;
 CREATE PROCEDURE pg_temp.keep_unseen() LANGUAGE plpgsql AS $$
@@ -118,6 +125,7 @@ def find_changes(
     database: str,
     xid: int,
     parts: Callable[[Collection[int]], Collection[int]],
+    written: FindBlocks,
 ) -> Changes:
     """stack: closes the sessions. shells: of both branches. parts: picks the subtransactions of `xid` from some ids."""
     (before, old, defined), (after, new, redefined) = (_open_reader(stack, shell, database) for shell in shells)
@@ -139,7 +147,8 @@ def find_changes(
     stored = [table for table in kept if not table.is_unlogged and table.kind != "f"]
     replaced = frozenset(table.oid for table in stored if table.file != old[table.oid].file)
     scanned = [table.oid for table in stored if table.oid not in replaced]
-    _find_places(before, after, xid, scanned)
+    scanned += map(int, after.texts(_CATALOGS))
+    _find_places(before, after, xid, _choose_blocks(before, after, scanned, written))
     others = set(map(int, after.texts("SELECT DISTINCT writer::text FROM pg_temp.changed"))) - {xid}
     own = ",".join(map(str, [xid, *(parts(others) if others else ())]))
     foreign = f"FROM pg_temp.changed WHERE NOT writer = ANY ('{{{own}}}'::xid[])"
@@ -194,12 +203,38 @@ def _digest(session: Session, query: str) -> str:
     return session.run(f"SELECT sha256(convert_to({rows}, 'UTF8')) FROM ({query}) AS t")[0]
 
 
-def _find_places(before: Session, after: Session, xid: int, oids: Sequence[int]) -> None:
+def _choose_blocks(before: Session, after: Session, oids: Sequence[int], written: FindBlocks) -> str:
+    """Returns the statements that fill the table `blocks` with those in which the transaction may have changed rows."""
+    (counted,) = after.run(f"""
+        SELECT (SELECT oid FROM pg_database WHERE datname = current_database()),
+          sum(pg_relation_size(each) / {_BLOCK_BYTES} - (lakebase_marked(each)).visible) FROM unnest({oid_array(oids)}) AS each
+    """)
+    database, unmarked = map(int, counted.split("|"))
+    known: dict[int, Collection[int]] = {}
+    if unmarked > _FEW_BLOCKS and (blocks := written(database, unmarked * _BLOCK_BYTES)) is not None:
+        # The WAL names the rows of a rewritten catalog at their old places, and has other records for other access methods.
+        files = f"""
+            SELECT c.oid, pg_relation_filenode(c.oid) FROM pg_class c JOIN pg_am a ON a.oid = relam
+            WHERE c.oid = ANY ({oid_array(oids)}) AND amname = 'heap'
+        """
+        for line in set(before.run(files)) & set(after.run(files)):
+            oid, file = map(int, line.split("|"))
+            if (numbers := blocks.get(file, ())) is not None:
+                known[oid] = numbers
+    arrays = {oid: ",".join(map(str, numbers)) for oid, numbers in known.items() if numbers}
+    listed = "".join(f"INSERT INTO pg_temp.blocks VALUES ({oid}, '{{{array}}}');" for oid, array in arrays.items())
+    return f"""
+        {listed}
+        INSERT INTO pg_temp.blocks SELECT each, ARRAY(SELECT block FROM lakebase_visibility(each) WHERE NOT is_visible)
+        FROM unnest({oid_array([oid for oid in oids if oid not in known])}) AS each
+    """
+
+
+def _find_places(before: Session, after: Session, xid: int, fill_blocks: str) -> None:
     """Fills the table `changed` of each session with the rows that the other does not see."""
-    relations = oid_array([*oids, *map(int, after.texts(_CATALOGS))])
     # Subtransactions have later ids than their parent. xmax may be a group of lockers, so any value is suspect.
     for session, condition in ((before, "NOT t.xmax = 0"), (after, f"age(t.xmin) <= age(''{xid}''::xid)")):
-        session.send(f"{_PREPARE}; CALL pg_temp.suspect({relations}, '{condition}')")
+        session.send(f"{_PREPARE}; {fill_blocks}; CALL pg_temp.suspect('{condition}')")
     for session in (before, after):
         session.receive()
         if session.holds(_WAS_VACUUMED):

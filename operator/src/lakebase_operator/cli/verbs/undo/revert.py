@@ -26,6 +26,7 @@ from lakebase_operator.cli.verbs.undo.tables import (
     read_tables,
     read_uniques,
 )
+from lakebase_operator.cli.verbs.undo.written import FindBlocks, written_blocks
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, End, written
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
@@ -120,8 +121,9 @@ def take_back(
     with past_branches(target, person, moments, seconds) as branches, ExitStack() as stack:
         shells = [stack.enter_context(branch.primary_shell()) for branch in branches]
         person.progress("looking for the transaction's rows")
-        database, changes = _search_databases(target, end, shells, stack)
         shell = stack.enter_context(target.primary_shell())
+        blocks = partial(written_blocks, person, shell, shells[1], end)
+        database, changes = _search_databases(target, end, shells, stack, blocks)
         superuser = stack.enter_context(connect(shell, database, target.name))
         left_out = _excepted(changes.before, changes.after, excepted)
         tables = [table for table in changes.tables if left_out.keys().isdisjoint((table.oid, table.root))]
@@ -150,7 +152,7 @@ def take_back(
 
 
 def _search_databases(
-    target: Target, end: End, shells: Sequence[PrimaryShell], stack: ExitStack
+    target: Target, end: End, shells: Sequence[PrimaryShell], stack: ExitStack, blocks: FindBlocks
 ) -> tuple[str, Changes]:
     """A transaction works in one database, so the search ends at the first with a trace of it."""
     with connect(shells[1], "template1", PAST) as session:
@@ -163,7 +165,7 @@ def _search_databases(
     parts: Callable[[Collection[int]], Collection[int]] = partial(_subtransactions, target, end)
     for name in sorted((name for name in names if name in earlier), key=lambda name: name != first):
         with ExitStack() as sessions:
-            if not (changes := find_changes(sessions, shells, name, end.xid, parts)).is_empty:
+            if not (changes := find_changes(sessions, shells, name, end.xid, parts, blocks)).is_empty:
                 stack.enter_context(sessions.pop_all())
                 return name, changes
     raise CommandFailed(
