@@ -11,6 +11,11 @@ import pytest
 from psycopg import Connection
 
 import lakebase as api
+from lakebase_operator.cli.local.target import LocalTarget
+from lakebase_operator.cli.verbs.history import search
+from lakebase_operator.cli.verbs.past_wal import PastWal
+from lakebase_operator.cli.verbs.undo.written import blocks_in_log
+from lakebase_operator.platform.history.xid_and_restore_point import find_commit
 from lakebase_testing import mistakes
 from lakebase_testing.environment import environment, scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
@@ -32,13 +37,12 @@ END $$
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """Every command must have deleted its branches and its roles."""
-    with LocalLakebase(
-        parameters={"shared_preload_libraries": "pg_cron", "cron.database_name": "app"} if has_pg_cron() else {}
-    ) as lakebase:
+    cron = {"shared_preload_libraries": "pg_cron", "cron.database_name": "app"} if has_pg_cron() else {}
+    with LocalLakebase(parameters={**cron, "max_prepared_transactions": "1"}) as lakebase:
         yield lakebase
         with superuser(lakebase) as connection:
             assert rows(connection, "SELECT rolname FROM pg_roles WHERE rolname ~ '^lakebase_undo'") == []
-        assert not list(lakebase.directory.root.glob("branches/past-*"))
+        wait_for("the branches to be removed", lambda: not list(lakebase.directory.root.glob("branches/past-*")), 120)
 
 
 def has_pg_cron() -> bool:
@@ -422,3 +426,82 @@ def test_changed_jobs_of_pg_cron_are_refused_by_name(lakebase: LocalLakebase, ap
         assert "\n  cron.job: it changed jobs" in stored(lakebase).command("revert", with_jobs, check=False).stderr
         assert "public.t: 1 row can go back" in lakebase.command("revert", without).stdout
         commit(connection, "DROP EXTENSION pg_cron")
+
+
+def test_history_of_a_table_lists_each_committed_transaction(lakebase: LocalLakebase, app: Connection) -> None:
+    """Whatever its size, and whichever files had the rows. One transaction begins before the span, and in another segment."""
+    table = '"Or\'ders"'
+    commit(
+        app,
+        f"CREATE TABLE {table} (id int PRIMARY KEY, n int) PARTITION BY RANGE (id); CREATE TABLE other (n int)",
+        f"CREATE TABLE low PARTITION OF {table} FOR VALUES FROM (0) TO (100)",
+        f"CREATE TABLE high PARTITION OF {table} FOR VALUES FROM (100) TO (200)",
+        f"INSERT INTO {table} SELECT generate_series(90, 109)",
+    )
+    with lakebase.connect() as slow, superuser(lakebase) as admin:
+        slow.execute("BEGIN; UPDATE low SET n = 1 WHERE id = 90")
+        admin.execute("SELECT pg_switch_wal()")
+        commit(app, "DELETE FROM low WHERE id = 91")
+        since = str(value(app, "SELECT pg_current_wal_insert_lsn()::text"))
+        saved = commit(
+            app,
+            "SAVEPOINT a; DELETE FROM low WHERE id = 92; SAVEPOINT b; DELETE FROM high; ROLLBACK TO b",
+            f"UPDATE {table} SET n = 2 WHERE id IN (99, 100); INSERT INTO low VALUES (1)",
+        )
+        app.execute("BEGIN; DELETE FROM high; ROLLBACK")
+        commit(app, "INSERT INTO other VALUES (1); SELECT FROM high FOR UPDATE")
+        early = str(value(slow, "SELECT txid_current()"))
+        slow.execute("COMMIT")
+    rewrote = commit(app, f"ALTER TABLE {table} ALTER n TYPE int8")
+    app.execute("BEGIN; DELETE FROM high WHERE id < 103")
+    prepared = str(value(app, "SELECT txid_current()"))
+    app.execute("PREPARE TRANSACTION 'p'")
+    truncated = commit(app, "TRUNCATE low; INSERT INTO low VALUES (1), (2)")
+    app.execute("COMMIT PREPARED 'p'")
+    detached = commit(app, f"ALTER TABLE {table} DETACH PARTITION high")
+    commit(app, "DELETE FROM high")
+
+    def listed(*options: str) -> dict[str, list[dict[str, object]]]:
+        return json.loads(lakebase.command("history", "--table", table, "--json", "--since", since, *options).stdout)
+
+    stored(lakebase)
+    whole, newest = listed(), listed("--limit", "2")
+    rest = listed("--until", str(newest["remarks"][0]).split()[-1])
+
+    keys = ("inserted", "updated", "deleted", "truncated", "undo")
+    assert [(str(entry["transaction"]), *map(entry.get, keys)) for entry in whole["entries"]] == [
+        (saved, 1, 2, 1, False, f"revert {saved}"),
+        (early, 0, 1, 0, False, f"revert {early}"),
+        (rewrote, 0, 0, 0, False, f"psql --before {rewrote}"),
+        (truncated, 2, 0, 0, True, f"revert {truncated}"),
+        (prepared, 0, 0, 3, False, f"revert {prepared}"),
+        (detached, 0, 0, 0, False, f"psql --before {detached}"),
+    ]
+    assert whole["entries"][3]["what"] == f"app: truncated public.low; 2 rows inserted in public.{table}"
+    assert (whole["remarks"], rest["entries"] + newest["entries"]) == ([], whole["entries"])
+
+
+def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: LocalLakebase, app: Connection) -> None:
+    """The table has a block for each row, and too many for the visibility map to be the shorter way."""
+    commit(
+        app,
+        "CREATE TABLE wide (id int PRIMARY KEY, v text) WITH (fillfactor = 10, autovacuum_enabled = off)",
+        "INSERT INTO wide SELECT generate_series(0, 1499), repeat('x', 500)",
+    )
+    present = rows(app, "TABLE wide ORDER BY id")
+    xid = commit(
+        app,
+        "UPDATE wide SET v = 'wrong' WHERE id = 7; SAVEPOINT a; DELETE FROM wide WHERE id = 700",
+        "SAVEPOINT b; DELETE FROM wide WHERE id = 800; ROLLBACK TO b; DELETE FROM wide WHERE id = 1400",
+    )
+    database = number(app, "SELECT oid FROM pg_database WHERE datname = 'app'")
+    target = LocalTarget(stored(lakebase).directory)
+    end, _ = search(target.page_servers, lambda servers: find_commit(servers, int(xid)))
+    with target.primary_shell() as shell, PastWal(shell) as wal:
+        blocks = blocks_in_log(wal, end, database, 1 << 30)
+
+    errors = lakebase.command("revert", xid, "--apply").stderr
+
+    assert blocks == {number(app, "SELECT pg_relation_filenode('wide')"): {7, 700, 1400}}
+    assert "WAL" not in errors
+    assert rows(app, "TABLE wide ORDER BY id") == present

@@ -286,6 +286,8 @@ def _data(on: _Platform) -> list[Verb]:
             option("--since first", "MOMENT", f"{_TIMES} (default: the whole history)"),
             option("--until last", "MOMENT", "list nothing later than this moment"),
             option("--limit", "N", "list only the newest N entries (default: 50)", type=value("entries"), default=50),
+            option("--table", "TABLE", "list every transaction that changed this table, however small"),
+            option("--database", "NAME", "the database of --table (default: the application's database)"),
             _JSON,
         ),
         on.verb(

@@ -10,7 +10,7 @@ from lakebase_operator.api.status import ClusterStatus
 from lakebase_operator.cli.person import Person
 from lakebase_operator.cli.target import Target
 from lakebase_operator.plan.cluster.left_moments import why_time_is_left
-from lakebase_operator.platform.history.listing import Entry, list_history
+from lakebase_operator.platform.history.listing import Entry, Listing, TableEntry, list_history
 from lakebase_operator.platform.history.servers import Connect, Servers
 from lakebase_operator.platform.history.transaction_text import LARGE_ROWS
 from lakebase_operator.platform.history.xid_and_restore_point import before_transaction, restore_point
@@ -19,8 +19,20 @@ from lakebase_operator.platform.user_messages import CommandFailed
 Found = TypeVar("Found")
 
 
-def history(target: Target, person: Person, *, first: str | None, last: str | None, limit: int, as_json: bool) -> None:
+def history(
+    target: Target,
+    person: Person,
+    *,
+    first: str | None,
+    last: str | None,
+    limit: int,
+    as_json: bool,
+    table: str | None = None,
+    database: str | None = None,
+) -> None:
     """Prints the list. Raises: CommandFailed."""
+    if table is None and database is not None:
+        raise CommandFailed("--database names the database of --table: add that")
     target.check_running()
     since, until = _bound(person, "--since", first), _bound(person, "--until", last)
     if isinstance(until, Time) and until.unix_us % 1_000_000 == 0:
@@ -29,7 +41,12 @@ def history(target: Target, person: Person, *, first: str | None, last: str | No
     if isinstance(since, Time) and since.unix_ms > (until.unix_ms if isinstance(until, Time) else person.now_ms()):
         where = "later than --until" if isinstance(until, Time) else "in the future"
         raise CommandFailed(f"--since: {first!r} is {where}: check the time and its zone")
-    listing = search(target.page_servers, lambda servers: list_history(servers, since, until, limit))
+    if table is None:
+        listing = search(target.page_servers, lambda servers: list_history(servers, since, until, limit))
+        nothing = f"found no drop, truncation, restore point or transaction of {LARGE_ROWS:,} rows or more"
+    else:
+        listing = _list_table(target, person, table, database, since, until, limit)
+        nothing = "found no transaction that changed the table"
     if as_json:
         person.tell_json({"entries": list(map(_for_json, listing.entries)), "remarks": listing.remarks})
         return
@@ -37,7 +54,6 @@ def history(target: Target, person: Person, *, first: str | None, last: str | No
         (entry.time, entry.transaction or "-", f"{entry.what}  # {_undo(target, entry)}") for entry in listing.entries
     ]
     lines = [f"{time:23}  {xid:<11}  {what}" for time, xid, what in [("time", "transaction", "what"), *rows]]
-    nothing = f"found no drop, truncation, restore point or transaction of {LARGE_ROWS:,} rows or more"
     person.tell("\n".join(lines) if rows else nothing)
     for remark in listing.remarks:
         person.remark(remark)
@@ -87,6 +103,29 @@ def search(connect: Connect, ask: Callable[[Servers], Awaitable[Found]]) -> Foun
     return asyncio.run(connected())
 
 
+def _list_table(
+    target: Target,
+    person: Person,
+    table: str,
+    database: str | None,
+    since: Moment | None,
+    until: Moment | None,
+    limit: int,
+) -> Listing:
+    # These import psycopg, which would slow the start of `branch` and `restore`.
+    from lakebase_operator.cli.verbs.past_wal import PastWal
+    from lakebase_operator.cli.verbs.table_history import find_table, list_table_history
+    from lakebase_operator.cli.verbs.undo.sessions import application_database
+
+    with target.primary_shell() as shell:
+        found = find_table(shell, database or application_database(target), table)
+        with PastWal(shell) as wal:
+            return search(
+                target.page_servers,
+                lambda servers: list_table_history(servers, person, wal, found, since, until, limit),
+            )
+
+
 def _undo(target: Target, entry: Entry) -> str:
     verb, _, arguments = entry.undo.partition(" ")
     return f"{target.command(verb)} {arguments}"
@@ -94,7 +133,8 @@ def _undo(target: Target, entry: Entry) -> str:
 
 def _for_json(entry: Entry) -> dict[str, object]:
     where = {"atMs": cast("Time", parse_moment(entry.time)).unix_ms, "lsn": entry.position}
-    return {**where, "transaction": entry.transaction, "what": entry.what, "deeds": entry.deeds, "undo": entry.undo}
+    shown = {**where, "transaction": entry.transaction, "what": entry.what, "deeds": entry.deeds, "undo": entry.undo}
+    return {**shown, **entry.rows, "truncated": entry.is_truncated} if isinstance(entry, TableEntry) else {**shown}
 
 
 def _bound(person: Person, option: str, typed: str | None) -> Moment | None:

@@ -7,10 +7,11 @@ from collections.abc import Iterable, Sequence
 
 from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, Bytes, Reply, Servers, Unanswered, written
 
-PG_CLASS, PG_DATABASE, PG_NAMESPACE = 1259, 1262, 2615
+PG_CLASS, PG_DATABASE, PG_INHERITS, PG_NAMESPACE = 1259, 1262, 2611, 2615
 
-# Offsets of columns (`catalog/pg_class.h`, `pg_database.h`). All three catalogs begin with the OID and the name.
+# Offsets of columns (`catalog/pg_class.h`, `pg_database.h`). Both, and `pg_namespace`, begin with the OID and the name.
 OID, RELNAMESPACE, RELFILENODE, DATCONNLIMIT = 0, 68, 88, 80
+INHRELID, INHPARENT = 0, 4
 # As of 17. PostgreSQL 18 has `relallfrozen` before them.
 _RELKIND, _RELREWRITE, _RELALLFROZEN_BYTES = 115, 128, 4
 _NAME = slice(4, 68)
@@ -35,6 +36,11 @@ class Row(Reply):
     def relkind(self) -> bytes:
         """Of a row of `pg_class`."""
         return self.columns[_RELKIND + self._shift :][:1]
+
+    @property
+    def is_permanent(self) -> bool:
+        """Of a row of `pg_class`, in which `relpersistence` comes just before `relkind`."""
+        return self.columns[_RELKIND - 1 + self._shift :][:1] == b"p"
 
     @property
     def relrewrite(self) -> int:
@@ -124,7 +130,7 @@ class Catalog:
 
     async def _file(self, database: int, catalog: int) -> int:
         """`VACUUM FULL` gives a catalog another file."""
-        if catalog == PG_NAMESPACE:
+        if catalog in (PG_INHERITS, PG_NAMESPACE):
             return (await self._row(PG_CLASS, catalog, slice(RELFILENODE, RELFILENODE + 4))).number(RELFILENODE)
         servers, lsn = self._servers, written(self._lsn)
         found = await servers.ask(servers.first, _RelationMap, ask="relation_map", database=database, lsn=lsn)

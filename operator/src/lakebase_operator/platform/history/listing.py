@@ -2,13 +2,14 @@
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from lakebase_operator.api.point_in_time import Moment, Time
 from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
 from lakebase_operator.platform.history.servers import (
     End,
+    Extent,
     Kind,
     Note,
     Notes,
@@ -48,6 +49,16 @@ class Entry:
 
 
 @dataclass(frozen=True)
+class TableEntry(Entry):
+    """A transaction that changed the table of `--table`."""
+
+    rows: Mapping[str, int]
+    """For each of `inserted`, `updated` and `deleted`."""
+    is_truncated: bool
+    """Also if that is true only of a partition."""
+
+
+@dataclass(frozen=True)
 class Listing:
     """The entries, oldest first, and what the list lacks."""
 
@@ -64,14 +75,8 @@ async def list_history(
 ) -> Listing:
     """Returns the newest entries after `since`, up to `until`. Raises: Unanswered if the first page server fails."""
     remarks: list[str] = []
-    extent = await servers.extent(servers.first)
+    extent, after, through = await find_span(servers, since, until, remarks)
     horizon, newest = extent.horizon_lsn, extent.newest_lsn
-    after = horizon if since is None else await _position(servers, since)
-    through = newest if until is None else min(newest, await _position(servers, until))
-    if min(after, through) < horizon:
-        begins = f": it begins at position {written(horizon)}" if int in (type(since), type(until)) else ""
-        remarks.append(f"the history does not reach as far back as you asked{begins}")
-        after = max(after, horizon)
     points, drops, *rows = await asyncio.gather(
         servers.notes(servers.first, Topic.RESTORE_POINTS, horizon, through if isinstance(until, int) else newest),
         servers.notes(servers.first, Topic.DROPS, after, through),
@@ -122,6 +127,26 @@ async def list_history(
     if is_cut:
         remarks.append(f"older entries are left out: `history` shows them with --until {written(cut)}")
     return Listing(tuple(entries[lsn] for lsn in order[-limit:]), tuple(dict.fromkeys(remarks)))
+
+
+async def find_span(
+    servers: Servers, since: Moment | None, until: Moment | None, remarks: list[str]
+) -> tuple[Extent, int, int]:
+    """Returns the history's extent, and the positions after and up to which commits are wanted. Raises: Unanswered."""
+    extent = await servers.extent(servers.first)
+    horizon, newest = extent.horizon_lsn, extent.newest_lsn
+    after = horizon if since is None else await _position(servers, since)
+    through = newest if until is None else min(newest, await _position(servers, until))
+    if min(after, through) < horizon:
+        begins = f": it begins at position {written(horizon)}" if int in (type(since), type(until)) else ""
+        remarks.append(f"the history does not reach as far back as you asked{begins}")
+    return extent, max(after, horizon), through
+
+
+def summary(database: str, deeds: Sequence[str]) -> str:
+    """Returns an entry's `what`."""
+    more = [f"and {len(deeds) - _DEEDS_SHOWN:,} more"] if len(deeds) > _DEEDS_SHOWN else []
+    return f"{database}: {'; '.join([*deeds[:_DEEDS_SHOWN], *more])}"
 
 
 async def _position(servers: Servers, moment: Moment) -> int:
@@ -181,13 +206,11 @@ async def _entry(servers: Servers, end: End, notes: Sequence[Note], remarks: lis
             deeds = deeds if is_dropped else await named_deeds(catalog, notes)
     except Unanswered as error:
         remarks.append(f"some names cannot be read: {error}")
-    more = [f"and {len(deeds) - _DEEDS_SHOWN:,} more"] if len(deeds) > _DEEDS_SHOWN else []
-    what = f"{database}: {'; '.join(deeds[:_DEEDS_SHOWN] + more)}"
     return Entry(
         time_text(end.time_us // 1000),
         written(end.lsn),
         end.xid,
-        what,
+        summary(database, deeds),
         tuple(deeds),
         undo_command(end.xid, database, deeds),
     )

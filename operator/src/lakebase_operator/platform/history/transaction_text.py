@@ -30,7 +30,7 @@ async def named_deeds(catalog: Catalog, notes: Sequence[Note]) -> list[str]:
     known = {row.number(RELFILENODE) for row in versions}
     versions = [row for row in versions if row.number(OID) >= _FIRST_USER_OID]
     removed = {note.file for note in notes if note.kind is Kind.REMOVED_FILE}
-    deeds = await _removals(catalog, [row for row in versions if row.number(RELFILENODE) in removed])
+    deeds = await removals(catalog, [row for row in versions if row.number(RELFILENODE) in removed])
     rewritten = {row.number(OID) for verb, row in deeds if verb == "rewrote"}
     if len(versions) > len({row.number(RELFILENODE) for row in versions}) and _counts(notes):
         versions = await catalog.before(versions) + await catalog.after(versions)
@@ -50,7 +50,7 @@ def numbered_deeds(notes: Sequence[Note]) -> list[str]:
     return [f"{text} file {file} {UNKNOWN}" for text, file in removed + _counts(notes)]
 
 
-async def _removals(catalog: Catalog, versions: Sequence[Row]) -> list[tuple[str, Row]]:
+async def removals(catalog: Catalog, versions: Sequence[Row]) -> list[tuple[str, Row]]:
     """Tells drops, truncations and rewrites apart, which all remove a file. versions: the rows that name those files."""
     if not versions:
         return []

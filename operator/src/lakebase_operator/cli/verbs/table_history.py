@@ -1,0 +1,210 @@
+"""Makes the list of `history --table`: every committed transaction that changed one table, from the WAL.
+
+The WAL is read backwards, so a transaction's commit comes before its rows, and the search can end when the list is full.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from lakebase_operator.api.point_in_time import Moment
+from lakebase_operator.cli.person import Person
+from lakebase_operator.cli.target import PrimaryShell
+from lakebase_operator.cli.verbs.migrate.psql import literal
+from lakebase_operator.cli.verbs.past_wal import Commit, PastWal, Stretch, Unreadable
+from lakebase_operator.cli.verbs.undo.sessions import connect
+from lakebase_operator.platform.history.catalog import PG_DATABASE, Catalog, printable
+from lakebase_operator.platform.history.listing import Listing, TableEntry, find_span, summary
+from lakebase_operator.platform.history.servers import End, Servers, Unanswered, written
+from lakebase_operator.platform.history.table_files import Parts, changed_parts, read_parts
+from lakebase_operator.platform.history.undo_command import undo_command
+from lakebase_operator.platform.user_messages import CommandFailed, time_text
+
+_KINDS = ("inserted", "updated", "deleted")
+
+
+@dataclass(frozen=True)
+class FoundTable:
+    """A table that exists now."""
+
+    database: int
+    oid: int
+    has_heirs: bool
+
+
+@dataclass(frozen=True)
+class _Layout:
+    """The table while a transaction ran."""
+
+    name: str
+    files: frozenset[int]
+    filled_files: frozenset[int] = frozenset()
+    """The new files of a rewrite, whose insertions are no new rows."""
+
+
+@dataclass(slots=True)
+class _Transaction:
+    commit: Commit
+    layout: _Layout
+    deeds: tuple[str, ...] = ()
+    rows: Counter[str] = field(default_factory=Counter[str])
+
+
+def find_table(shell: PrimaryShell, database: str, name: str) -> FoundTable:
+    """name: as in SQL; without a schema, in `public`. Raises: CommandFailed."""
+    with connect(shell, database, "--table") as session:
+        found = session.run(f"""
+            SELECT d.oid, c.oid, relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid)
+            FROM pg_database d, pg_class c, CAST({literal(name)} AS text) AS typed
+            WHERE datname = current_database() AND relkind IN ('r', 'p') AND relpersistence <> 't' AND c.oid >= 16384
+              AND c.oid = to_regclass(CASE cardinality(parse_ident(typed)) WHEN 1 THEN 'public.' || typed ELSE typed END)
+        """)
+    if not found:
+        raise CommandFailed(
+            f"--table: the database {printable(database.encode())} has no table {printable(name.encode())}: "
+            "write it as SCHEMA.TABLE, or add --database. Without --table, `history` lists dropped tables"
+        )
+    database_oid, oid, has_heirs = found[0].split("|")
+    return FoundTable(int(database_oid), int(oid), has_heirs == "t")
+
+
+async def list_table_history(
+    servers: Servers,
+    person: Person,
+    wal: PastWal,
+    table: FoundTable,
+    since: Moment | None,
+    until: Moment | None,
+    limit: int,
+) -> Listing:
+    """Returns the newest entries after `since`, up to `until`. Raises: Unanswered."""
+    remarks = ["tables that inherit from it are not included: name each with --table"] if table.has_heirs else []
+    extent, after, through = await find_span(servers, since, until, remarks)
+    if extent.behind and through == extent.newest_lsn:
+        remarks.append(f"the newest entries may be missing: {servers.first} has the log up to {written(through)}")
+    if through <= after:
+        return Listing((), tuple(remarks))
+    await asyncio.gather(*map(servers.extent, servers.names))
+    catalog = Catalog(servers, table.database, through)
+    if not (parts := await read_parts(catalog, table.oid, catalog.after)):
+        return Listing((), (*remarks, "the table that has this name now did not exist then"))
+    database = await catalog.name(PG_DATABASE, table.database)
+    search = _Search(servers, table, parts, after, limit, remarks)
+    reached, why = through, "this database began there, as a branch or by a restore or an upgrade"
+    try:
+        for stretch in wal.backwards(through, table.database):
+            await search.take(stretch)
+            reached = stretch.begin
+            if reached <= search.after and not search.unfinished:
+                break
+            person.progress(f"searching the WAL: {(through - reached) >> 20:,} of {(through - after) >> 20:,} MiB")
+            # Ctrl-C takes effect only here.
+            await asyncio.sleep(0)
+    except Unreadable as error:
+        why = f"the WAL cannot be read: {error}"
+    if reached > search.after or search.unfinished:
+        remarks.append(f"changes before position {written(reached)} are neither listed nor counted: {why}")
+    shown = search.found[:limit]
+    if len(search.found) > limit:
+        remarks.append(f"older entries are left out: `history` shows them with --until {written(shown[-1].commit.lsn)}")
+    ends = await servers.ends({each.commit.xid: each.commit.lsn for each in shown})
+    entries = (_entry(database, each, end) for each in reversed(shown) if (end := _own_end(ends, each.commit)))
+    return Listing(tuple(entries), tuple(dict.fromkeys(remarks)))
+
+
+class _Search:
+    """Joins commits with the rows that their transactions have changed."""
+
+    def __init__(
+        self, servers: Servers, table: FoundTable, parts: Parts, after: int, limit: int, remarks: list[str]
+    ) -> None:
+        self._servers, self._table, self._limit, self._remarks = servers, table, limit, remarks
+        self._set_parts(parts)
+        self.after = after
+        """Only commits that end behind this position are still wanted."""
+        self.found: list[_Transaction] = []
+        """The newest first, and one more than the limit if there are so many."""
+        self.unfinished: dict[int, _Transaction] = {}
+        """The transactions that may have earlier records, also by the IDs of their subtransactions."""
+
+    async def take(self, stretch: Stretch) -> None:
+        """Adds the stretch just before the last one."""
+        for commit in reversed(list(stretch.commits())):
+            if commit.lsn + commit.size <= self.after or len(self.found) > self._limit:
+                break
+            transaction = _Transaction(commit, self._layout)
+            if not self._parts.keys().isdisjoint(commit.altered) and not await self._step_over(transaction):
+                break
+            self.unfinished |= dict.fromkeys((commit.xid, *commit.subtransactions), transaction)
+            if transaction.deeds:
+                self.found.append(transaction)
+        for write in stretch.writes():
+            if (each := self.unfinished.get(write.xid)) is None or write.file not in each.layout.files:
+                continue
+            if write.rows and not (write.kind == "inserted" and write.file in each.layout.filled_files):
+                if not each.deeds and not each.rows:
+                    self.found.append(each)
+                each.rows[write.kind] += write.rows
+        self.found.sort(key=lambda each: -each.commit.lsn)
+        if len(self.found) > self._limit:
+            del self.found[self._limit + 1 :]
+            self.after = max(self.after, self.found[-1].commit.lsn)
+        self.unfinished = {
+            xid: each
+            for xid, each in self.unfinished.items()
+            if each.commit.lsn + each.commit.size > self.after and not stretch.has_start_of(each.commit.xid)
+        }
+
+    async def _step_over(self, transaction: _Transaction) -> bool:
+        """Notes what a transaction's DDL did, and goes to the table as it was before. Returns False if that is unknown."""
+        commit, table, later = transaction.commit, self._table, self._parts
+        try:
+            if (end := _own_end(await self._servers.ends({commit.xid: commit.lsn}), commit)) is None:
+                return True
+            catalog = Catalog(self._servers, table.database, end.lsn)
+            earlier = await read_parts(catalog, table.oid, catalog.before)
+            verbs = await changed_parts(catalog, table.oid, earlier, later)
+        except Unanswered as error:
+            self.after = commit.lsn + commit.size
+            self._remarks.append(f"commits before position {written(self.after)} are not listed: {error}")
+            return False
+        transaction.deeds = tuple(
+            sorted(f"{verb} {(later.get(oid) or earlier[oid]).name}" for oid, verb in verbs.items())
+        )
+        files = self._layout.files | {part.file for part in earlier.values()}
+        filled = frozenset(later[oid].file for oid, verb in verbs.items() if verb == "rewrote")
+        transaction.layout = _Layout(self._layout.name, files, filled)
+        if earlier:
+            self._set_parts(earlier)
+        else:
+            self.after = commit.lsn
+        return True
+
+    def _set_parts(self, parts: Parts) -> None:
+        self._parts = parts
+        self._layout = _Layout(parts[self._table.oid].name, frozenset(part.file for part in parts.values()))
+        unlogged = (part.name for part in parts.values() if not part.is_logged)
+        self._remarks += (f"rows of {name} are not counted while it is unlogged or foreign" for name in unlogged)
+
+
+def _own_end(ends: Mapping[int, End], commit: Commit) -> End | None:
+    """Returns None for a line that only looked like a commit: see `past_wal.py`."""
+    end = ends.get(commit.xid)
+    return end if end is not None and end.committed and end.xid == commit.xid else None
+
+
+def _entry(database: str, transaction: _Transaction, end: End) -> TableEntry:
+    rows, name = {kind: transaction.rows[kind] for kind in _KINDS}, transaction.layout.name
+    counts = (f"{count:,} row{'s' * (count != 1)} {kind} in {name}" for kind, count in rows.items() if count > 0)
+    deeds = (*transaction.deeds, *counts)
+    return TableEntry(
+        time_text(end.time_us // 1000),
+        written(end.lsn),
+        end.xid,
+        summary(database, deeds),
+        deeds,
+        undo_command(end.xid, database, deeds),
+        rows,
+        any(deed.startswith("truncated ") for deed in transaction.deeds),
+    )
