@@ -94,7 +94,7 @@ def test_clients_work_as_soon_as_restore_and_undo_return(lakebase: Lakebase, cli
     said = lakebase.command("restore", "--before", transactions[-1], "--yes")
 
     assert client(f"{_WORK} && {_READ}").split() == [_ROWS, _ROWS]
-    assert re.search(r"writes stood still for \d+ ms", said)
+    assert re.search(r"writes were blocked for \d+ ms", said)
 
     with declared(lakebase, "retention.undoFor", "1s"):
         print(said, lakebase.command("restore", "--undo", "--yes"))

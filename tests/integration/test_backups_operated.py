@@ -57,7 +57,7 @@ def test_lakebase_that_lost_its_bucket_under_load_is_restored_up_to_the_commit_t
         with Inserters(lambda: dsn) as inserters:
             wait_for("100 ids", lambda: inserters.count() >= 100)
             before_request, epoch = inserters.ids(), time.time() - time.monotonic()
-            assert "it stays until" in first.command("backup", "--keep=30d").stdout
+            assert "it is kept at least until" in first.command("backup", "--keep=30d").stdout
             backed_up_at = time.monotonic()
             wait_for("50 ids after the backup", lambda: len(inserters.sent_after(backed_up_at)) >= 50)
             assert first.condition("BackedUp") == "True/BackupIsRecent"

@@ -94,7 +94,10 @@ def test_commands_in_an_unused_copy_do_not_touch_the_original(running: LocalLake
         for line in (["kill", "demo-sk-0"], ["status"], ["dsn"]):
             result = other.command(*line, check=False)
             assert (result.returncode, len(result.stderr.splitlines())) == (1, 1)
-            assert f"was moved or copied from {running.directory.root}, and nothing has run here since" in result.stderr
+            assert (
+                f"was moved or copied from {running.directory.root}, and has not been started at its new path"
+                in result.stderr
+            )
 
         with pytest.raises(NotReady):
             existing(other.directory.root)
@@ -121,7 +124,7 @@ def test_nothing_is_lost_by_a_copy_that_is_made_while_it_runs(running: LocalLake
             with other.connect() as connection:
                 assert not before - stored_ids(connection)
         else:
-            assert "all of it was copied while it ran" in result.stderr
+            assert "the lakebase was copied while it was running" in result.stderr
 
 
 @pytest.mark.promise("A copied directory is a lakebase of its own, which runs beside the original")

@@ -110,7 +110,7 @@ def test_the_migration(place: Path) -> None:
         finally:
             typed("lakebase down --delete-data", place)
 
-    assert re.search(r"No obstacles.*shop: following.*takes the writes.*prices", seen, re.DOTALL)
+    assert re.search(r"No obstacles.*shop: following.*now accepts writes.*prices", seen, re.DOTALL)
 
 
 @pytest.mark.promise("The commands of the manual work as they are written")

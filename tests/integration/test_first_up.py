@@ -53,7 +53,7 @@ def test_an_interrupted_first_up_leaves_nothing(member: str | None) -> None:
         output, errors = process.communicate(timeout=200)
 
         assert process.returncode == 130, output + errors
-        assert f"nothing of it runs any more, and {lakebase.directory.root} is gone" in errors
+        assert f"all its processes have stopped, and {lakebase.directory.root} is gone" in errors
         assert not left_behind(lakebase.directory.supervisor)
         assert not lakebase.directory.root.exists()
 
@@ -232,7 +232,7 @@ def test_pages_are_kept_in_the_given_object_storage(imported: Imported) -> None:
 
     with psycopg.connect(dsn, autocommit=True) as connection:
         assert connection.execute("select count(distinct i) from t").fetchone() == (1001,)
-    assert "pages go to s3://" in imported.said
+    assert "data is stored in s3://" in imported.said
     assert not (lakebase.directory.root / "objects").exists()
 
     settings, identity = lakebase.directory.settings(), lakebase.status().identity
@@ -327,6 +327,6 @@ def test_a_members_port_in_use_is_named() -> None:
 
         line = _fails(lakebase)
 
-        assert f"in use by another program on 127.0.0.1: port {port} (demo-sk-0 append). End it" in line
+        assert f"another program on 127.0.0.1 uses port {port} (demo-sk-0 append). Stop that program" in line
         assert "ports.json" not in line
         assert len(line.splitlines()) == 1

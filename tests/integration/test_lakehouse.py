@@ -190,7 +190,7 @@ def test_functions_of_a_tables_owner_do_not_get_the_mirrors_rights(lakebase: Loc
     _run(lakebase, _TRAPS)
 
     shown = lakebase.command("lakehouse", "sync").stdout
-    assert "public.trapped is mirrored without email" in shown
+    assert "public.trapped is mirrored without these columns: email" in shown
     assert "public.addresses is a materialized view" in shown
     lakebase.command("lakehouse", "verify")
 

@@ -165,7 +165,7 @@ def test_the_page_can_be_switched_on_and_off(shared: LocalLakebase) -> None:
     kept = shared.up().stdout
     shared.up("--no-ui")
 
-    assert "the page is off" in off.stderr
+    assert "the status web page is off" in off.stderr
     assert address in said
     assert address in kept
     assert lakebase["primary"] == shared.status().primary
@@ -226,7 +226,7 @@ def test_a_frozen_member_goes_on_by_itself(shared: LocalLakebase) -> None:
             moments.append(time.monotonic())
             said, errors = freezing.communicate()
 
-    frozen = rf"{primary}: \d+ processes are frozen for 1 s \(Ctrl-C ends it\)\n"
+    frozen = rf"{primary}: \d+ processes are frozen for 1 s \(Ctrl-C resumes them\)\n"
     assert re.fullmatch(rf"{frozen}{primary}: goes on\n", said)
     assert max(later - earlier for earlier, later in itertools.pairwise(moments)) > 0.4
     assert (errors, freezing.returncode) == ("", 0)

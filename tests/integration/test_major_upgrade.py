@@ -166,7 +166,10 @@ def test_pages_of_both_majors_go_through_a_split_a_backup_and_a_restore(lakebase
                 shutil.rmtree(volume)
         lakebase.up()
         assert (major(lakebase), contents(lakebase)) == (18, after)
-    assert "the earlier major runs again" in lakebase.command("restore", "--to", early, "--yes").stdout
+    assert (
+        "the earlier major version of PostgreSQL will run again"
+        in lakebase.command("restore", "--to", early, "--yes").stdout
+    )
     assert (major(lakebase), contents(lakebase)) == (17, before)
 
 
@@ -215,7 +218,7 @@ def test_an_upgrade_keeps_every_commit_and_can_be_undone(
 
     assert (inserters.errors, major(lakebase), contents(lakebase)) == ([], 18, before)
     wait_for("the pooler to name 18", lambda: announced(pooler) == 18)
-    assert "Write `majorVersion: 18`" in said
+    assert "Now set `majorVersion: 18`" in said
     rehearsed, upgraded = re.findall(r"-- in the database texts\n((?:  .*\n)+)", said)
     assert (rehearsed, found_texts(lakebase)) == (upgraded, [0] * len(SEARCHES))
     with in_texts(lakebase) as connection:

@@ -89,7 +89,7 @@ def test_a_database_moves_in_and_back_under_load(lakebase: LocalLakebase, major:
             kill_at(lakebase, storing("compared"), "primary", *finish)
             wait_for("the source to open again", old.is_open)
             kill_at(lakebase, storing("moved"), "SIGKILL", *finish)
-            assert "takes the writes" in migrate(lakebase, *finish)
+            assert "now accepts writes" in migrate(lakebase, *finish)
 
             assert not old.is_open()
             more(inserters)
@@ -179,7 +179,7 @@ def test_the_copy_builds_its_keys_without_the_command_and_opens_without_its_sour
 
         said = migrate(lakebase, "finish", "--yes", "--source-is-gone")
 
-    assert "the sequences public.tickets fill no column" in said
+    assert "the sequences public.tickets are not used by a numeric column" in said
     with inside(lakebase) as connection:
         assert value(connection, "insert into debts default values returning id") == -6
 
@@ -204,15 +204,15 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
 
         for part in (
             "wal_level = replica: set it to logical",
-            "max_replication_slots leaves 2 free",
+            "max_replication_slots is too low: the copy needs 3 unused, and finds 2",
             "ALTER ROLE shop REPLICATION",
             "does not own the tables public.foreigners",
             "cannot read all rows of public.acknowledged",
             "triggers twice on public.acknowledged",
             "lacks the extensions absent",
-            "statement_timeout would end the copy",
+            "statement_timeout would cancel the copy",
             "schema lakebase is reserved",
-            "the functions public.total() name a table or a function without its schema",
+            "the functions public.total() refer to a table or a function without its schema",
             "app is not empty (table public.present)",
         ):
             assert part in said, said
@@ -239,7 +239,7 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
         migrate(lakebase, "start", "--from", old.url, "--database", "app")
         run_inside(lakebase, "insert into acknowledged values (1, 'here')", "app")
         old.run("insert into acknowledged values (1, 'there'); delete from acknowledged")
-        assert "changes are not applied at present" in migrate(lakebase, *finish, check=False)
+        assert "changes are not being applied" in migrate(lakebase, *finish, check=False)
 
         run_inside(lakebase, "delete from acknowledged where id = 1", "app")
         assert "public.share cannot be refreshed" in migrate(lakebase, *finish, check=False)
@@ -262,7 +262,7 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
         old.run("rollback prepared 'open'")
         said = migrate(lakebase, *finish, check=False)
         assert "rows of public.acknowledged differ" in said
-        assert "the source is open again" in said
+        assert "the source accepts connections again" in said
         assert old.is_open()
 
         for how in ("SIGKILL", "SIGSTOP"):
@@ -274,7 +274,7 @@ def test_a_failed_finish_leaves_the_source_open_and_abort_leaves_nothing(lakebas
                 finally:
                     # The block's end waits for the command, which a stopped one would make endless.
                     command.send_signal(signal.SIGCONT)
-                assert how == "SIGKILL" or "writes have waited for 8 s" in command.communicate()[0]
+                assert how == "SIGKILL" or "writes were blocked for 8 s" in command.communicate()[0]
 
         store_as_earlier_release(lakebase)
         assert "Nothing is left at the source" in migrate(lakebase, "abort")
@@ -313,7 +313,7 @@ def test_check_names_the_limits_of_the_lakebase(lakebase: LocalLakebase) -> None
         for number in range(3):
             changes = f"alter subscription s{number} disable; alter subscription s{number} set (slot_name = none)"
             connection.execute(f"{changes}; drop subscription s{number}".encode())
-        assert "max_logical_replication_workers (4) of the lakebase leaves 1 free" in said
+        assert "max_logical_replication_workers (4) of the lakebase is too low" in said
 
         with old.connect() as owner:
             owner.execute("".join(f"create table t{it} (t text primary key);" for it in range(700)).encode())
@@ -348,7 +348,7 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
             update papers set n = 2; update pairs set n = 2; update words set n = 2; insert into acknowledged values (1, '');
             insert into latin values (E'\\xff'); select lo_from_bytea(7, 'x'); alter large object 7 owner to shop""")
         way_back = ("finish", "--yes", "--keep-source-current")
-        assert "the way back writes to public.acknowledged" in migrate(lakebase, *way_back, check=False)
+        assert "must write to the tables public.acknowledged" in migrate(lakebase, *way_back, check=False)
         old.run("grant insert on acknowledged to shop")
         run_inside(lakebase, "grant insert on acknowledged to shop")
         assert "event triggers would write to public.ddl_log" in migrate(lakebase, *way_back, check=False)
@@ -367,7 +367,8 @@ def test_a_source_without_obstacles_moves_in_and_back(lakebase: LocalLakebase) -
         "TimeZone = 'Asia/Tokyo'",
         "for session_preload_libraries stay behind",
         "the event triggers logging",
-        "a column without equality is copied while writes wait; a primary key avoids that: public.papers (16 KiB), public.pairs",
+        "a column without equality is not replicated, but copied during `migrate finish`, which blocks writes for longer; "
+        "a primary key avoids that: public.papers (16 KiB), public.pairs",
     ):
         assert part in checked, checked
     assert "public.words" not in checked
@@ -398,7 +399,7 @@ def test_abort_keeps_a_database_that_was_filled_otherwise(lakebase: LocalLakebas
         with inside(lakebase) as connection:
             connection.execute(SMALL)
 
-            assert "has other contents, and stays" in migrate(lakebase, "abort")
+            assert "was not dropped, because it has contents" in migrate(lakebase, "abort")
             assert stored_ids(connection) == {0}
 
 
@@ -417,7 +418,9 @@ def test_a_lost_slot_and_a_failing_copy_are_named(lakebase: LocalLakebase) -> No
             select pg_drop_replication_slot(slot_name) from pg_replication_slots;
             alter role shop replication""")
 
-        assert "the source has lost the slot" in migrate(lakebase, "finish", "--yes", check=False)
+        assert "the source has lost the migration's replication slot" in migrate(
+            lakebase, "finish", "--yes", check=False
+        )
         migrate(lakebase, "abort")
         assert old.traces() == []
 

@@ -244,7 +244,7 @@ def test_each_kind_of_change_is_named_until_it_is_made_in_the_lakebase(lakebase:
         run_inside(lakebase, routine)
         # The refused command has copied `late`.
         said = migrate(lakebase, *FINISH, check=False)
-        assert ": the roles or rights of the source have changed (role brief, role late)" in said, said
+        assert ": the roles or privileges of the source have changed (role brief, role late)" in said, said
         run_inside(lakebase, "drop role late, brief")
         old.run("alter role clerk password 'third'; delete from ant where number = 1")
         migrate(lakebase, *FINISH)
@@ -283,7 +283,7 @@ def test_only_a_lasting_change_just_before_the_pause_stops_the_move(lakebase: Lo
             insert into queue values (1); refresh materialized view one; refresh materialized view concurrently one;
             select lo_create(0)""")
 
-        assert "takes the writes" in said, said
+        assert "now accepts writes" in said, said
         assert contents(old.server.connect("shop")) == contents(inside(lakebase))
 
 

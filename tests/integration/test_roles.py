@@ -275,7 +275,7 @@ def test_a_lakebase_follows_manifest_and_password_file_also_over_a_restore() -> 
         with lakebase.connect() as connection:
             [(before,)] = connection.execute("SELECT pg_current_wal_flush_lsn()::text").fetchall()
         lakebase.change(**{name: example_field("roles.yaml", name) for name in ("roles", "databases")})
-        assert "shop-password does not exist, and gets a random password" in lakebase.up().stdout
+        assert "shop-password does not exist, so it is created with a random password" in lakebase.up().stdout
         dsn, file = lakebase.dsn(), lakebase.directory.secrets / "roles" / "shop-password"
         assert admits(dsn, "shop", file.read_text().strip())
         assert file.stat().st_mode & 0o777 == 0o600

@@ -494,7 +494,7 @@ def test_an_undo_brings_back_only_the_slots_whose_names_no_other_state_has_serve
         wait_listed(lakebase, "subscriber", "untouched")
         restored = lakebase.command("restore", "--to", str(ask(lakebase, "select pg_current_wal_flush_lsn()")), "--yes")
         first = lakebase.status().restores[0].from_branch
-        (named,) = re.findall(r"Replication slots stay with the present state \((.*?)\)", restored.stdout)
+        (named,) = re.findall(r"These replication slots will be missing afterwards \((.*?)\)", restored.stdout)
         assert sorted(named.split(", ")) == ["subscriber", "untouched"]
         assert slots(lakebase) == []
         wait_refused(stock.process.log, "subscriber")
@@ -517,7 +517,7 @@ def test_an_undo_brings_back_only_the_slots_whose_names_no_other_state_has_serve
             with psycopg.connect(superuser_dsn(lakebase.directory, undo.successor.primary)) as early:
                 assert value(early, SLOTS) == ["untouched"]
         said, errors = undoing.communicate()
-        assert (undoing.returncode, "slots come back with it (untouched)" in said) == (0, True), said + errors
+        assert (undoing.returncode, "are restored too (untouched)" in said) == (0, True), said + errors
         assert pending(lakebase, "untouched") == expected
 
         ask(lakebase, "insert into acknowledged values (2, 'in the first state') returning id")

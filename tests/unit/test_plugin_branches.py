@@ -136,7 +136,7 @@ def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster
         assert sentence in cluster.type(f"branch demo {options}", 1)
     failed = {"type": "Degraded", "status": "True", "reason": "StatementFails", "message": "syntax error"}
     cluster.fate = {"phase": "Bootstrapping", "conditions": [failed]}
-    assert "does not open: syntax error" in cluster.type("branch demo --name new --on-create-sql SELEC", 1)
+    assert "an SQL statement failed: syntax error" in cluster.type("branch demo --name new --on-create-sql SELEC", 1)
     cluster.refused, cluster.refusal = BRANCHES, {"code": 404}
     assert "lacks the CustomResourceDefinition branches.lakebase.dev" in cluster.type("branch demo --name new", 1)
 
@@ -158,7 +158,7 @@ def test_a_branch_that_is_not_ready_in_time_stays_declared(cluster: Cluster, wai
     """It may only be waiting for a node."""
     cluster.fate = {"phase": "Creating", "waiting": waiting}
 
-    assert f"keeps starting: {why}" in cluster.type("branch demo --name pr-1 --timeout 0.01", 1)
+    assert f"continues to start in the background: {why}" in cluster.type("branch demo --name pr-1 --timeout 0.01", 1)
     assert cluster.spec("pr-1")
 
 
@@ -287,5 +287,5 @@ def test_backup_is_refused_for_a_branch_and_without_a_place_for_it(cluster: Clus
     cluster.add_branch("pr-1", READY)
 
     assert "`backup` works only on a lakebase" in cluster.type("backup pr-1", 1)
-    assert "demo has no place for backups" in cluster.type("backup demo --prove", 1)
+    assert "demo has no backup destination" in cluster.type("backup demo --prove", 1)
     assert naming.ANNOTATION_REQUEST not in annotations(cluster.objects[DEMO])

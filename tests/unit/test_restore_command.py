@@ -149,8 +149,8 @@ def test_a_restore_goes_to_the_moment_that_was_shown(capsys: pytest.CaptureFixtu
         "The last commit that is kept was made at 2026-12-22 07:49:59 UTC.",
         "Lost: about 1,234 transactions (12 MiB of WAL), the last one committed at 2026-12-22 07:59:59 UTC. "
         "Anything committed while this runs is lost too.",
-        "The present state is kept for 1d: `lakebase restore --undo` returns to it.",
-        "demo is restored to 2026-12-22 07:49:59 UTC (LSN 0/3000000). It took 2.1 s; writes stood still for 120 ms.",
+        "The database as it is now is kept for 1d: `lakebase restore --undo` returns to it.",
+        "demo is restored to 2026-12-22 07:49:59 UTC (LSN 0/3000000). It took 2.1 s; writes were blocked for 120 ms.",
         "Not in the database: the commits after LSN 0/3000000, up to 0/3D00000.",
         "The previous state is kept until 2026-12-23 08:00:00 UTC: `lakebase restore --undo` returns to it.",
     ]
@@ -170,7 +170,7 @@ def test_a_restore_returns_only_when_clients_reach_the_primary(capsys: pytest.Ca
 
     scene = Scene(lambda request: reopened(request, "True"))
     scene.type("--to 0/3000000 --yes")
-    assert "writes stood still for 4400 ms" in capsys.readouterr().out
+    assert "writes were blocked for 4400 ms" in capsys.readouterr().out
 
     scene = Scene(lambda request: reopened(request, "False"))
     assert "has taken effect, but clients may not be able to connect" in scene.failure("--to 0/3000000 --yes")
@@ -276,7 +276,7 @@ def test_a_replaced_request_fails_unless_the_operator_had_read_it(was_read: bool
     if was_read:
         scene.type("--to 0/1 -y")
     else:
-        assert "another request took the place" in scene.failure("--to 0/1 -y")
+        assert "another command replaced this request" in scene.failure("--to 0/1 -y")
 
     assert scene.requests[-1].id == "other"
 

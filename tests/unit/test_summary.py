@@ -79,7 +79,7 @@ def test_failing_over() -> None:
         "demo is failing over",
         "  now         The primary, demo-0, has stopped or does not answer, and demo-1 is becoming the primary. Until then "
         "clients cannot write, and sessions on the old primary are disconnected. Acknowledged commits are kept.",
-        "  to do       Nothing yet. This normally takes seconds, and clients then reconnect to the same address. "
+        "  to do       No action is needed yet. This normally takes seconds, and clients then reconnect to the same address. "
         "If it takes more than 15 s, look for the cause in the logs.",
         "",
     ]
@@ -120,8 +120,8 @@ def test_disk_filling() -> None:
         "  problem     Disk space is running out on demo-sk-0 (a safekeeper, which stores WAL): there is room for 400 MiB "
         "more. Commits still work. They will wait when there is no room left, but nothing is lost.\n"
         "  to do       Free some space on the disk that holds the lakebase's directory: ./.lakebase, or the one that you "
-        "named with --dir. Also check that object storage works and that every replication slot is being read, or WAL "
-        f"piles up.\n\n{ROWS}"
+        "named with --dir. Also check that object storage works and that every replication slot is being read: otherwise WAL "
+        f"accumulates on the disk.\n\n{ROWS}"
     )
 
 

@@ -188,7 +188,7 @@ def test_status_says_what_the_last_restore_left_out_or_why_it_failed() -> None:
 
     assert lines(from_status("demo", ClusterStatus(restores=(done, failed))))[1:] == [
         "restore to position 0/30, done at 2026-01-01 12:00:00 UTC",
-        "  2100 ms, writes stood still for 120 ms; without the commits after 0/30, up to 0/90",
+        "  2100 ms, writes were blocked for 120 ms; without the commits after 0/30, up to 0/90",
     ]
     assert lines(from_status("demo", ClusterStatus(restores=(failed, done))))[1:] == [
         "undo to position 0/30 failed at 2026-01-01 12:00:00 UTC, and changed nothing: no node"

@@ -217,4 +217,7 @@ def test_a_lakebase_from_a_manifest_without_storage_on_the_postgres_of_the_extra
 
     user.output('lakebase down --dir "$SHOP"', extra)
     stopped = user.shell('lakebase psql --dir "$SHOP"', extra)
-    assert stopped.stderr == f"lakebase: nothing runs: start it with `lakebase up --dir {quote(str(shop))}`\n"
+    assert (
+        stopped.stderr
+        == f"lakebase: the lakebase is not running: start it with `lakebase up --dir {quote(str(shop))}`\n"
+    )

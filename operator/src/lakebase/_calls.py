@@ -176,7 +176,7 @@ class Calls:
                     f"branch {made.name} was deleted, because it was a temporary branch (no name was given)"
                 )
         except Error as error:
-            failure.add_note(f"branch {made.name} may be left until it expires: {error}")
+            failure.add_note(f"branch {made.name} could not be deleted, and may remain until it expires: {error}")
 
     def reset(self, it: Named, timeout: float) -> None:
         """As `branch reset`."""

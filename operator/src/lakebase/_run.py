@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from lakebase._calls import Calls
     from lakebase._leftovers import Mark
 
-ONE_SEED = "a run can have only one lakebase_seed: define it once, without parameters, in the top conftest.py"
+ONE_SEED = "a pytest run can have only one lakebase_seed: define it once, without parameters, in the top conftest.py"
 RUN = pytest.StashKey["Run"]()
 
 _LEASE_ON_KUBERNETES = "15min"
@@ -133,7 +133,9 @@ class Run:
                 if self._file.exists() and (seed := self._calls.find(self._mark.seed)) is not None:
                     self._calls.extend(seed, self._lease)
             except Error as error:
-                logging.getLogger("lakebase").warning("the seed branch could not be extended, will retry: %s", error)
+                logging.getLogger("lakebase").warning(
+                    "the expiry of the seed branch could not be postponed, will retry: %s", error
+                )
 
     @cached_property
     def _calls(self) -> "Calls":

@@ -116,7 +116,9 @@ def call_seed(seed: object, dsn: str) -> None:
         )
     result = seed(dsn)
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise Error("the function that lakebase_seed returns has a `yield`, so it would never run: remove that")
+        raise Error(
+            "the function that lakebase_seed returns has a `yield`, so its body would never run: remove the `yield`"
+        )
     if inspect.isawaitable(result):
         outside_event_loop(lambda: _await(result))
 
@@ -184,7 +186,10 @@ def _put_into_wal(login: Login, database: str) -> None:
         return
     with connection:
         if problems := _set_logged(connection):
-            _warn(f"tests do not get what the seed left in unlogged relations of the database {database}: {problems}")
+            _warn(
+                f"tests do not get the data that lakebase_seed wrote to unlogged relations of the database {database}: "
+                f"{problems}"
+            )
         last_values = _last_values(connection)
         _set_values(connection, last_values)
         if names := ", ".join(str(name) for (name,) in connection.execute(_NOT_SETTABLE, [list(last_values)])):

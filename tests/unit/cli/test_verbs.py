@@ -233,7 +233,7 @@ def test_a_replaced_switchover_says_so(scene: Scene) -> None:
     """Regression: after two minutes it claimed to be still asked for."""
     scene.operator = lambda _: {"lastRequest": scene.request(Request("other", RequestKind.FAILOVER)).id}
 
-    assert "another request took the place" in scene.type("switchover", expected=1)
+    assert "another command replaced this request" in scene.type("switchover", expected=1)
 
 
 def test_a_switchover_that_has_begun_is_not_replaced_by_the_next_request(scene: Scene) -> None:
@@ -290,7 +290,7 @@ def test_cancel_withdraws_only_what_has_not_begun(scene: Scene) -> None:
 
     scene.request(WAITING)
     scene.operator = lambda _: {"lastRequest": WAITING.id}
-    assert "already taken up" in scene.type("cancel", expected=1)
+    assert "already begun" in scene.type("cancel", expected=1)
 
 
 def test_fence_and_reshard_change_only_their_field(scene: Scene) -> None:
@@ -556,7 +556,7 @@ def play_upgrade(scene: Scene, old: str = "170011", new: str = "180006") -> None
     ("old", "new", "verdict"),
     [
         ("170011", "180006", "No objections"),
-        ("170012", "180006", "has no tables yet: PostgreSQL 18.6 cannot restore those of 17.12"),
+        ("170012", "180006", "has no tables yet: PostgreSQL 18.6 cannot upgrade tables from 17.12"),
         ("170012", "180007", "No objections"),
     ],
 )
@@ -740,7 +740,7 @@ SUCCESSES: dict[str, tuple[Callable[[Scene], object], str, str]] = {
     "branch delete": (play_branch, "dev", "branch dev is deleted"),
     "history": (play_history, "--json", '"atMs": 2000, "lsn": "0/20", "transaction": null, "what": "restore point a"'),
     "restore": (play_restore, "--to 0/30 --yes", "demo is restored to LSN 0/30"),
-    "upgrade": (play_upgrade, "--to 18 --yes", "demo runs PostgreSQL 18. Writes stood still for 7.0 s."),
+    "upgrade": (play_upgrade, "--to 18 --yes", "demo runs PostgreSQL 18. Writes were blocked for 7.0 s."),
     "backup": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
     "backup create": (play_backups, "", "backup 7 of 1970-01-01 00:00:02 UTC"),
     "backup list": (

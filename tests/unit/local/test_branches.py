@@ -312,7 +312,7 @@ def test_manifests_are_checked_before_any_is_applied(host: Directory) -> None:
     for manifests, expected in (
         ([child], "there is no branch parent"),
         ([child, manifest("parent", parent="child")], "child, parent are each other's parents"),
-        ([manifest("a", cluster="shop")], "holds demo, not shop"),
+        ([manifest("a", cluster="shop")], "is named demo, not shop"),
     ):
         with pytest.raises(NotReady, match=expected):
             check_branches(host, "demo", manifests)
@@ -323,8 +323,8 @@ def test_manifests_are_checked_before_any_is_applied(host: Directory) -> None:
     [
         (["dsn", "--branch", "../secrets"], "has no branch '../secrets': it has pr-1"),
         (["psql", "--branch", ""], "has no branch ''"),
-        (["branch", "--name", "pr-2"], "nothing runs"),
-        (["restore", "--undo"], "nothing runs"),
+        (["branch", "--name", "pr-2"], "is not running"),
+        (["restore", "--undo"], "is not running"),
     ],
 )
 def test_commands_say_what_is_missing(

@@ -51,7 +51,7 @@ def test_nothing_is_renewed_during_a_pause_but_a_person_hears_of_it() -> None:
     assert acts(plan(cluster(paused=True), observed)) == []
     assert told(observed, paused=True) == (
         "NotRenewed",
-        "demo-sk-0: the renewal of the TLS certificate is long overdue",
+        "demo-sk-0: the renewal of the TLS certificate is long overdue: see the operator's log",
     )
 
 

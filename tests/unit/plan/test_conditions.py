@@ -291,7 +291,7 @@ def test_the_status_has_the_api_servers_reason_for_a_volume_that_cannot_grow() -
     """Only the operator's log had it: the storage class cannot extend volumes, or a quota is used up."""
     degraded = conditions(plan(cluster(), with_small_volume(OBSERVED)))["Degraded"]
 
-    assert degraded.message.endswith("replace one after the other: must support resize")
+    assert degraded.message.endswith("replace the volumes one at a time: must support resize")
 
 
 def test_the_status_keeps_the_first_error_of_a_member_that_keeps_ending() -> None:
@@ -302,7 +302,7 @@ def test_the_status_keeps_the_first_error_of_a_member_that_keeps_ending() -> Non
     known = with_status(replace(ending, members={**ending.members, "demo-2": again}), first_errors=first)
 
     assert conditions(plan(cluster(), known))["Degraded"].message == (
-        "demo-2 ends again and again: exit status 1: no space left on device"
+        "demo-2 keeps exiting: exit status 1: no space left on device"
     )
 
 

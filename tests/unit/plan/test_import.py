@@ -74,7 +74,7 @@ def test_an_import_that_fails_again_and_again_is_a_condition_that_says_what_to_d
     degraded = conditions(decided)["Degraded"]
     assert (degraded.status, degraded.reason) == ("True", "ImportFailed")
     assert WHY in degraded.message
-    assert "apply it again" in degraded.message
+    assert "apply its manifest again" in degraded.message
     assert not [step for step in acts(decided) if isinstance(step, ImportJob)]
 
 

@@ -25,17 +25,17 @@ _FILE, _DIRECTORY = _Path(dir_okay=False), _Path(file_okay=False)
 _TIMES = "'10 minutes ago', '2026-12-22 08:00+01:00', '2026-12-22 08:00 Europe/Berlin' or a position as in 0/3A2F118"
 _MOMENT = f"the name of a restore point, {_TIMES}"
 _DIR = option("--dir root", "D", "directory of the lakebase (.lakebase)", type=_DIRECTORY, default=".lakebase")
-_BRANCH = option("--branch", "NAME", "for this branch, not for the lakebase itself")
+_BRANCH = option("--branch", "NAME", "run the command on this branch instead of the lakebase")
 _NAMESPACE = option("-n --namespace", "NAMESPACE", "the lakebase's namespace (default: the kubeconfig's)")
 _JSON = option("--json as_json", "", "print JSON")
 _BEFORE = option(
     "--before",
     "TRANSACTION",
-    "just before the commit of this transaction, as `history` or a row's xmin names it",
+    "just before the commit of this transaction, given by its ID from `history` or from a row's xmin",
     type=value("transaction"),
 )
 # Pods may have to wait for a node, a volume and an image.
-_TIMEOUT = option("--timeout", "S", "seconds to wait for it (600)", type=value("seconds"), default=600)
+_TIMEOUT = option("--timeout", "S", "seconds to wait for completion (default: 600)", type=value("seconds"), default=600)
 _COMPLETION = Verb(
     "completion",
     "Print a shell script for tab completion of commands and options",
@@ -152,15 +152,24 @@ def _local() -> list[click.Command]:
         option("--object-storage", "URL", "where pages are stored (default: file://DIR/objects)", type=value("url")),
         option("--port", "N", "port for read-write connections; read-only connections use N+1", type=value("port")),
         option(
-            "--lakehouse", "DIR_OR_URL", "keep Apache Iceberg copies of the tables there (sets spec.lakehouse.to.url)"
+            "--lakehouse",
+            "DIR_OR_URL",
+            "keep Apache Iceberg copies of the tables in this directory or bucket (sets spec.lakehouse.to.url)",
         ),
         option("--ipv6", "", "listen on ::1 instead of 127.0.0.1; can be chosen only for a new lakebase"),
-        option("--timeout timeout_seconds", "S", "seconds to wait for it (300)", type=value("seconds"), default=300),
+        option(
+            "--timeout timeout_seconds",
+            "S",
+            "seconds to wait until the lakebase is available (default: 300)",
+            type=value("seconds"),
+            default=300,
+        ),
         option("--ui/--no-ui", "", "serve a status web page on localhost; stays on until `up --no-ui`", default=None),
         option(
             "--original-is-gone",
             "",
-            "in a copied directory: confirm that the original will never run again, and take over its object storage",
+            "if --dir is a copy: confirm that the original lakebase will never run again, "
+            "and take over its object storage",
         ),
         option("--foreground", "", "stay in the foreground, and stop everything at Ctrl-C"),
     ]
@@ -171,7 +180,7 @@ def _local() -> list[click.Command]:
     return [
         Verb(
             "up",
-            "Start a lakebase, or change the one that runs, and wait until it is available",
+            "Start a lakebase, or apply changes to a running one, and wait until it is available",
             [anywhere, "local.up:bring_up"],
             up,
             epilog="Without -f, an existing lakebase keeps its last manifest, and a new one has a primary, "
@@ -211,7 +220,11 @@ def _everyday(on: _Platform) -> list[Verb]:
     user = option("--user", "ROLE", "a role from the manifest's spec.roles (default: the owner of the database)")
     watch = option("--watch", "", "refresh until Ctrl-C")
     verbose = option("-v --verbose", "", "also show members, WAL positions, conditions and failovers")
-    login = option("-U --username --user user", "ROLE", "as this role; with its password, if that is declared")
+    login = option(
+        "-U --username --user user",
+        "ROLE",
+        "connect as this role; uses its password from the manifest, if there is one",
+    )
     age = value("age_ms" if on.is_local else "kubectl_age")
     return [
         on.verb(
@@ -220,7 +233,12 @@ def _everyday(on: _Platform) -> list[Verb]:
             f"Open psql as the {'owner of the database' if on.is_local else 'superuser'}",
             *([*ways, login] if on.is_local else []),
             option("--superuser", "", "as postgres, on the primary", expose_value=on.is_local),
-            option("--at", "MOMENT", f"read the past, in a branch that goes with the session: {_MOMENT}"),
+            option(
+                "--at",
+                "MOMENT",
+                "query the database as of this moment, in a temporary branch that is deleted when psql exits: "
+                f"{_MOMENT}",
+            ),
             _BEFORE,
             Argument(["passed_on"], metavar="[-- ARGUMENT...]", nargs=-1),
             exclusive=["--read-only --pooler --superuser", "--at --before --read-only --pooler"],
@@ -293,15 +311,20 @@ def _data(on: _Platform) -> list[Verb]:
         on.verb(
             "revert",
             "verbs.undo.revert:revert",
-            "Take back the rows of one transaction, and keep all later ones",
+            "Undo the row changes of one committed transaction, and keep all later transactions",
             Argument(["transaction"], type=value("transaction")),
-            option("--apply applies", "", "change the rows; without it, only show what would go back"),
-            option("--skip-conflicts skips_conflicts", "", "leave the rows that later changes stand in the way of"),
+            option("--apply applies", "", "change the rows; without it, only show what would be undone"),
+            option(
+                "--skip-conflicts skips_conflicts",
+                "",
+                "skip the rows that conflict with later changes, and undo the others",
+            ),
             option("--except excepted", "TABLE", "leave this table as it is; repeatable", multiple=True),
             option(
                 "--trust-owners trusts_owners",
                 "",
-                "let the functions of each table's owner use the rights of the others",
+                "proceed even if the tables have several owners, "
+                "whose functions could then use each other's privileges",
             ),
             _TIMEOUT,
             _JSON,
@@ -309,15 +332,21 @@ def _data(on: _Platform) -> list[Verb]:
         on.verb(
             "recover",
             "verbs.undo.recover:recover",
-            "Copy a table or a database as it was, under a new name",
+            "Copy a table or a database as of an earlier moment, under a new name",
             option("--table", "TABLE", "copy this table into a new schema"),
-            option("--database", "NAME", "copy this database; with --table, the table's (default: the application's)"),
+            option(
+                "--database",
+                "NAME",
+                "the database to copy, or with --table the one that contains the table (default: "
+                "the application's database)",
+            ),
             option("--at", "MOMENT", _MOMENT),
             _BEFORE,
             option(
                 "--trust-owners trusts_owners",
                 "",
-                "let owners' functions use others' rights; in a database, the superuser's",
+                "proceed even though functions of a table's owner could use other owners' privileges, "
+                "or the superuser's when a whole database is copied",
             ),
             _TIMEOUT,
             exclusive=["--at --before"],
@@ -332,7 +361,8 @@ def _data(on: _Platform) -> list[Verb]:
             option(
                 "--undo",
                 "[STATE]",
-                "return to the database as it was before the last restore or undo, or to a kept STATE that `status` lists",
+                "return to the database as it was before the last restore or undo, or to STATE, "
+                "one of the earlier states that `status` lists",
             ),
             option("-y --yes", "", "do not ask for confirmation"),
             _TIMEOUT,
@@ -385,7 +415,12 @@ def _branch(on: _Platform) -> Verb:
         option(
             "--expires-after", "DURATION", "delete the branch after this long, or `never` (default: 7d)", type=lifetime
         ),
-        option("--on-create-sql", "SQL", "run this as the superuser before clients connect; repeatable", multiple=True),
+        option(
+            "--on-create-sql",
+            "SQL",
+            "run this SQL in the new branch as the superuser before clients connect; repeatable",
+            multiple=True,
+        ),
         _TIMEOUT,
     )
     file = option("-f --file", "FILE", "create or change the branches that this manifest describes", type=_FILE)
@@ -475,7 +510,8 @@ def _migrate(on: _Platform) -> Program:
         option(
             "--compare",
             "sample|all|none",
-            "rows to compare; sample (default): all rows of small tables, and those with the highest keys in the others",
+            "which rows to compare before the switch; the default, sample, compares small tables in full, "
+            "and in large tables the rows with the highest keys",
             type=click.Choice(["sample", "all", "none"]),
             default="sample",
         ),
@@ -510,7 +546,7 @@ def _migrate(on: _Platform) -> Program:
             option(
                 "--keep-source-current",
                 "",
-                "then replicate the lakebase's changes to the source, so that `migrate back` is possible",
+                "after the switch, replicate the lakebase's changes to the source, so that `migrate back` is possible",
             ),
             option(
                 "--reached-at",
@@ -564,7 +600,7 @@ def _operations(on: _Platform) -> list[Verb]:
         on.verb(
             "cancel",
             "requests:cancel",
-            "Withdraw a switchover, failover, restore, upgrade or backup that has not begun",
+            "Cancel a requested switchover, failover, restore, upgrade or backup that has not begun",
         ),
         on.verb("fence", "verbs.fence:fence", "Stop all writes, until `fence --release`", release, branches=False),
         on.verb(
@@ -588,7 +624,13 @@ def _operations(on: _Platform) -> list[Verb]:
             "Change the number of page servers without downtime, and wait until it is done",
             Argument(["count"], type=value("shards")),
             # New page servers fetch their layers before they take over: half an hour for 200 GB.
-            option("--timeout", "S", "seconds to wait for it (3600)", type=value("seconds_or_zero"), default=3600),
+            option(
+                "--timeout",
+                "S",
+                "seconds to wait for completion (default: 3600)",
+                type=value("seconds_or_zero"),
+                default=3600,
+            ),
         ),
         on.verb(
             "reconnect",

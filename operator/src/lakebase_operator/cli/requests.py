@@ -29,7 +29,7 @@ def submit(target: Target, person: Person, request: Request) -> None:
         if person.seconds() > deadline:
             if ahead is None:
                 raise CommandFailed("another request was made at the same time: try again")
-            why = "; ".join(target.read_status().waiting) or "does the operator run?"
+            why = "; ".join(target.read_status().waiting) or "check that the operator is running"
             advice = f"wait for it, or withdraw it with `{target.command('cancel')}`"
             raise CommandFailed(f"an earlier {ahead.kind.value} is still pending ({why}): {advice}")
         person.pause()
@@ -49,7 +49,7 @@ def follow(target: Target, person: Person, request: Request) -> Iterator[tuple[C
             seen_at = person.seconds()
         elif person.seconds() - seen_at > LATE_SECONDS:
             advice = f"look at `{target.command('status')}`, and try again"
-            raise CommandFailed(f"another request took the place of this one before the operator began it: {advice}")
+            raise CommandFailed(f"another command replaced this request before the operator began it: {advice}")
         person.pause()
 
 
@@ -65,7 +65,8 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
         is_stopping = storage is not None and storage.lsn != ""
         if is_stopping and request is not None and status.refusal is not None and status.refusal.request == request.id:
             raise CommandFailed(
-                f"the page servers of {target.name} sleep and could not be woken: {status.refusal.problem}"
+                f"the page servers of {target.name} are stopped because the lakebase is asleep, "
+                f"and could not be started: {status.refusal.problem}"
             )
         if is_stopping or (prolongs and storage is not None and request is None):
             target.check_running()
@@ -79,8 +80,10 @@ def wake_storage(target: Target, person: Person, *, prolongs: bool = True) -> Cl
             LINE.erase()
             return status
         if person.seconds() > deadline:
-            why = "; ".join(status.waiting) or "does the operator run?"
-            raise CommandFailed(f"the page servers of {target.name} do not wake: {why}")
+            why = "; ".join(status.waiting) or "check that the operator is running"
+            raise CommandFailed(
+                f"the page servers of {target.name} were stopped while it was asleep, and did not start in time: {why}"
+            )
         person.progress(f"waking the page servers of {target.name}")
         person.pause()
 
@@ -93,7 +96,7 @@ def cancel(target: Target, person: Person) -> None:
         return
     if not withdraw(target, person, request):
         raise CommandFailed(
-            f"too late to cancel: the operator has already taken up the {request.kind}: see `{target.command('status')}`"
+            f"too late to cancel: the operator has already begun the {request.kind}: see `{target.command('status')}`"
         )
     if (now := target.read_request()) and target.read_status().last_request != now.id:
         person.remark(f"the operator has not confirmed the cancellation, and may still begin the {request.kind.value}")

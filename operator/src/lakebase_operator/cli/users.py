@@ -37,9 +37,9 @@ def find_user(spec: ClusterSpec, name: str | None, *, is_branch: bool) -> User:
                 )
             return user
     problem = (
-        "the manifest's spec.bootstrap names no owner of the database"
+        "the manifest's spec.bootstrap does not specify an owner of the database"
         if name is None
-        else f"no password is declared for {name!r}"
+        else f"the manifest has no password for {name!r}"
     )
-    known = f", or write --user with one of {', '.join(user.name for user in users)}" if users else ""
+    known = f", or use --user with one of {', '.join(user.name for user in users)}" if users else ""
     raise CommandFailed(f"{problem}: add a role with a passwordSecret to spec.roles in the manifest{known}")

@@ -151,10 +151,13 @@ def _available(draft: Draft, log: Log) -> Condition:
         return Condition.of("Available", False, "PrimaryStarting", f"{stored.primary} is {report.state}{why}")
     elif not report.quorum:
         return Condition.of(
-            "Available", False, "NoQuorum", f"{stored.primary} reaches no majority of the safekeepers, so commits wait"
+            "Available",
+            False,
+            "NoQuorum",
+            f"{stored.primary} cannot reach a majority of the safekeepers, so commits wait",
         )
     if draft.observed.endpoints.read_write != stored.primary:
-        text = "the read-write address does not lead to the primary yet"
+        text = "the read-write address does not point to the primary yet"
         return Condition.of("Available", False, "EndpointElsewhere", text)
     probe = draft.observed.read_write_probe
     if probe.failures > 1 or probe.now is False:
@@ -175,14 +178,22 @@ def _is_writer_heard(log: Log, term: int) -> bool:
 
 def _write_quorum(draft: Draft, log: Log) -> Condition:
     if are_safekeepers_on_demand(draft.observed):
-        return Condition.of("WriteQuorum", True, "OnDemand", "safekeepers start when they are needed")
+        return Condition.of(
+            "WriteQuorum",
+            True,
+            "OnDemand",
+            "the safekeepers are stopped while the lakebase is asleep, and start when they are needed",
+        )
     if log.configuration is None:
         # Safekeepers that exist before the identity are those of a status that was lost.
         if draft.stored.bootstrap.log_created or (
             draft.stored.identity is None and draft.observed.safekeepers and not draft.borrows
         ):
             return Condition.of(
-                "WriteQuorum", False, "NoMajority", "no safekeeper answers with this database's WAL: commits wait"
+                "WriteQuorum",
+                False,
+                "NoMajority",
+                "no safekeeper that has this database's WAL answers, so commits wait",
             )
         return Condition.of("WriteQuorum", False, "NoLog", "the WAL is still being set up")
     answering, known = len(log.acceptors), len(all_members(log.configuration))
@@ -205,7 +216,7 @@ def _page_service(draft: Draft) -> Condition:
         text = f"{', '.join(silent)}: no answer, so queries wait if they need data that is not cached"
         return Condition.of("PageService", False, "PageServersSilent", text)
     if lost:
-        text = f"{', '.join(lost)}: data files are missing from object storage; its log names them"
+        text = f"{', '.join(lost)}: data files are missing from object storage; the page server's log lists them"
         return Condition.of("PageService", False, "LayersLost", text)
     return Condition.of("PageService", True, "AllShardsServe", "all page servers answer")
 
@@ -217,7 +228,9 @@ def _serves(draft: Draft, shard: ShardGrant) -> bool:
     return last.now is not None or last.silent_ms < draft.spec.failover.detection
 
 
-_NEW_KEYS = "; if the keys have changed, restart page servers and safekeepers, which read them only when they start"
+_NEW_KEYS = (
+    "; if the access keys have changed, restart page servers and safekeepers, which read them only when they start"
+)
 _FAILED_STARTS_MIN = 2
 """Consecutive failed starts before they are reported. One may fail only because the previous process had not ended yet."""
 
@@ -279,7 +292,7 @@ def _certificates(draft: Draft) -> Condition:
             "Certificates",
             False,
             "NotRenewed",
-            f"{', '.join(overdue)}: the renewal of the TLS certificate is long overdue",
+            f"{', '.join(overdue)}: the renewal of the TLS certificate is long overdue: see the operator's log",
         )
     if signer is not None and signer.problem:
         return Condition.of("Certificates", False, "SignerUnusable", signer.problem[:MESSAGE_CHARACTERS])
@@ -295,21 +308,31 @@ def _fencing_armed(draft: Draft, log: Log) -> Condition:
     grant = grant_of(draft, stored.primary)
     if stored.is_asleep or stored.is_waking:
         return Condition.of(
-            "FencingArmed", True, "OnDemand", "earlier primaries are locked out when the next one starts"
+            "FencingArmed",
+            True,
+            "OnDemand",
+            "no primary runs during sleep; earlier primaries are fenced when the next one starts",
         )
     if stored.failover is not None or grant is None:
         return Condition.of("FencingArmed", False, "NoWriter", "there is no primary at present")
     if log.is_fenced(stored.term, grant.writer):
         return Condition.of("FencingArmed", True, "MajorityFenced", "only the present primary can commit")
     return Condition.of(
-        "FencingArmed", False, "Unconfirmed", "too few safekeepers confirm that only the present primary can commit"
+        "FencingArmed",
+        False,
+        "Unconfirmed",
+        "fewer than a majority of the safekeepers have confirmed that earlier primaries are fenced: "
+        "check that the safekeepers are running",
     )
 
 
 def _io_uring(draft: Draft) -> Condition:
     polling = sorted(name for name, last in _engine_members(draft) if last.report and last.report.driver == "polling")
     if polling:
-        why = "io_uring is forbidden, or Linux is older than 5.15: ordinary I/O, which costs more CPU per commit"
+        why = (
+            "io_uring is forbidden, or Linux is older than 5.15, so ordinary system calls are used, "
+            "which costs more CPU per commit"
+        )
         return Condition.of("IoUring", False, "Forbidden", f"{', '.join(polling)}: {why}")
     return Condition.of("IoUring", True, "InUse")
 
@@ -338,13 +361,14 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         )
         yield "EndOfLogBelowCommit", text
     if failed_import := given_up(draft):
-        advice = "there is no database yet: fix the cause, delete this lakebase and apply it again"
+        advice = "there is no database yet: fix the cause, delete this lakebase and apply its manifest again"
         yield "ImportFailed", f"{failed_import.message}; {advice}"
     if ahead is not None:
         text = (
-            f"page servers have pages as of {format_lsn(ahead.applied)}, but the log ends at {format_lsn(ahead.end_of_log)}: "
-            "a copy of this lakebase has written to its objects, safekeepers were put back to an old copy, or all of it was "
-            "copied while it ran"
+            f"page servers have pages as of {format_lsn(ahead.applied)}, but the safekeepers' WAL ends earlier, "
+            f"at {format_lsn(ahead.end_of_log)}. Either a copy of this lakebase has written to the same object "
+            "storage, or the safekeepers' disks were restored from an old copy, "
+            "or the lakebase was copied while it was running"
         )
         yield "PagesAheadOfLog", text
     optional = moving(draft)
@@ -358,7 +382,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
             new = FirstError(member=name, code="", message=(member.exit or "its log says why")[:MESSAGE_CHARACTERS])
             error = next((it for it in stored.first_errors if (it.member, it.code) == (name, "")), new)
             draft.first_errors.append(error)
-            yield "CannotStart", f"{name} ends again and again: {error.message}"
+            yield "CannotStart", f"{name} keeps exiting: {error.message}"
     job = observed.jobs.get(IMPORT_JOB)
     if job is not None and job.state is JobState.RUNNING and job.message:
         yield "CannotStart", f"the import: {job.message}"
@@ -377,11 +401,15 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         yield "DiskFull", f"{', '.join(full)}: the disk for WAL is full: make space, and writing resumes by itself"
     elif draft.kind is Kind.NAMED and any(acceptor.log.disk_full for acceptor in log.acceptors.values()):
         text = (
-            "its WAL has used its share of the safekeepers' disks, so commits wait: enlarge them, or delete the branch"
+            "this branch's WAL has used its share of the safekeepers' disks, so commits wait: enlarge the disks, "
+            "or delete the branch"
         )
         yield "DiskShareUsed", text
     if failed := sorted(name for name in observed.safekeepers if has_failed(draft, name)):
-        text = f"{', '.join(failed)}: a disk operation failed; it is restarted, and replaced if that does not help"
+        text = (
+            f"{', '.join(failed)}: a disk operation failed; the safekeeper is restarted automatically, "
+            "and replaced if that does not help"
+        )
         yield "DiskFailed", text
     if wrong := [name for name, last in _engine_members(draft) if last.problem is CallProblem.TLS]:
         text = f"{', '.join(wrong)}: its TLS certificate belongs to another lakebase, or is not valid at present"
@@ -395,7 +423,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         if not absent <= {grant.member for grant in stored.safekeepers if grant.name in optional}:
             yield (
                 "SafekeeperMissing",
-                f"{', '.join(missing)}: missing, so the lakebase survives fewer failures than usual",
+                f"{', '.join(missing)}: missing; commits continue only while a majority of the safekeepers is up",
             )
     detection = draft.spec.failover.detection
     silent = [_with_node(draft, grant.name) for grant in stored.computes if silent_ms(draft, grant.name) >= detection]
@@ -412,7 +440,10 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if text := failed_resharding(draft):
         yield "ReshardingFailed", text
     if small := {name: member.size_refusal for name, member in observed.members.items() if member.stays_small}:
-        text = f"{', '.join(sorted(small))}: the volume cannot grow to the declared size; replace one after the other"
+        text = (
+            f"{', '.join(sorted(small))}: the volume cannot grow to the size in the manifest; "
+            "replace the volumes one at a time"
+        )
         why = next((small[name] for name in sorted(small) if small[name]), "")
         yield "VolumeStaysSmall", f"{text}: {why}"[:MESSAGE_CHARACTERS] if why else text
 
@@ -476,8 +507,9 @@ def _sort_order(draft: Draft) -> _Problems:
         yield known.reason, known.message
     if found:
         text = (
-            f"the sort order of text has changed since the indexes of {', '.join(found)} were built, so queries may miss rows: "
-            "in each, REINDEX DATABASE, then ALTER DATABASE … REFRESH COLLATION VERSION"
+            f"the sort order of text has changed since the indexes of {', '.join(found)} were built, "
+            "so queries may miss rows: in each database, run REINDEX DATABASE, "
+            "then ALTER DATABASE … REFRESH COLLATION VERSION"
         )
         yield "SortOrderChanged", text[:MESSAGE_CHARACTERS]
 
@@ -553,7 +585,7 @@ def _behind(draft: Draft) -> Iterator[str]:
         if report is None or grant.is_spare or grant.name == stored.primary or stored.failover is not None:
             continue
         if is_replica(report) and report.replay_lag_ms >= lag_ms_max:
-            yield f"{grant.name} replays WAL more slowly than it is written: its reads are old"
+            yield f"{grant.name} replays WAL more slowly than it is written: its queries see old data"
         elif not is_replica(report) and report.last_error:
             yield f"{grant.name} is {report.state}: {report.last_error}"
 
@@ -566,14 +598,20 @@ def _fenced(draft: Draft, log: Log) -> Condition:
     if draft.stored.is_fenced and draft.status.is_fenced and log.is_fenced(draft.stored.term, NOBODY):
         return Condition.of("Fenced", True, "MajorityFenced", "no commit is acknowledged until spec.fenced is false")
     return Condition.of(
-        "Fenced", False, "Unconfirmed", "too few safekeepers confirm the fence, so the primary may still commit"
+        "Fenced",
+        False,
+        "Unconfirmed",
+        "spec.fenced is set, but too few safekeepers have confirmed the fence, so the primary may still commit",
     )
 
 
 def _paused(draft: Draft) -> Condition:
     if draft.spec.paused:
         return Condition.of(
-            "Paused", True, "Declared", "nothing is done, failover included, until spec.paused is false"
+            "Paused",
+            True,
+            "Declared",
+            "the operator makes no changes or repairs, not even a failover, until spec.paused is false",
         )
     return Condition.of("Paused", False, "NotDeclared")
 

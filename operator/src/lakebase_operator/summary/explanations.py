@@ -38,7 +38,7 @@ _MANIFEST = "Correct the manifest, and apply it again."
 _RECOVERY = "Follow docs/operations/disaster-recovery.md."
 
 _NO_MAJORITY = Explanation(
-    f"Commits wait, because the primary reaches no majority of the {_SAFEKEEPERS}. No commit is lost.",
+    f"Commits wait, because the primary cannot reach a majority of the {_SAFEKEEPERS}. No commit is lost.",
     f"Get the safekeepers running and reachable again, and commits continue by themselves. {_LOGS}",
     "logs",
     Weight.OUTAGE,
@@ -56,8 +56,7 @@ _CHECK_FAILED = Explanation(
 )
 _SIGNER = Explanation(
     "The certificate authority in spec.certificateAuthority cannot sign certificates, or expires soon. "
-    "Clients that trust only it will "
-    "then refuse to connect.",
+    "Clients that trust no other authority will then refuse to connect.",
     "Renew that authority's certificate and key.",
 )
 _NO_PRIMARY = Explanation("Clients cannot write until the primary has started.", weight=Weight.OUTAGE)
@@ -190,7 +189,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     # FencingArmed, Fenced, Paused
     "Unconfirmed": Explanation(
-        f"No majority of the {_SAFEKEEPERS} confirms which server may write.",
+        f"Fewer than a majority of the {_SAFEKEEPERS} have confirmed which server is the primary, so commits may wait.",
         f"If this lasts, get the safekeepers running and reachable again. {_LOGS}",
         "logs",
         quotes=False,
@@ -216,7 +215,7 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     "CheckFailed": _CHECK_FAILED,
     "CheckSkipped": Explanation(
-        "This minor release of PostgreSQL runs without Lakebase's compatibility check.",
+        "This minor release of PostgreSQL runs although it has not passed Lakebase's compatibility check.",
         "Remove spec.postgres.allowUntestedMinor from the manifest.",
     ),
     "SlotInvalid": Explanation(
@@ -244,10 +243,14 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         weight=Weight.OUTAGE,
     ),
     "PagesAheadOfLog": Explanation(
-        "PostgreSQL is not started, because the data files are newer than the WAL.", _RECOVERY, weight=Weight.OUTAGE
+        "PostgreSQL is not started, because the data files in object storage contain changes that are missing "
+        "from the safekeepers' WAL.",
+        _RECOVERY,
+        weight=Weight.OUTAGE,
     ),
     "RestoredCopy": Explanation(
-        "This lakebase is a copy of another one and uses the same object storage. It is not started, since both could lose data.",
+        "This lakebase is a copy of another one and uses the same object storage. It is not started, "
+        "because two lakebases that write to the same files could both lose data.",
         "If the original will never run again, confirm that as described in docs/operations/copies-and-deletion.md.",
     ),
     "ImportFailed": Explanation(
@@ -255,8 +258,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Fix the cause, then delete the lakebase and create it again.",
     ),
     "StatementFails": Explanation(
-        "A statement of postInitSQL or onCreateSQL has failed.",
-        "Correct that statement, and leave the earlier ones unchanged.",
+        "An SQL statement in the manifest's postInitSQL or onCreateSQL has failed.",
+        "Correct that statement, and leave the earlier ones unchanged, since they have already run.",
     ),
     "DiskShareUsed": Explanation(
         "Commits wait, because this branch's WAL has reached its limit on the safekeepers' disks.",
@@ -317,11 +320,13 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "One of the lakebase's servers presents a TLS certificate that is not accepted.",
         "Check that the machines' clocks are right, and that no other lakebase uses that server's address.",
     ),
-    "ManifestRefused": Explanation("The manifest has a mistake. The last valid one stays in force.", _MANIFEST),
+    "ManifestRefused": Explanation("The manifest has a mistake. The last valid manifest remains in effect.", _MANIFEST),
     "LakebaseMissing": _NO_LAKEBASE,
     "LakebaseReplaced": Explanation("This branch's data was lost when its lakebase was deleted.", "Delete the branch."),
     "LakebaseNotReady": Explanation(
-        "This branch has no failover until its lakebase is ready.", "Look at the lakebase's status."
+        "The lakebase that this branch was created from is not ready. Until it is, "
+        "the branch's primary is not replaced if it fails.",
+        "Look at the lakebase's status.",
     ),
 }
 """By reason. `DiskFull` is missing: its words depend on how many disks are full."""

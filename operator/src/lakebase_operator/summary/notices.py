@@ -52,7 +52,7 @@ def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
             ),
         )
     if moment.phase == DOWN:
-        text = "None of its processes runs, so clients cannot connect. Its data is kept."
+        text = "None of its processes is running, so clients cannot connect. Its data is kept."
         return (Notice(Weight.WORK, text, advice="To start it:", command=situation.access.up),)
     found = [
         *_operator(situation),
@@ -69,11 +69,11 @@ def notices(situation: Situation, moment: Moment) -> tuple[Notice, ...]:
 def _operator(situation: Situation) -> Iterator[Notice]:
     status, up = situation.status, situation.access.up
     if situation.is_unattended and up:
-        text = "The operator does not run, so nothing is repaired, and this status may be out of date."
+        text = "The operator is not running, so failed servers are not replaced, and this status may be out of date."
         yield Notice(Weight.PROBLEM, text, advice="To start it:", command=up)
     elif situation.is_unattended:
         text = "The operator has not seen the latest change of the manifest yet, so this status may be out of date."
-        yield Notice(Weight.PROBLEM, text, advice="If this lasts, check that the operator runs.")
+        yield Notice(Weight.PROBLEM, text, advice="If this lasts, check that the operator is running.")
     elif status.refused_generation and not status.reason("ManifestRefused"):
         # A more serious reason has displaced it in the condition `Degraded`.
         yield _notice(situation, EXPLANATIONS["ManifestRefused"], "the event ManifestRefused gives the reason")
@@ -84,11 +84,13 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
     if (restore := status.restore) is not None:
         what = f"An upgrade to PostgreSQL {restore.upgrade.to_major}" if restore.upgrade else f"A {restore.word}"
         waits = status.phase in ("Restoring", "Upgrading")
-        clients = "Clients cannot write until it is done." if waits else "Clients still use the database as it was."
+        clients = (
+            "Clients cannot write until it is done." if waits else "Clients keep using the current database for now."
+        )
         text = f"{what.replace('A undo', 'An undo')} is under way. {clients}"
         yield Notice(Weight.WORK, text, moment.restore.doing if moment.restore else "")
     elif status.phase in _STARTING_PHASES:
-        yield Notice(Weight.WORK, "Clients can connect when it is ready.")
+        yield Notice(Weight.WORK, "The database is starting. Clients can connect when it is ready.")
     elif status.phase == "Waking":
         yield Notice(Weight.WORK, "PostgreSQL is starting. Clients that connect wait for it.")
     elif change is not None and change.phase is not FailoverPhase.STOPPED:
@@ -104,11 +106,11 @@ def _operation(situation: Situation, moment: Moment) -> Iterator[Notice]:
             yield Notice(
                 Weight.WORK,
                 text,
-                advice="Nothing yet. This normally takes seconds, and clients then reconnect to the same address. "
-                f"If it takes more than {FAILOVER_MS_USUAL // 1000} s, look for the cause in the logs.",
+                advice="No action is needed yet. This normally takes seconds, and clients then reconnect to the same "
+                f"address. If it takes more than {FAILOVER_MS_USUAL // 1000} s, look for the cause in the logs.",
             )
         else:
-            advice = "It takes longer than usual. Look for the cause in the logs:"
+            advice = "The change of primary is taking longer than usual. Look for the cause in the logs:"
             yield Notice(Weight.OUTAGE, text, advice=advice, command=situation.access.command("logs"))
 
 
@@ -119,7 +121,10 @@ def _disks(situation: Situation) -> Iterator[Notice]:
         if situation.access.up
         else "Raise spec.safekeepers.storage.size."
     )
-    advice = f"{free_up} Also check that object storage works and that every replication slot is being read, or WAL piles up."
+    advice = (
+        f"{free_up} Also check that object storage works and that every replication slot is being read: "
+        "otherwise WAL accumulates on the disk."
+    )
     if (condition := status.reason("DiskFull")) is not None:
         full = condition.member.split(", ")
         stops = 2 * len(full) >= len((situation.host or status).safekeepers)

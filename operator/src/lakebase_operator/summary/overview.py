@@ -222,7 +222,7 @@ def _backup(situation: Situation) -> Iterator[Row]:
         else:
             text += f"; an earlier one was verified {ago(verified.at_ms, now_ms)}" if verified else ", not verified"
         if state.complete_ms < state.restored_ms:
-            text += "; it is from before the last restore"
+            text += "; no complete backup has been made since the last restore"
     for what, run in (("a backup", state.backups.running), ("a verification", state.proofs.running)):
         if run is not None:
             text += f"; {what} is under way" + (f" ({run.progress})" if run.progress else "")

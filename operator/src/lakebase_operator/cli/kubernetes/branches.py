@@ -102,7 +102,9 @@ class KubernetesBranches:
         self.mark_deleted(name)
         while (found := self._session.get(BRANCH, name)) is not None and metadata(found)["uid"] == uid:
             if self._person.seconds() > deadline:
-                raise CommandFailed(f"branch {name} is marked for deletion, but is still there: does the operator run?")
+                raise CommandFailed(
+                    f"branch {name} is marked for deletion, but still exists: check that the operator is running"
+                )
             self._person.progress(f"deleting branch {name}")
             self._person.pause()
 
@@ -146,7 +148,8 @@ class KubernetesBranches:
                 self._session.wait(self._api.create(new_object("Secret", meta, data=data)))
             except ApiFailed as error:
                 raise CommandFailed(
-                    f"branch {name} is reset, but gets a new password, since the old one could not be kept: {error}"
+                    f"branch {name} is reset, but gets a new password, which its clients must use. "
+                    f"The old one could not be kept: {error}"
                 ) from error
 
     def how_to_connect(self, name: str) -> str:

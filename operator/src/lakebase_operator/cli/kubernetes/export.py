@@ -32,7 +32,8 @@ def export(lakebase: KubernetesTarget, *, claim: str, size: int | None, at: str)
     name = str(metadata(wanted)["name"])
     if lakebase.session.get("Pod", name) is not None:
         raise CommandFailed(
-            f"another export runs, or a killed one has left its pod behind: wait for it, or run `kubectl delete pod {name}`"
+            "another export is running, or a killed one has left its pod behind: wait for that export, "
+            f"or run `kubectl delete pod {name}`"
         )
     _ensure_claim(lakebase, claim, size or 0)
     made = lakebase.session.wait(lakebase.session.api.create(wanted))
@@ -101,7 +102,7 @@ def _run(lakebase: KubernetesTarget, name: str) -> None:
         if not process.running and (logged_until or not state):
             raise CommandFailed(f"the export failed: {process.exit}")
         if process.abandoned:
-            raise CommandFailed(f"the node of pod {name} does not answer")
+            raise CommandFailed(f"the node of pod {name} does not answer: check that node, and run the export again")
         if "running" in state or "terminated" in state:
             # After a lost connection, the log resumes where it broke off.
             since = [f"--since-time={logged_until}"] if logged_until else []

@@ -25,6 +25,9 @@ def reconnect_pooler(lakebase: KubernetesTarget) -> None:
             read([*inside(lakebase.namespace, name, Role.POOLER), *_COMMAND], _SECONDS)
             print(f"{name} {RECONNECTED}")
         except CommandFailed as error:
-            failures.append(f"{name} could not reconnect, and keeps its connections until its pod is deleted: {error}")
+            failures.append(
+                f"{name} could not reconnect, and keeps its old connections to PostgreSQL until you delete its pod: "
+                f"{error}"
+            )
     if failures:
         raise CommandFailed("; ".join(failures))

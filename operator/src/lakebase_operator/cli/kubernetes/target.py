@@ -113,7 +113,10 @@ class KubernetesTarget(Target):
         """Returns the LakebaseCluster of this name, or the one whose branch has this name."""
         host = self.session.get(LAKEBASE, self.host_name) if self.is_branch else self.find()
         if host is None:
-            raise CommandFailed(f"branch {self.name} has no lakebase: there is no {self.host_name} in {self.namespace}")
+            raise CommandFailed(
+                f"branch {self.name} has no lakebase: it belongs to {self.host_name}, "
+                f"which does not exist in namespace {self.namespace}"
+            )
         return host
 
     def manifest(self) -> Declared:
@@ -236,7 +239,8 @@ class KubernetesTarget(Target):
         while not (status := self.read_status()).primary:
             if time.monotonic() > deadline:
                 raise CommandFailed(
-                    f"{self.name} is asleep and does not wake: {'; '.join(status.waiting) or 'does the operator run?'}"
+                    f"{self.name} is asleep and does not wake: "
+                    f"{'; '.join(status.waiting) or 'check that the operator is running'}"
                 )
             self.session.person.pause()
         return status
@@ -292,7 +296,11 @@ class KubernetesTarget(Target):
         )
         state = self.read_status().backup
         known = [state.last] if state is not None and state.last is not None else []
-        return backups_json(known) if as_json else "".join(map(backup_text, known)) or "the status has no backup yet"
+        return (
+            backups_json(known)
+            if as_json
+            else "".join(map(backup_text, known)) or "the lakebase's status lists no backup yet"
+        )
 
     def _merge(self, changes: Object) -> int:
         """Patches the resource, and returns its generation."""

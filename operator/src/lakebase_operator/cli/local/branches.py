@@ -39,8 +39,8 @@ def check_branches(directory: Directory, lakebase: str, manifests: Sequence[Bran
         spec = manifest.spec
         if spec.cluster != lakebase:
             raise NotReady(
-                f"branch {name}: spec.cluster: {directory.root} holds {lakebase}, not {spec.cluster}: "
-                f"set spec.cluster to {lakebase}"
+                f"branch {name}: spec.cluster: the lakebase in {directory.root} is named {lakebase}, "
+                f"not {spec.cluster}: set spec.cluster to {lakebase}"
             )
         is_new = not directory.of_branch(name).home.exists()
         if is_new and spec.parent and spec.parent not in by_name and not directory.of_branch(spec.parent).home.exists():
@@ -78,7 +78,8 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             while await_ready(branches, person, name, seconds).not_in_force or not _is_serving(own):
                 if person.seconds() > deadline:
                     raise CommandFailed(
-                        f"branch {name} does not match its manifest after {seconds:g} s: see {own.status_command}"
+                        f"the manifest of branch {name} was not fully applied within {seconds:g} s: "
+                        f"see {own.status_command}"
                     )
                 person.pause()
         except CommandFailed:
@@ -87,8 +88,8 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             raise
         if manifest.spec.postgres.superuser_access and (lacks := shortcomings()):
             person.remark(
-                f"{name} is not fully confined, so its superuser can reach the files and processes of "
-                f"{branches.lakebase}: this machine lacks {lacks}"
+                f"{name} is not fully confined to a sandbox, "
+                f"so its superuser can reach the files and processes of {branches.lakebase}: this machine lacks {lacks}"
             )
         person.tell(f"branch {name} is ready\n{branches.how_to_connect(name)}")
 

@@ -27,6 +27,7 @@ def existing(root: Path, branch: str | None = None) -> Directory:
     before = directory.settings().root
     if before != os.fspath(directory.root):
         raise NotReady(
-            f"{directory.root} was moved or copied from {before}, and nothing has run here since: begin with {directory.up}"
+            f"{directory.root} was moved or copied from {before}, and has not been started at its new path: "
+            f"first run {directory.up}"
         )
     return directory if branch is None else existing_branch(directory, branch)

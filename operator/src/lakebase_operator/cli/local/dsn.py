@@ -14,7 +14,7 @@ def dsn(directory: Directory, *, read_only: bool, pooler: bool, user: str | None
     login = find_login(directory, read_only=read_only, pooler=pooler, user=user)
     print(login.json if as_json else login.uri)
     if is_stopped(directory):
-        print(f"{invocation.program()}: nothing runs: start it with {directory.up}", file=sys.stderr)
+        print(f"{invocation.program()}: the lakebase is not running: start it with {directory.up}", file=sys.stderr)
 
 
 def find_login(directory: Directory, *, read_only: bool, pooler: bool, user: str | None = None) -> Login:

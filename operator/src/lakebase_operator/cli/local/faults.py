@@ -62,7 +62,7 @@ def kill(directory: Directory, *, member: str, lose_disk: bool) -> None:
     finally:
         if lose_disk:
             files.release(name)
-    print(f"{name}: process {process.pid} was killed{', its disk is lost' if lose_disk else ''}")
+    print(f"{name}: process {process.pid} was killed{', and its local files were deleted' if lose_disk else ''}")
 
 
 def _wait_ended(directory: Directory, name: str, before: MemberState) -> None:
@@ -89,7 +89,7 @@ def freeze(directory: Directory, *, member: str, seconds: float) -> None:
             frozen += fresh
             for each in fresh:
                 procfs.send(each, signal.SIGSTOP)
-        print(f"{name}: {len(frozen)} processes are frozen for {seconds:g} s (Ctrl-C ends it)", flush=True)
+        print(f"{name}: {len(frozen)} processes are frozen for {seconds:g} s (Ctrl-C resumes them)", flush=True)
         time.sleep(seconds)
     finally:
         # Thaw children first, so that a parent finds them running.

@@ -28,7 +28,7 @@ def psql(
 ) -> int:
     """Runs the psql of the lakebase's PostgreSQL, or else the one on PATH. Raises: NotReady, CommandFailed."""
     if is_stopped(directory):
-        raise NotReady(f"nothing runs: start it with {directory.up}")
+        raise NotReady(f"the lakebase is not running: start it with {directory.up}")
     engine = directory.settings().engine
     bin_dir, program = engine.postgres_bin_dir, engine.psql
     if program is None:

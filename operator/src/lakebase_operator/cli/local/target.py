@@ -65,7 +65,7 @@ def with_target(
     seconds = cast("float", options.pop("timeout"))
     if any(value not in (None, ()) and value is not False for value in options.values()):
         raise CommandFailed(
-            f"{file} says all about its branches, so -f cannot be combined with other options: leave out either"
+            f"-f cannot be combined with other options: put the branches' settings into {file}, or leave out -f"
         )
     apply_branches(directory, read_branches(file), seconds)
 
@@ -88,7 +88,7 @@ class LocalTarget(Target):
 
     def check_running(self) -> None:
         if running_supervisor(self._directory.supervisor) is None:
-            raise CommandFailed(f"nothing runs: start it with {self._directory.up}")
+            raise CommandFailed(f"the lakebase is not running: start it with {self._directory.up}")
 
     def read_status(self) -> ClusterStatus:
         return living(self.name, state_files.present_status(self._directory))

@@ -139,7 +139,7 @@ def bring_up(
                 generation = declare(directory, wish.completed(directory, settings.object_storage_url))
                 _print_location(directory, wish, settings, knows_major=major is not None)
                 for path in drawn:
-                    print(f"  {path} does not exist, and gets a random password")
+                    print(f"  {path} does not exist, so it is created with a random password")
                 _use_engine(directory, engine)
                 _start(directory, ui)
                 # Release the claim on the setup: from here on, a second `up` adopts the running processes.
@@ -208,7 +208,10 @@ def _settings(
         if object_storage is None:
             url = known.object_storage_url
         elif known.object_storage_url != url:
-            raise NotReady(f"this lakebase keeps its data in {known.object_storage_url}; it cannot be moved to {url}")
+            raise NotReady(
+                f"this lakebase keeps its data in {known.object_storage_url}; it cannot be moved to {url}: "
+                "leave out --object-storage, or choose another --dir for a new lakebase"
+            )
     pgbouncer, loopback = pgbouncer_for(directory, declared), loopback_for(directory, ipv6=ipv6)
     return Settings(declared.metadata.name, engine, url, pgbouncer=pgbouncer, loopback=loopback)
 
@@ -222,7 +225,7 @@ def loopback_for(directory: Directory, *, ipv6: bool) -> str:
         )
     if loopback == LOOPBACK_IPV6 and not is_free(0, loopback):
         otherwise = "" if directory.exists else ", or leave out --ipv6"
-        raise NotReady(f"this machine has no address {loopback}: switch IPv6 on{otherwise}")
+        raise NotReady(f"this machine has no address {loopback}: enable IPv6{otherwise}")
     return loopback
 
 
@@ -240,8 +243,8 @@ def _check_reachable(root: Path, engine: Engine) -> None:
         # A strict umask has closed every file of the installation, so advice about a single one would not help.
         if not rights(file) & os.R_OK:
             raise NotReady(
-                f"PostgreSQL's user {user.pw_name} cannot read {file}: install as an ordinary user, or again "
-                "in a new directory after `umask 022`"
+                f"PostgreSQL's user {user.pw_name} cannot read {file}: install Lakebase as an ordinary user, "
+                "or reinstall it in a new directory after `umask 022`"
             )
     move = "install as an ordinary user, or install Lakebase in a directory that this user can access"
     places = {Path(engine.vfs_library).parent: move, Path(engine.postgres_bin_dir): move}
@@ -271,11 +274,11 @@ def _choose_ports(directory: Directory, port: int | None) -> None:
         if holder is not None:
             stop = f"{invocation.command()} down --dir {quote(str(holder))}"
             raise NotReady(
-                f"the lakebase in {holder} has the same ports, and runs: stop it first (`{stop}`): port {text}"
+                f"the lakebase in {holder} is running and uses the same port {text}: stop it first (`{stop}`)"
             )
         raise NotReady(
-            f"in use by another program on {directory.loopback}: port {text}. End it: "
-            "a lakebase cannot change its ports, since clients know them"
+            f"another program on {directory.loopback} uses port {text}. Stop that program: "
+            "a lakebase cannot change its ports, since its clients rely on them"
         )
 
 
@@ -320,9 +323,9 @@ def _print_location(directory: Directory, wish: Wish, settings: Settings, *, kno
     if knows_major:
         print(f"  {settings.engine.describe_postgres()}")
     if wish.storage_url not in (None, settings.object_storage_url):
-        print(f"  pages go to {settings.object_storage_url} instead of {wish.storage_url} (--object-storage)")
+        print(f"  data is stored in {settings.object_storage_url} instead of {wish.storage_url} (--object-storage)")
     if wish.manifest.spec.object_storage.kms_key and not settings.object_storage_url.startswith("s3://"):
-        print("  spec.objectStorage.kmsKey does not encrypt the data there: it applies only to s3:// URLs")
+        print("  spec.objectStorage.kmsKey does not encrypt this lakebase's data: it applies only to s3:// URLs")
 
 
 def _use_engine(directory: Directory, engine: Engine) -> None:
@@ -353,7 +356,10 @@ def _start(directory: Directory, ui: bool | None) -> None:
         deadline = time.monotonic() + _START_SECONDS
         while running_supervisor(files) is None:
             if time.monotonic() > deadline:
-                raise NotReady(f"the supervisor does not start: {last_line(directory.logs / 'supervisor.log')}")
+                raise NotReady(
+                    "the background process that supervises the lakebase did not start: "
+                    f"{last_line(directory.logs / 'supervisor.log')}"
+                )
             time.sleep(_POLL_SECONDS)
     has_ui = bool(ui_address(directory)) if ui is None else ui
     operate = own_command(directory, "operate", *([_UI_OPTION] if has_ui else []))
@@ -378,7 +384,7 @@ def print_ui(directory: Directory) -> None:
     """`ui`: prints the address of the operator's page. Raises: NotReady."""
     address = ui_address(directory)
     if not address:
-        raise NotReady(f"the page is off: run {directory.up} with --ui to turn on the status web page")
+        raise NotReady(f"the status web page is off: run {directory.up} with --ui to turn it on")
     print(address)
 
 
@@ -435,7 +441,9 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
             within, see = f"within {timeout_seconds:g} s", f"{directory.status_command} shows its state"
             if is_current and missing:
                 lacks = f"not all of the manifest was applied {within}: {'; '.join(missing)}"
-                raise NotReady(f"available, but {lacks}; the operator continues in the background, and {see}")
+                raise NotReady(
+                    f"the lakebase is available, but {lacks}; the operator continues in the background, and {see}"
+                )
             why = progress.waits_for or cause(status) or last_line(directory.logs / "operator.log")
             raise NotReady(f"not available {within}: {why}; {see}")
         for _ in range(1 if is_usable or status.holds("Available") else _QUIET_POLLS):
@@ -539,7 +547,8 @@ def _check_conditions(directory: Directory, status: ClusterStatus, *, is_current
     # The next attempt is minutes away.
     if is_current and is_usable and (failed := status.reason("ReshardingFailed")):
         raise NotReady(
-            f"available, but changing the number of page servers failed, and is tried again later: {failed.message}"
+            "the lakebase is available, but changing the number of page servers failed, and is tried again later: "
+            f"{failed.message}"
         )
 
 
@@ -578,7 +587,7 @@ def clean_up(directory: Directory, error: BaseException, *, is_new: bool, was_th
                 directory.root.rmdir()
         if interrupted:
             left = "empty" if directory.root.exists() else "gone"
-            print(f"nothing of it runs any more, and {directory.root} is {left}", file=sys.stderr)
+            print(f"all its processes have stopped, and {directory.root} is {left}", file=sys.stderr)
 
 
 def print_how_to_connect(directory: Directory) -> None:
@@ -593,7 +602,7 @@ def print_how_to_connect(directory: Directory) -> None:
         if (condition.type, condition.status) in (("Degraded", "True"), ("RolesApplied", "False")):
             print(f"  warning: {condition.message} ({condition.reason})")
     if status.holds("Paused"):
-        print("  paused: other changes of the manifest are carried out when spec.paused is false")
+        print("  paused: changes to the manifest are not applied until you set spec.paused to false")
     print(f"  lakebase psql{option}" if invocation.is_short() else f'  psql "$(lakebase-operator local dsn{option})"')
     if status.holds("Pooler"):
         print(f"  through the pooler: {invocation.command()} dsn --pooler{option}")

@@ -23,10 +23,11 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
         assert last is not None, "a backup has just succeeded"
         person.tell(backup_text(last))
         if last.kept_until:
-            person.tell(f"  it stays until {last.kept_until} at least")
+            person.tell(f"  it is kept at least until {last.kept_until}")
         elif keep:
             raise CommandFailed(
-                "the operator has not confirmed --keep: try again, or upgrade the operator and its engine"
+                "the backup was made, but the operator has not confirmed --keep, so it may be deleted earlier: "
+                "try again, or upgrade the operator and its engine"
             )
         if last.warning:
             person.remark(last.warning)
@@ -60,7 +61,7 @@ def list_backups(lakebase: Target, person: Person, *, as_json: bool) -> None:
 
 
 def _no_place(lakebase: Target) -> CommandFailed:
-    return CommandFailed(f"{lakebase.name} has no place for backups: add `backup: {{to: {{url: URL}}}}` to its spec")
+    return CommandFailed(f"{lakebase.name} has no backup destination: add `backup: {{to: {{url: URL}}}}` to its spec")
 
 
 def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: float, keep: str = "") -> BackupStatus:
@@ -80,7 +81,10 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
         if status.refusal is not None and status.refusal.request == request.id:
             raise CommandFailed(f"the {what} was refused: {status.refusal.problem}")
         if state.since_ms != first.since_ms:
-            raise CommandFailed("spec.backup.to has changed meanwhile, or the status was lost: try again")
+            raise CommandFailed(
+                "the outcome is unknown, because spec.backup.to was changed or the lakebase's status was lost while "
+                "this command waited: try again"
+            )
         if _has_later_end(before, runs):
             if runs.problem:
                 raise CommandFailed(f"the {what} failed: {runs.problem}")
@@ -88,7 +92,7 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
         is_heard |= status.last_request == request.id or runs.is_requested or runs.started_ms != before.started_ms
         if not is_heard and person.seconds() > answer_by and withdraw(lakebase, person, request):
             raise CommandFailed(
-                "the operator has not taken up the request, so it was cancelled: "
+                "the operator has not begun the request, so it was cancelled: "
                 "check that the operator is running and that no other command replaced the request, then try again"
             )
         waits = status.reason("NoBackupYet")

@@ -175,7 +175,10 @@ def parent_of(host: Target, name: str) -> Target:
     living_branch(host, name)
     spec = host.branches.read(name).spec
     if spec.id:
-        raise CommandFailed(f"branch {name} was adopted with spec.id, so its parent is unknown: make a new branch")
+        raise CommandFailed(
+            f"branch {name} was attached to existing data with spec.id, so its parent is unknown: "
+            "this command needs a branch that was made with `branch create`"
+        )
     parent = spec.parent
     if parent and ((found := host.branches.find(parent)) is None or found.is_over):
         raise CommandFailed(f"the parent of {name}, branch {parent}, is deleted or has expired")
@@ -195,7 +198,7 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
         if status is not None and found.is_over:
             raise CommandFailed(over(name, status))
         if failed := _failed_statement(found):
-            raise CommandFailed(f"branch {name} does not open: {failed}")
+            raise CommandFailed(f"branch {name} does not accept clients, because an SQL statement failed: {failed}")
         if status is None and waited > min(seconds, ANSWER_SECONDS):
             raise CommandFailed(
                 f"branch {name} was requested, but the operator has not answered: check that it runs, and is up to date"
@@ -204,7 +207,9 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
         progress.show(f"branch {name}: {stage}", status)
         if waited > seconds:
             why = progress.waits_for or stage
-            raise CommandFailed(f"branch {name} is not ready after {seconds:g} s, and keeps starting: {why}")
+            raise CommandFailed(
+                f"branch {name} is not ready after {seconds:g} s, but continues to start in the background: {why}"
+            )
         person.pause()
 
 

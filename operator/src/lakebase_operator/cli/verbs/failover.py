@@ -21,7 +21,7 @@ def switchover(target: Target, person: Person, *, to: str) -> None:
     record = carry_out(target, person, request)
     person.tell(_closing(record))
     if to not in ("", record.to.primary):
-        person.remark(f"{to} failed to take over, and {record.to.primary} is the primary")
+        person.remark(f"{to} failed to take over, so {record.to.primary} is the primary instead")
 
 
 def failover(target: Target, person: Person, *, to: str, accept_lost_commits: bool) -> None:

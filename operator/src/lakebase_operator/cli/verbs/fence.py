@@ -21,7 +21,9 @@ def fence(target: Target, person: Person, *, release: bool) -> None:
         person.pause()
     # A fence is for one log, and each branch has its own.
     names = ", ".join(entry.name for entry in status.branches if entry.state is BranchState.MADE)
-    person.tell(f"{text}\nits branches are not fenced: {names}" if names and not release else text)
+    person.tell(
+        f"{text}\nits branches are not fenced, and can still accept writes: {names}" if names and not release else text
+    )
 
 
 def confirmation(status: ClusterStatus, generation: int, *, release: bool) -> str:

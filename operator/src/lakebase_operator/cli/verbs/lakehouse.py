@@ -125,7 +125,9 @@ def _ask(target: Target, person: Person, call: str, answer: TypeAdapter[Answer],
                 error
             )
             if person.seconds() > deadline:
-                raise CommandFailed(f"the mirror does not work: {why}") from error
+                raise CommandFailed(
+                    f"the mirror, which copies tables to the lakehouse, does not work: {why}"
+                ) from error
             person.progress(f"waiting for the mirror: {why}")
             again_at = person.seconds() + _RETRY_SECONDS
             while person.seconds() < again_at:
@@ -151,7 +153,7 @@ def _tell(target: Target, person: Person, tables: list[TableReport], *, as_json:
         lag = "" if it.lag_seconds is None else f"{math.ceil(it.lag_seconds)} s"
         person.tell(_printable(f"{it.table:{width}}  {it.state.value:7}  {lag:>5}  {it.location}").rstrip())
     for it in (it for it in tables if it.left_out):
-        person.tell(_printable(f"{it.table} is mirrored without {', '.join(it.left_out)}"))
+        person.tell(_printable(f"{it.table} is mirrored without these columns: {', '.join(it.left_out)}"))
     for it in (it for it in tables if it.problem):
         person.tell(_printable(f"{it.table}: {it.problem}"))
     if (first := next((it for it in tables if it.location and not it.problem), None)) is not None:

@@ -43,7 +43,8 @@ def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
         )
     if not status.declared_shards:
         raise CommandFailed(
-            "the number was saved, but the running operator is too old to change page servers: upgrade the operator"
+            "the number of page servers was saved, but the running operator is too old to change page servers: "
+            "upgrade the operator"
         )
     if status.declared_shards != count:
         raise CommandFailed(

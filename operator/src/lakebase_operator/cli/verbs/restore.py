@@ -44,18 +44,23 @@ def restore(
         kind, from_branch, to = RequestKind.RESTORE, *_show_restore(lakebase, person, typed, timeout)
         # A position that was looked up in one state means something else in another.
         if from_branch != serving:
-            raise CommandFailed("another restore has taken effect meanwhile: look at the data before you ask again")
+            raise CommandFailed(
+                "nothing was changed, because another restore has taken effect meanwhile: "
+                "check the data before you run this command again"
+            )
     else:
         kind, from_branch = RequestKind.UNDO, serving
         to = _show_undo(lakebase, person, status, undo)
     if status.slots:
         names = ", ".join(slot.name for slot in status.slots)
         person.tell(
-            f"Replication slots stay with the present state ({names}) and will be missing afterwards: "
-            "their consumers get errors, and need a new slot and a new initial copy."
+            f"These replication slots will be missing afterwards ({names}): their consumers get errors, "
+            "and need a new slot and a new initial copy."
         )
     kept_for = format_duration(lakebase.accepted_spec().retention.undo_for)
-    person.tell(f"The present state is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it.")
+    person.tell(
+        f"The database as it is now is kept for {kept_for}: `{lakebase.command('restore')} --undo` returns to it."
+    )
     if not yes:
         person.confirm(f"Restore {lakebase.name}?" if kind is RequestKind.RESTORE else "Undo?")
     request = Request(str(uuid.uuid4()), kind, to, asked_ms=person.now_ms(), from_branch=from_branch)
@@ -114,7 +119,10 @@ def _show_restore(lakebase: Target, person: Person, typed: str | int, seconds: f
     status = lakebase.read_status()
     upgrade = next((it for it in status.restores if it.upgraded_to == status.postgres_major and not it.problem), None)
     if upgrade is not None and parse_lsn(answer.lsn) <= parse_lsn(upgrade.lsn):
-        person.tell(f"That is before the upgrade to PostgreSQL {upgrade.upgraded_to}, so the earlier major runs again.")
+        person.tell(
+            f"That is before the upgrade to PostgreSQL {upgrade.upgraded_to}, "
+            "so the earlier major version of PostgreSQL will run again."
+        )
     # With a later commit in the log, the time always means these commits, and the record then has the time that was asked for.
     is_settled = isinstance(parsed, Time) and answer.commits_after > 0
     return answer.branch, moment if is_settled else answer.lsn
@@ -127,7 +135,10 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
     person.tell(f"{lakebase.name} returns to the kept state {_kept_text(kept)}{end}.")
     person.tell(_undo_loss(lakebase, person, _record_of_leaving(status, kept) or _last_done(status)))
     if kept.slots:
-        person.tell(f"Replication slots come back with it ({', '.join(kept.slots)}): their consumers miss nothing.")
+        person.tell(
+            f"The replication slots of that state are restored too ({', '.join(kept.slots)}): "
+            "their consumers miss no changes."
+        )
     return kept.branch
 
 
@@ -275,7 +286,7 @@ def _silence(status: ClusterStatus) -> str:
 def _closing(lakebase: Target, status: ClusterStatus, record: RestoreRecord) -> str:
     done = "is restored to" if record.kind is RestoreKind.RESTORE else "is back at"
     target = f"{time_text(record.at_ms)} (LSN {record.lsn})" if record.at_ms else f"LSN {record.lsn}"
-    still = f"; writes stood still for {record.standstill_ms} ms" if record.standstill_ms else ""
+    still = f"; writes were blocked for {record.standstill_ms} ms" if record.standstill_ms else ""
     took = f"It took {record.milliseconds / 1000:.1f} s{still}."
     lines = [f"{lakebase.name} {done} {target}. {took}"]
     if record.lost_after_lsn and record.end_of_log:

@@ -90,18 +90,21 @@ def upgrade(
     except CommandFailed:
         _await_old_primary(lakebase, person, request, timeout)
         raise
-    person.tell(f"{lakebase.name} runs PostgreSQL {to}. Writes stood still for {record.standstill_ms / 1000:.1f} s.")
+    person.tell(f"{lakebase.name} runs PostgreSQL {to}. Writes were blocked for {record.standstill_ms / 1000:.1f} s.")
     for kept in status.kept:
         if kept.branch == serving:
             person.tell(f"The PostgreSQL {present} data is kept for --undo until {time_text(kept.until_ms)}.")
     if lakebase.declared_spec().postgres.major_version != to:
-        person.tell(f"Write `majorVersion: {to}` under spec.postgres in its manifest.")
+        person.tell(f"Now set `majorVersion: {to}` under spec.postgres in the lakebase's manifest.")
     try:
         with lakebase.superuser() as ask:
             _tell_rebuilds(person, rebuilds(ask), to, "now")
     except CommandFailed as error:
         # The upgrade is done, so the exit status must not say that it has failed.
-        person.remark(f"indexes were not checked again, so rebuild those that the rehearsal listed: {error}")
+        person.remark(
+            "the upgrade is done, but the check for indexes that need rebuilding failed, "
+            f"so rebuild those that the rehearsal listed: {error}"
+        )
 
 
 def _rehearse(lakebase: Target, person: Person, major: int, timeout: float, *, keeps_branch: bool) -> float:
@@ -150,8 +153,9 @@ def _warning_of_release(lakebase: Target, ask_branch: Ask) -> str:
     if old < _OLDEST_WITH_ATTVER:
         return ""
     return (
-        f"The rehearsal has passed only because {lakebase.name} has no tables yet: PostgreSQL 18.{int(new) % 100} cannot restore "
-        f"those of 17.{int(old) % 100}. Upgrade before you create any, or use a later release of 18."
+        f"The rehearsal has passed only because {lakebase.name} has no tables yet: PostgreSQL 18.{int(new) % 100} "
+        f"cannot upgrade tables from 17.{int(old) % 100}. Upgrade before you create any table, "
+        "or use a later release of 18."
     )
 
 

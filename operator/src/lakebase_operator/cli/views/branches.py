@@ -76,7 +76,7 @@ def _restore(restore: Restore) -> Text:
     when = time_text(restore.finished_ms)
     if restore.problem:
         return Text(f"{what} failed at {when}, and changed nothing: {restore.problem}", style=_BUSY)
-    still = f", writes stood still for {restore.standstill_ms} ms" if restore.standstill_ms else ""
+    still = f", writes were blocked for {restore.standstill_ms} ms" if restore.standstill_ms else ""
     text = f"{what}, done at {when}\n  {restore.total_ms} ms{still}"
     lost = f"; without the commits after {restore.lost_after_lsn}, up to {restore.end_of_log}"
     return Text(text + lost if restore.lost_after_lsn and restore.end_of_log else text)

@@ -10,7 +10,7 @@ _GONE = ("Ready", "Available", "WriteQuorum", "PageService", "Pooler")
 
 def stopped(directory: Directory, status: ClusterStatus) -> ClusterStatus:
     """Returns the status of a stopped lakebase; the operator's grants are unchanged."""
-    why = f"nothing runs: start it with {directory.up}"
+    why = f"the lakebase is not running: start it with {directory.up}"
     conditions = tuple(
         Condition(type=known.type, status="False", reason=PHASE, message=why) if known.type in _GONE else known
         for known in status.conditions

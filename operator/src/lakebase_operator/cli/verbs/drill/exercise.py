@@ -68,7 +68,7 @@ def _check_ready(target: Target) -> None:
     only_lakebase(target, "drill")
     status, advice = target.read_status(), f"see `{target.command('status')}`"
     if not status.shards:
-        raise CommandFailed(f"{target.name} has no page servers yet, and a drill needs a branch: {advice}")
+        raise CommandFailed(f"{target.name} has no page servers yet, so the drill cannot create its branch: {advice}")
     if status.phase not in ("Ready", "Asleep"):
         why = f" ({status.summary.partition(': ')[2] or status.summary})" if status.summary else ""
         raise CommandFailed(f"{target.name} is {status.phase}{why}, and a drill needs a healthy lakebase: {advice}")

@@ -134,6 +134,6 @@ def _caches(caches: list[Cache]) -> list[RenderableType]:
         table.add_row(each.compute, f"{each.read_ms:,.2f} ms", f"{each.write_ms:,.2f} ms")
     parts: list[RenderableType] = [Text(), table] if caches else []
     if slow := ", ".join(each.compute for each in caches if each.is_slow):
-        verdict = f"slow cache: the disk of {slow} takes more than {SLOW_MS} ms for a page."
+        verdict = f"slow cache: the disk of {slow} takes more than {SLOW_MS} ms to read or write a page."
         parts += [Text(verdict, style=_BUSY), Text(_SLOW_CACHE)]
     return parts

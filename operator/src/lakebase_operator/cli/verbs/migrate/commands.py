@@ -38,7 +38,7 @@ def start(lakebase: Target, person: Person, *, address: str, password_in: str | 
     only_lakebase(lakebase, "migrate start")
     source, name = read_source(address, _password(lakebase, password_in), database)
     if lakebase.read_status().restore is not None:
-        raise CommandFailed("a restore or an upgrade is under way: wait for its end")
+        raise CommandFailed("a restore or an upgrade is under way: wait until it has finished")
     with connected(lakebase) as sides:
         if any(it.database == name for it in record.read_all(sides.control)):
             sides.choose(name)
@@ -101,8 +101,8 @@ def finish(
         is_branch = lakebase.name != lakebase.host_name
         if sides.is_copy and (keep_source_current or not (is_branch or source_is_gone)):
             raise CommandFailed(
-                "this is a copy of the lakebase that migrates, not the original: "
-                "to open its database without touching the source, use --source-is-gone without --keep-source-current"
+                "this is a copy of the lakebase in which the migration was started: to allow writes in this copy "
+                "without touching the source, use --source-is-gone without --keep-source-current"
             )
         if source_is_gone or is_branch:
             _open_alone(sides, person, yes=yes or is_branch)
@@ -112,19 +112,21 @@ def finish(
             raise CommandFailed(f"{name} is being moved back to the source: run `migrate back` again")
         if step is Step.KEEPING and not keep_source_current:
             if not yes:
-                person.confirm(f"Stop keeping the source of {name} current? There is no way back afterwards.")
+                person.confirm(f"Stop replicating {name} to the source? `migrate back` is not possible afterwards.")
             sides.advance(Step.OPEN, keeps_source=False)
         began, options = None, Options(give_up_after, compare, ignore_schema_changes)
         if step in _BEFORE_THE_MOVE:
             began = _move_in(sides, person, options, keeps_source=keep_source_current, address=reached_at, yes=yes)
         if sides.migration.step is Step.MOVED:
             cutover.open_lakebase(sides)
-        person.tell(f"The database {name} at {sides.shell.address} takes the writes.{_standstill(person, began)}")
+        person.tell(f"The database {name} at {sides.shell.address} now accepts writes.{_standstill(person, began)}")
         if sides.migration.step is Step.OPEN:
             cutover.tidy_source(sides, sides.there)
         is_kept = sides.migration.step is Step.KEEPING
         future = (
-            "is kept current until `migrate back`, or another `migrate finish`" if is_kept else "is no longer updated"
+            "receives the lakebase's changes until you run `migrate back`, or `migrate finish` again"
+            if is_kept
+            else "is no longer updated"
         )
         person.tell(f"The source database refuses connections from users, and {future}.")
 
@@ -151,7 +153,8 @@ def back(
         if migration.step is Step.KEEPING:
             if (slot := stream.read_slot(sides.control, migration.name_back)) is None or slot.is_lost:
                 raise CommandFailed(
-                    "the lakebase has lost the slot, so the source is out of date: move back with pg_dump"
+                    "the lakebase has lost the slot that replicates to the source, so the source is out of date: "
+                    "copy the data back with pg_dump"
                 )
             if not yes:
                 person.confirm(f"End all sessions of {migration.database}, and move its writes back to the source?")
@@ -167,7 +170,7 @@ def back(
             stream.switch(sides.there, migration.name_back, on=False)
             sides.source_holder.open(migration.connection_limit, sides.there)
             sides.advance(Step.OPEN_BACK)
-        person.tell(f"The source takes the writes again.{_standstill(person, began)}")
+        person.tell(f"The source accepts writes again.{_standstill(person, began)}")
         cutover.remove_way_back(sides, sides.there)
         record.forget(sides.control, migration)
     person.tell(
@@ -182,14 +185,15 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
         sides.choose(database)
         is_alone = source_is_gone or sides.is_copy
         if not is_alone:
-            with _advised("if the source is gone for good, add --source-is-gone"):
+            with _advised("if the source is permanently lost, add --source-is-gone"):
                 cutover.settle(sides)
                 is_retired = sides.source_holder.is_retired()
             if is_retired and sides.migration.step in _BEFORE_THE_MOVE:
                 undo = f" {undo_advice(sides)}." if sides.is_restored else ""
                 raise CommandFailed(
-                    "the source is closed to users, as after `migrate finish`, "
-                    f"so it may be out of date.{undo} To drop the lakebase's copy anyway, add --source-is-gone"
+                    "the source refuses connections from users, as it does after `migrate finish`, "
+                    f"so the lakebase may have newer data than the source.{undo} To drop the lakebase's copy anyway, "
+                    "add --source-is-gone"
                 )
         if sides.migration.step not in _BEFORE_THE_MOVE:
             raise CommandFailed(
@@ -203,8 +207,8 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
         "The copy is removed"
         if is_removed
         else (
-            f"The database {sides.migration.database} has other contents, "
-            "and stays (it was not dropped): check its owner and rights"
+            f"The database {sides.migration.database} was not dropped, "
+            "because it has contents that the migration did not create: check its owner and privileges"
         )
     )
     person.tell(
@@ -242,7 +246,7 @@ def read_source(address: str, password: str, database: str | None) -> tuple[Data
 
 
 def _standstill(person: Person, began: float | None) -> str:
-    return "" if began is None else f" Writes stood still for {person.seconds() - began:.1f} s."
+    return "" if began is None else f" Writes were blocked for {person.seconds() - began:.1f} s."
 
 
 def _left_behind(sides: Sides) -> str:
@@ -264,7 +268,10 @@ def _report(person: Person, findings: Findings) -> None:
     for obstacle in findings.obstacles:
         person.tell(f"obstacle: {obstacle}")
     if findings.obstacles:
-        raise CommandFailed("the database cannot move yet, and nothing was changed")
+        raise CommandFailed(
+            "the database cannot be migrated yet, and nothing was changed: fix the obstacles listed above, "
+            "and try again"
+        )
 
 
 def _resume(sides: Sides, source: Database) -> None:
@@ -290,7 +297,10 @@ def _move_in(
         raise CommandFailed("; ".join(health.problems) or f"the initial copy is still running: {health.progress}")
     users = {it.name for it in roles.read_roles(sides.there) if it.can_log_in} - {"postgres"}
     if names := sorted(users - set(sides.control.texts("SELECT rolname FROM pg_authid WHERE rolpassword IS NOT NULL"))):
-        person.remark(f"the users {names_text(names)} have no password in the lakebase yet")
+        person.remark(
+            f"the users {names_text(names)} have no password in the lakebase yet: set one, "
+            "or their password logins will fail after the switch"
+        )
     if not yes:
         person.confirm(
             f"End all sessions of the source database {migration.source_database}, "
@@ -327,12 +337,15 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
     if migration.step is Step.COPYING:
         read_copy(sides, health, person.now().timestamp())
     if migration.step is Step.PREPARING or health.copied_tables < health.tables:
-        raise CommandFailed("the first copy is not complete here, so this database cannot be opened")
+        raise CommandFailed(
+            "the initial copy of the tables is not complete, so this database cannot be opened to users"
+        )
     if migration.step in _BEFORE_THE_MOVE:
         state = "empty" if migration.step is Step.COPYING else "as of `migrate start`"
         stale = [shown(it.name) for it in read_tables(sides.here) if it.why_not_streamed]
         person.remark(
-            f"the source's latest changes may be missing, and the following are {state}: {names_text([*stale, 'large objects'])}"
+            f"the source's latest changes may be missing, and the following are not replicated, so they are {state}: "
+            f"{names_text([*stale, 'large objects'])}"
         )
     if not yes:
         person.confirm(f"Open {migration.database} without the source?")
@@ -342,8 +355,8 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
             postponed.make_up(sides.here, creation)
         if names := [shown(it) for it in leftovers.advance_sequences(sides.here)]:
             person.remark(
-                f"the sequences {names_text(names)} fill no column of a numeric type, "
-                "so they were not advanced: set them with setval()"
+                f"the sequences {names_text(names)} are not used by a numeric column from which their last value could "
+                "be derived, so they were not advanced: set them with setval()"
             )
     if migration.step not in (Step.OPEN, Step.KEEPING):
         sides.advance(Step.MOVED)
@@ -371,7 +384,7 @@ def _outcome_told(sides: Sides, paused: str) -> Generator[None]:
             raise CommandFailed(
                 f"{error}; {paused} is closed to users, and the move can no longer be cancelled: {again} to complete it"
             ) from error
-        raise CommandFailed(f"{error}; nothing has moved, and {paused} is open again") from error
+        raise CommandFailed(f"{error}; the switch was cancelled, and {paused} accepts connections again") from error
 
 
 @contextmanager

@@ -123,7 +123,8 @@ def rehearse(way: Way, person: Person, options: Options) -> Agreement:
     for failure in leftovers.refresh_views(origin, destination):
         if not options.ignore_schema_changes:
             raise CommandFailed(
-                f"{failure}; fix that on both sides, or add --ignore-schema-changes to leave it as it is"
+                f"{failure}; fix the view in the source and in the lakebase, "
+                "or add --ignore-schema-changes to continue without refreshing it"
             )
         person.remark(failure)
     for _ in range(_COMPARISONS_MAX):
@@ -140,7 +141,7 @@ def move(way: Way, options: Options, agreement: Agreement, when_equal: Callable[
     when_equal: stores the step durably, before the origin commits the move. Raises: CommandFailed; `settle` finds the outcome.
     """
     origin, destination, seconds = way.origin, way.destination, options.give_up_after
-    late = f"writes have waited for {seconds:g} s (--give-up-after)"
+    late = f"writes were blocked for {seconds:g} s, the limit set by --give-up-after"
     with _until(seconds, late, origin, destination, way.holder.session), way.holder.paused(origin, seconds):
         if not options.ignore_schema_changes and schema.fingerprints(origin, destination) != agreement.fingerprints:
             raise CommandFailed(_UNSTEADY)
@@ -185,7 +186,8 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
     )
     if names := [shown(it) for it in locked if it in own]:
         raise CommandFailed(
-            f"with --keep-source-current, the way back writes to {names_text(names)}: GRANT ALL on them to the source's user"
+            f"with --keep-source-current, replication to the source must write to the tables {names_text(names)}: "
+            "GRANT ALL on them to the source's user"
         )
     host, port = split_address(address or sides.shell.address)
     name, password = migration.name_back, draw_password()
@@ -301,10 +303,13 @@ def _make_redefined_equal(way: Way, person: Person) -> None:
             lambda: stream.await_all(way.origin, way.stream, _HELD_SECONDS),
         )
         if is_copied is None:
-            person.remark(f"{name} is too busy now, so it is compared while writes wait")
+            person.remark(
+                f"{name} is too busy to be compared now, so it will be compared during the switch, "
+                "which blocks writes for longer"
+            )
             continue
         if is_copied:
-            person.remark(f"the rows of {name} differed, so they were copied again")
+            person.remark(f"the rows of {name} differed between source and lakebase, so they were copied again")
         baseline = way.baseline.model_copy(deep=True)
         baseline.origin_tables[table.name] = origin_versions.get(table.name, "")
         baseline.destination_tables[table.name] = destination_versions.get(table.name, "")

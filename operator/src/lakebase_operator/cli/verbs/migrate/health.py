@@ -62,15 +62,15 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
     health = Health(migration.database, migration.step)
     if sides.is_copy:
         health.next = (
-            "this is a copy of the lakebase that migrates, not the original: "
-            "`migrate finish --source-is-gone` opens its database without touching the source"
+            "this is a copy of the lakebase in which the migration was started: "
+            "`migrate finish --source-is-gone` allows writes in this copy without touching the source"
         )
     elif verb := _INTERRUPTED.get(migration.step):
-        health.next = f"unless `migrate {verb}` still runs, run it again with the same options"
+        health.next = f"if `migrate {verb}` is no longer running, run it again with the same options"
     elif migration.step is Step.KEEPING:
         health.next = "`migrate back` moves the writes back to the source, and `migrate finish` gives up that option"
         slot = stream.read_slot(sides.control, migration.name_back)
-        _note_slot(health, slot, "the lakebase", "`migrate finish` stops keeping the source current")
+        _note_slot(health, slot, "the lakebase", "run `migrate finish` to stop replicating to the source")
         if slot is not None and not slot.is_lost and not slot.is_read:
             health.problems.append(
                 "the source is not replicating changes from the lakebase: see the source's server log"
@@ -83,14 +83,14 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
         if migration.step is Step.FOLLOWING:
             health.next = "`migrate finish`"
         elif not is_copying:
-            health.next = "unless `migrate start` still runs, run it again to build the indexes"
+            health.next = "if `migrate start` is no longer running, run it again to build the indexes"
         try:
             slot = check_stream(sides, health, subscription)
             logs = f"`{sides.target.command('logs')}` shows why"
             if subscription is not None and is_copying and subscription.copy_errors:
                 health.problems.append(f"{subscription.copy_errors} attempts to copy a table have failed: {logs}")
             if subscription is not None and slot is not None and subscription.apply_errors and not slot.is_read:
-                health.problems.append(f"changes are not applied at present: {logs}")
+                health.problems.append(f"the lakebase fails to apply the source's changes: {logs}")
             if migration.step is Step.FOLLOWING:
                 health.problems += _differences(sides)
             elif health.problems and (changed := _redefined_at_source(sides)):
@@ -116,10 +116,14 @@ def check_stream(sides: Sides, health: Health, subscription: stream.Subscription
     """Notes the lag, and the problems that do not pass by themselves."""
     # After a restore the slot is ahead of the lakebase: enabling the subscription would skip changes.
     if sides.is_restored:
-        health.problems.append(f"the stream was interrupted by a restore. {undo_advice(sides)}. Otherwise {_AGAIN}")
+        health.problems.append(
+            f"replication from the source was interrupted by a restore. {undo_advice(sides)}. Otherwise {_AGAIN}"
+        )
         return None
     if subscription is None or not subscription.is_enabled:
-        health.problems.append(f"the stream was interrupted by ALTER SUBSCRIPTION: {_AGAIN}")
+        health.problems.append(
+            f"replication from the source has stopped, because its subscription was disabled or dropped: {_AGAIN}"
+        )
     if subscription is not None and subscription.lacks_worker:
         health.problems.append("the lakebase has no worker free for the copy: raise max_logical_replication_workers")
     slot = stream.read_slot(sides.beside_source, sides.migration.name)
@@ -144,7 +148,8 @@ def schema_problem(changed: list[str], origin: str, destination: str) -> str:
 def access_problem(changed: list[str], origin: str, destination: str) -> str:
     """The sentence for changes of roles, which are not replicated either."""
     return (
-        f"the roles or rights of {origin} have changed ({names_text(changed)}): make the same change in {destination}"
+        f"the roles or privileges of {origin} have changed ({names_text(changed)}): "
+        f"make the same change in {destination}"
     )
 
 
@@ -165,7 +170,8 @@ def _redefined_at_source(sides: Sides) -> list[str]:
 def _note_slot(health: Health, slot: stream.Slot | None, side: str, way_out: str) -> None:
     if slot is None or slot.is_lost:
         health.problems.append(
-            f"{side} has lost the slot for replication, because of a failover, a restore or max_slot_wal_keep_size: {way_out}"
+            f"{side} has lost the migration's replication slot, because of a failover, "
+            f"a restore or max_slot_wal_keep_size: {way_out}"
         )
     else:
         health.lag_bytes, health.held_wal_bytes = slot.lag_bytes, slot.held_bytes

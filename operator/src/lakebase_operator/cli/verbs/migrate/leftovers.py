@@ -122,11 +122,15 @@ def compare(
             parts.append((table, f"ORDER BY {table.newest_first} LIMIT {_SAMPLE_ROWS}"))
     if differing := _differing(origin, destination, parts):
         raise CommandFailed(
-            f"the rows of {names_text([shown(it.name) for it in differing])} differ between the two sides"
+            f"the rows of {names_text([shown(it.name) for it in differing])} differ between source and lakebase"
         )
     sampled = sum(bool(part) for _, part in parts)
     whole = len(tables) - len(streamed) + len(parts) - len(copied) - sampled
-    rest = f", and {sampled} more in the {_SAMPLE_ROWS:,} rows with the highest keys" if sampled else ""
+    rest = (
+        f", and {sampled} more are equal in a sample, the {_SAMPLE_ROWS:,} rows with the highest keys"
+        if sampled
+        else ""
+    )
     return f"{whole} of {len(tables)} tables are equal in all rows{rest}"
 
 

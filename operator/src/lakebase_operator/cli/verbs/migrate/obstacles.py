@@ -71,19 +71,20 @@ WHERE context IN ('user', 'superuser') AND source IN ('default', 'configuration 
 """
 _UTC = ("UTC", "Etc/UTC", "GMT", "Etc/GMT")
 _OBSTACLES = {
-    "the functions {} name a table or a function without its schema, which fails in the copy and in REFRESH: "
-    "ALTER FUNCTION … SET search_path": _NEEDING_SEARCH_PATH,
-    "the user's {} would end the copy of a large table: ALTER ROLE … SET it to 0": """
+    "the functions {} refer to a table or a function without its schema, so they would fail while rows are copied or "
+    "materialized views are refreshed: run ALTER FUNCTION … SET search_path on them": _NEEDING_SEARCH_PATH,
+    "the source user's {} would cancel the copy of a large table: set it to 0 with ALTER ROLE … SET": """
         SELECT name FROM pg_settings WHERE name IN ('statement_timeout', 'transaction_timeout') AND reset_val <> '0'""",
     "the schema {} is reserved in a lakebase: rename it": """
         SELECT nspname FROM pg_namespace WHERE nspname = 'lakebase_migration' OR (nspname = 'lakebase'
           AND NOT EXISTS (SELECT FROM pg_proc WHERE pronamespace = pg_namespace.oid AND proname = 'wait_lsn'))""",
-    "the user cannot read the sequences {}: grant it SELECT on them": (
+    "the source's user cannot read the sequences {}: grant it SELECT on them": (
         f"SELECT name FROM ({SEQUENCES}) AS s WHERE NOT is_readable"
     ),
-    "the user cannot read the large objects owned by {}: make it a member of those roles": """
+    "the source's user cannot read the large objects owned by {}: make it a member of those roles": """
         SELECT DISTINCT lomowner::regrole FROM pg_largeobject_metadata WHERE NOT pg_has_role(lomowner, 'USAGE')""",
-    "the triggers {} are enabled for replicas, and would run again in the lakebase: ALTER TABLE … ENABLE TRIGGER": f"""
+    "the triggers {} are enabled for replicas, and would fire a second time when rows are replicated to the lakebase: "
+    "make them ordinary triggers with ALTER TABLE … ENABLE TRIGGER": f"""
         SELECT format('%I on %s', tgname, tgrelid::regclass) FROM pg_trigger JOIN pg_class c ON c.oid = tgrelid
         WHERE tgenabled IN ('A', 'R') AND relnamespace IN {USER_SCHEMAS}""",
 }
@@ -98,9 +99,10 @@ _NOTES = {
     "the tablespaces {} are not migrated: their tables are copied to the default tablespace": """
         SELECT DISTINCT spcname FROM pg_class JOIN pg_tablespace t ON t.oid = reltablespace WHERE spcname <> 'pg_global'""",
     "the security labels of the providers {} are not migrated": "SELECT DISTINCT provider FROM pg_seclabel",
-    "user mappings for the servers {} are migrated without the options that this user cannot see": """
+    "user mappings for the servers {} are migrated without their options, such as passwords, "
+    "which the source's user cannot read: set the options in the lakebase": """
         SELECT DISTINCT srvname FROM pg_user_mappings WHERE umoptions IS NULL""",
-    "the materialized views {} are refreshed, not copied": """
+    "the materialized views {} are refreshed, not copied, so their contents may be newer than at the source": """
         SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated""",
     "the event triggers {} also fire on this command's CREATE and DROP PUBLICATION, unless its user may turn them off: "
     "make sure that they do not reject those statements": (
@@ -165,7 +167,10 @@ def examine(shell: PrimaryShell, source: Database, lakebase: Database, database:
         notes += _setting_notes(shell, source, lakebase)
         available = set(here.texts("SELECT name FROM pg_available_extensions"))
         if missing := sorted(set(there.texts("SELECT extname FROM pg_extension")) - available):
-            obstacles.append(f"the lakebase lacks the extensions {names_text(missing)}: install them, or drop them")
+            obstacles.append(
+                f"the lakebase lacks the extensions {names_text(missing)}: "
+                "install them on the lakebase's machine or in its image, or drop them at the source"
+            )
         obstacles += _database_obstacles(shell, lakebase, database, theirs, ours)
         if ours is not None and ours.locale != theirs.locale:
             notes.append(f"text may sort differently: the source has {theirs.locale}, and {database} has {ours.locale}")
@@ -194,15 +199,21 @@ def source_obstacles(server: Server, tables: Sequence[Table], maintenance_databa
         yield f"the source has wal_level = {server.wal_level}: set it to logical (RDS: rds.logical_replication), and restart"
     for setting, free in (("max_replication_slots", server.free_slots), ("max_wal_senders", server.free_senders)):
         if free < _SLOTS:
-            yield f"the source's {setting} leaves {free} free, and the copy needs {_SLOTS}: raise it, and restart"
+            yield (
+                f"the source's {setting} is too low: the copy needs {_SLOTS} unused, and finds {free}: "
+                "raise the setting, and restart the source"
+            )
     if not server.may_replicate:
-        yield f"{server.role} may not replicate: ALTER ROLE {server.role} REPLICATION (at RDS: GRANT rds_replication)"
+        yield (
+            f"{server.role} lacks the REPLICATION attribute at the source: "
+            f"run ALTER ROLE {server.role} REPLICATION (at RDS: GRANT rds_replication)"
+        )
     if not server.owns_database:
         yield f"{server.role} does not own the database, and so cannot stop its writes: make it a member of the owner's role"
     if not maintenance_database:
         yield (
-            f"{server.role} must reach a second database to stop the writes: "
-            "allow it to connect to postgres or template1 in pg_hba.conf"
+            f"{server.role} must connect to a second database of the source server to block writes "
+            "during `migrate finish`: allow it to connect to postgres or template1 in pg_hba.conf"
         )
     own = [it for it in tables if not it.is_of_extension]
     if names := [shown(it.name) for it in own if not it.is_owned]:
@@ -222,23 +233,35 @@ def table_notes(server: Server, tables: Sequence[Table]) -> Iterator[str]:
     for why in dict.fromkeys(it.why_not_streamed for it in paused):
         names = [f"{shown(it.name)} ({size_text(it.size_bytes)})" for it in paused if it.why_not_streamed == why]
         cure = "; a primary key avoids that" if why.startswith("has no") else ""
-        yield f"a table that {why} is copied while writes wait{cure}: {names_text(names)}"
+        yield (
+            f"a table that {why} is not replicated, but copied during `migrate finish`, "
+            f"which blocks writes for longer{cure}: {names_text(names)}"
+        )
     if server.large_objects:
-        yield f"large objects ({server.large_objects:,}) are compared and copied while writes wait"
+        yield (
+            f"large objects ({server.large_objects:,}) are compared and copied during `migrate finish`, "
+            "which blocks writes for longer"
+        )
     if names := [shown(it.name) for it in tables if it.is_of_extension and not it.is_readable]:
         yield (
             f"the rows of {names_text(names)} are not migrated, since {server.role} cannot read them all: "
             "insert them in the lakebase yourself"
         )
     if server.keeps_all_wal:
-        yield "the source keeps WAL until the lakebase has it: watch `migrate status`, or set max_slot_wal_keep_size"
+        yield (
+            "the source keeps WAL until the lakebase has received it, so its disk can fill up: "
+            "watch `migrate status`, or set max_slot_wal_keep_size"
+        )
 
 
 def _role_notes(there: Session, here: Session, database: str) -> Iterator[str]:
     present = roles.role_names(here)
     users = [it for it in roles.read_roles(there) if it.can_log_in]
     if names := [it.name for it in users if it.name in present]:
-        yield f"the users {names_text(names)} already exist in the lakebase: their passwords from the source do not work here"
+        yield (
+            f"the users {names_text(names)} already exist in the lakebase: they keep their passwords in the lakebase, "
+            "and do not get those from the source"
+        )
     if names := [it.name for it in users if it.name not in present and not it.verifier]:
         yield f"the users {names_text(names)} are migrated without a password: add them to spec.roles, or use ALTER ROLE"
     if advice := md5_advice(

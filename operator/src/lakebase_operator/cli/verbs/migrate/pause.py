@@ -150,8 +150,12 @@ _MAY_END = """(current_setting('is_superuser')::bool OR (NOT (SELECT rolsuper FR
 def lasting_sessions(session: Session, database: str) -> str:
     """Names the users whose sessions this one may not end, with the way out; empty if there is none."""
     users = session.texts(f"SELECT DISTINCT usesysid::regrole {_others(database, None)} AND NOT {_MAY_END}")
-    cure = "grant it pg_signal_backend, and close the sessions of superusers"
-    return f"this user cannot end the sessions of {names_text([shown(it) for it in users])}: {cure}" if users else ""
+    cure = "grant pg_signal_backend to the user in --from, and close the sessions of superusers"
+    return (
+        f"the migration's user cannot end the sessions of {names_text([shown(it) for it in users])}: {cure}"
+        if users
+        else ""
+    )
 
 
 def _others(database: str, own: Session | None) -> str:

@@ -112,8 +112,8 @@ def worker_obstacles(subscriber: Session, *, copies: bool) -> Iterator[str]:
         limit, free = map(int, found.split("|"))
         if free < needed:
             yield (
-                f"{setting} ({limit}) of {subscriber.side} leaves {max(free, 0)} free, and replication needs {needed}: "
-                "raise it, or finish another migration first"
+                f"{setting} ({limit}) of {subscriber.side} is too low: replication needs {needed} unused, "
+                f"and finds {max(free, 0)}: raise the setting, or finish another migration first"
             )
 
 
@@ -183,7 +183,7 @@ def await_all(publisher: Session, name: str, seconds: float = math.inf) -> bool:
         if confirmed != position:
             position, moved_at = confirmed, now
         elif is_read != "t" and now > moved_at + _STALLED_SECONDS:
-            raise Stalled("changes are not applied at present")
+            raise Stalled("replicated changes are not being applied")
         time.sleep(_POLL_SECONDS)
     return False
 
