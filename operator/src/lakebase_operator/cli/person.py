@@ -18,6 +18,9 @@ ANSWER_SECONDS = 30.0
 """An operator that runs answers within a second. After this long without any answer, a command gives up."""
 _QUIET_SECONDS = 2.0
 """A log gets progress only after this long, since most branches and restores are done by then."""
+_PAUSE_SHARE = 1 / 40
+_PAUSE_SECONDS_MAX = 0.1
+"""Pauses grow with the time that a command has run, up to this limit: 30 looks a second take 3 % of a processor."""
 _SHOWN_MAX = 8
 """This many recent lines of progress are not repeated. While members start, the operator alternates between a few."""
 
@@ -26,7 +29,7 @@ class Person:
     """The terminal and the clock of the person who runs a command. Results go to stdout, questions and progress to stderr."""
 
     def __init__(self, poll_seconds: float) -> None:
-        """poll_seconds: the pause between two looks at the status."""
+        """poll_seconds: the shortest pause between two looks at the status."""
         self._poll_seconds = poll_seconds
         self._began_at = self.seconds()
         self._shown: deque[str] = deque(maxlen=_SHOWN_MAX)
@@ -45,7 +48,8 @@ class Person:
 
     def pause(self) -> None:
         """Waits until the next look at the status."""
-        time.sleep(self._poll_seconds)
+        grown = min((self.seconds() - self._began_at) * _PAUSE_SHARE, _PAUSE_SECONDS_MAX)
+        time.sleep(max(self._poll_seconds, grown))
 
     def tell(self, shown: RenderableType) -> None:
         """Prints a result."""
