@@ -35,7 +35,7 @@ spec:
                 pattern: ^[a-z]([a-z0-9-]{0,38}[a-z0-9])?$
                 type: string
               parent:
-                description: 'Name of the Branch to begin with. Empty: the lakebase itself.'
+                description: 'Name of the Branch to copy. Empty: the lakebase itself.'
                 maxLength: 40
                 pattern: ^([a-z]([a-z0-9-]{0,38}[a-z0-9])?)?$
                 type: string
@@ -65,8 +65,7 @@ spec:
                     + self.find('[0-9.]+ ?s').find('[0-9.]+')) * 1000.0 + double('0' + self.find('[0-9.]+ ?ms').find('[0-9.]+')) * 1.0
                     + 0.5) <= 315360000000
               onCreateSQL:
-                description: SQL statements that the superuser runs once in the lakebase's declared database, before any client can
-                  connect.
+                description: SQL statements that the superuser runs once in the application's database, before any client can connect.
                 items:
                   type: string
                 maxItems: 100
@@ -736,7 +735,7 @@ spec:
                 description: The committed WAL position when the status last changed for another reason.
                 type: string
               failovers:
-                description: The last five changes of the writer, newest first.
+                description: The last five failovers and switchovers, newest first.
                 items:
                   description: A finished change of the writer.
                   properties:
@@ -873,7 +872,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               shardsNote:
-                description: Why `autoscale` does or does not change the shards, or why the declared number is ignored.
+                description: Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored.
                 type: string
               lastRequest:
                 description: Identifier of the last request that was accepted or refused.
@@ -1088,7 +1087,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
-                description: The databases that `migrate` moves in. Absent in a Branch.
+                description: The databases that `migrate` is copying into the lakebase. Absent in a Branch.
               crashes:
                 items:
                   description: The last crash of a member's PostgreSQL, or the end that its node has put to its pod.
@@ -1219,7 +1218,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   backups:
-                    description: The job's schedule and failures.
+                    description: The job's next run and its failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -1300,7 +1299,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   proofs:
-                    description: The job's schedule and failures.
+                    description: The job's next run and its failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -1936,7 +1935,7 @@ spec:
                         description: The committed WAL position when the status last changed for another reason.
                         type: string
                       failovers:
-                        description: The last five changes of the writer, newest first.
+                        description: The last five failovers and switchovers, newest first.
                         items:
                           description: A finished change of the writer.
                           properties:
@@ -2163,7 +2162,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               kept:
-                description: The states that an undo can return to, the most recently left first.
+                description: The states that an undo can return to, the most recently replaced first.
                 items:
                   description: A state of the database that a restore or an undo has left. Its log is fenced, and an undo can return
                     to it.

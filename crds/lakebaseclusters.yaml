@@ -2132,7 +2132,7 @@ spec:
                 description: The committed WAL position when the status last changed for another reason.
                 type: string
               failovers:
-                description: The last five changes of the writer, newest first.
+                description: The last five failovers and switchovers, newest first.
                 items:
                   description: A finished change of the writer.
                   properties:
@@ -2269,7 +2269,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
               shardsNote:
-                description: Why `autoscale` does or does not change the shards, or why the declared number is ignored.
+                description: Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored.
                 type: string
               lastRequest:
                 description: Identifier of the last request that was accepted or refused.
@@ -2484,7 +2484,7 @@ spec:
                   type: object
                   x-kubernetes-preserve-unknown-fields: true
                 type: array
-                description: The databases that `migrate` moves in. Absent in a Branch.
+                description: The databases that `migrate` is copying into the lakebase. Absent in a Branch.
               crashes:
                 items:
                   description: The last crash of a member's PostgreSQL, or the end that its node has put to its pod.
@@ -2615,7 +2615,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   backups:
-                    description: The job's schedule and failures.
+                    description: The job's next run and its failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -2696,7 +2696,7 @@ spec:
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                   proofs:
-                    description: The job's schedule and failures.
+                    description: The job's next run and its failures.
                     properties:
                       running:
                         description: A backup or a verification in progress.
@@ -3332,7 +3332,7 @@ spec:
                         description: The committed WAL position when the status last changed for another reason.
                         type: string
                       failovers:
-                        description: The last five changes of the writer, newest first.
+                        description: The last five failovers and switchovers, newest first.
                         items:
                           description: A finished change of the writer.
                           properties:
@@ -3559,7 +3559,7 @@ spec:
                 type: object
                 x-kubernetes-preserve-unknown-fields: true
               kept:
-                description: The states that an undo can return to, the most recently left first.
+                description: The states that an undo can return to, the most recently replaced first.
                 items:
                   description: A state of the database that a restore or an undo has left. Its log is fenced, and an undo can return
                     to it.

@@ -22,7 +22,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: 'One safekeeper: a disk with the log, and a vote. Written by the operator.'
+        description: One safekeeper and its WAL disk. Written by the operator.
         required:
         - spec
         properties:

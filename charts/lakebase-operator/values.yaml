@@ -14,16 +14,16 @@ images:
   pullSecrets: []
 
 # Namespaces whose lakebases the operator manages; empty: all. With a list, the operator has rights only in those namespaces, and
-# both the namespaces and the CRDs must exist beforehand. A lakebase must not have two operators, so a release for all namespaces
-# must be the only release.
+# both the namespaces and the CRDs must exist beforehand. A lakebase must not have two operators, so with an empty list, install
+# the chart only once.
 namespaces: []
 # With `namespaces`: also lets the operator list nodes, by a ClusterRole. Without that it cannot see zones or cordoned nodes,
-# so it does not move safekeepers apart.
+# so it does not spread safekeepers over nodes or zones.
 readNodes: false
 
 crds:
-  # Whether the chart installs the CRDs (otherwise: kubectl apply -f crds/). Uninstalling the chart keeps the CRDs, and so every
-  # lakebase. If the CRDs already exist and do not belong to this release, the release leaves them unchanged.
+  # Whether the chart installs the CRDs (otherwise: kubectl apply -f crds/). Uninstalling the chart deletes neither the CRDs
+  # nor any lakebase. Existing CRDs that this Helm release did not install are left unchanged.
   enabled: true
 
 # The user ID and group ID of all pods, of the operator and of lakebases. A change restarts members one at a time. Empty: the

@@ -20,7 +20,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: 'One compute: a PostgreSQL and its agent. Written by the operator. The cluster''s status names the primary.'
+        description: 'One compute: a PostgreSQL and its agent. Written by the operator.'
         required:
         - spec
         properties:

@@ -22,7 +22,7 @@ spec:
     schema:
       openAPIV3Schema:
         type: object
-        description: One shard of the page service and its present owner. Written by the operator.
+        description: One shard and its page server. Written by the operator.
         required:
         - spec
         properties:

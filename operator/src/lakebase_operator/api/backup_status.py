@@ -65,7 +65,7 @@ class Run(OperatorModel):
 
 
 class Runs(OperatorModel):
-    """The job's schedule and failures."""
+    """The job's next run and its failures."""
 
     running: Run | None = None
     ended: int = 0

@@ -89,7 +89,7 @@ class BranchSpec(Model):
     parent: Annotated[str, AfterValidator(_optional_name)] = Field(
         default="", json_schema_extra={"pattern": f"^({CLUSTER_PATTERN})?$", "maxLength": 40}
     )
-    """Name of the Branch to begin with. Empty: the lakebase itself."""
+    """Name of the Branch to copy. Empty: the lakebase itself."""
     at: Annotated[str, BeforeValidator(check_moment)] = Field(
         default="", json_schema_extra={"pattern": f"^({MOMENT_PATTERN})?$", "maxLength": 40}
     )
@@ -101,7 +101,7 @@ class BranchSpec(Model):
     on_create_sql: tuple[str, ...] = Field(
         default=(), max_length=TEXTS_MAX, validation_alias="onCreateSQL", serialization_alias="onCreateSQL"
     )
-    """SQL statements that the superuser runs once in the lakebase's declared database, before any client can connect."""
+    """SQL statements that the superuser runs once in the application's database, before any client can connect."""
     id: str = Field(default="", pattern=f"^({UUID_PATTERN})?$", max_length=36)
     """To reuse a branch that is in object storage but has no manifest: its UUID, from `status`. Empty: a new branch."""
     postgres: BranchPostgres = BranchPostgres()

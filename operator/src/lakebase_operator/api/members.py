@@ -39,7 +39,7 @@ class SafekeeperSpec(OperatorModel):
 
 
 class Safekeeper(OperatorModel):
-    """One safekeeper: a disk with the log, and a vote. Written by the operator."""
+    """One safekeeper and its WAL disk. Written by the operator."""
 
     api_version: Literal["lakebase.dev/v1alpha1"] = "lakebase.dev/v1alpha1"
     kind: Literal["Safekeeper"] = "Safekeeper"
@@ -62,7 +62,7 @@ class PageServerShardSpec(OperatorModel):
 
 
 class PageServerShard(OperatorModel):
-    """One shard of the page service and its present owner. Written by the operator."""
+    """One shard and its page server. Written by the operator."""
 
     api_version: Literal["lakebase.dev/v1alpha1"] = "lakebase.dev/v1alpha1"
     kind: Literal["PageServerShard"] = "PageServerShard"
@@ -81,7 +81,7 @@ class ComputeSpec(OperatorModel):
 
 
 class Compute(OperatorModel):
-    """One compute: a PostgreSQL and its agent. Written by the operator. The cluster's status names the primary."""
+    """One compute: a PostgreSQL and its agent. Written by the operator."""
 
     api_version: Literal["lakebase.dev/v1alpha1"] = "lakebase.dev/v1alpha1"
     kind: Literal["Compute"] = "Compute"

@@ -423,7 +423,7 @@ class Grants(OperatorModel):
     commit_lsn: str = "0/0"
     """The committed WAL position when the status last changed for another reason."""
     failovers: tuple[FailoverRecord, ...] = ()
-    """The last five changes of the writer, newest first."""
+    """The last five failovers and switchovers, newest first."""
     entries: tuple[EntryRecord, ...] | None = None
     """Only with `spec.roles`, `spec.databases` or `spec.pooler`."""
 
@@ -537,7 +537,7 @@ class ClusterStatus(Grants):
     """An older operator ran another number of shards than declared. They stay until `spec.pageServers.shards` changes."""
     splits: tuple[Split, ...] = ()
     shards_note: str = ""
-    """Why `autoscale` does or does not change the shards, or why the declared number is ignored."""
+    """Why `autoscale` does or does not change the shards, or why `pageServers.shards` is ignored."""
     last_request: str = ""
     """Identifier of the last request that was accepted or refused."""
     refusal: Refusal | None = None
@@ -568,7 +568,7 @@ class ClusterStatus(Grants):
     slots: tuple[SlotStatus, ...] | None = None
     """The logical replication slots, 20 at most: the invalid ones, then those that hold the most WAL."""
     migrations: tuple[MigrationStatus, ...] | None = None
-    """The databases that `migrate` moves in. Absent in a Branch."""
+    """The databases that `migrate` is copying into the lakebase. Absent in a Branch."""
     crashes: tuple[Crash, ...] | None = None
     """The last crash of each member within a day, newest first."""
     awaits_store_for: str | None = None
@@ -597,7 +597,7 @@ class ClusterStatus(Grants):
     """The status was lost or out of date, and that copy is yet to be read."""
     reopening: Reopening | None = None
     kept: tuple[KeptState, ...] = ()
-    """The states that an undo can return to, the most recently left first."""
+    """The states that an undo can return to, the most recently replaced first."""
     sleep: SleepState | None = None
     """Absent while the lakebase is awake; the condition `Asleep` then says why."""
     upkeep_ms: int | None = Field(default=None, exclude_if=lambda value: value is None)
