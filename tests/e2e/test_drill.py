@@ -45,5 +45,5 @@ def test_drill_fails_on_a_lost_commit(lakebase: Lakebase) -> None:
     print(shown)
     assert drill.returncode == 1, said
     assert "acknowledged commits lost: 1 of " in shown
-    assert f"the first with the id {row}" in said
+    assert f"missing test row has the id {row}" in said
     assert branches(lakebase) == ""

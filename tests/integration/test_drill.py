@@ -119,7 +119,7 @@ def test_drill_fails_on_a_lost_commit(lakebase: LocalLakebase) -> None:
 
     assert drill.returncode == 1, said
     assert shown.startswith("demo has FAILED the drill: it lost 1 of ")
-    assert f"the first with the id {row}" in said
+    assert f"missing test row has the id {row}" in said
     assert branch_names(lakebase.directory) == []
 
 

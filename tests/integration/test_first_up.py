@@ -68,7 +68,7 @@ def test_down_ends_a_running_first_up_and_keeps_the_data() -> None:
         output, errors = process.communicate(timeout=60)
 
         assert process.returncode == 1, output + errors
-        assert "everything was stopped by another command" in errors
+        assert "the lakebase was stopped by another command" in errors
         assert lakebase.directory.exists
 
 

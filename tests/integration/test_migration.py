@@ -179,7 +179,7 @@ def test_the_copy_builds_its_keys_without_the_command_and_opens_without_its_sour
 
         said = migrate(lakebase, "finish", "--yes", "--source-is-gone")
 
-    assert "the sequences public.tickets are not used by a numeric column" in said
+    assert "the sequences public.tickets were not advanced" in said
     with inside(lakebase) as connection:
         assert value(connection, "insert into debts default values returning id") == -6
 
@@ -204,7 +204,7 @@ def test_check_names_each_obstacle_with_its_cure(lakebase: LocalLakebase) -> Non
 
         for part in (
             "wal_level = replica: set it to logical",
-            "max_replication_slots is too low: the copy needs 3 unused, and finds 2",
+            "max_replication_slots is too low: the copy needs 3 in addition to those in use, but the setting leaves only 2",
             "ALTER ROLE shop REPLICATION",
             "does not own the tables public.foreigners",
             "cannot read all rows of public.acknowledged",

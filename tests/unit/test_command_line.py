@@ -48,7 +48,7 @@ def test_unknown_arguments_are_refused() -> None:
         (["--timeout", "nan"], "write seconds, as in 90"),
         (["--object-storage", "s3:/bucket"], "write s3://BUCKET/PREFIX"),
         (["--object-storage", ""], "write s3://BUCKET/PREFIX"),
-        (["--dir", ""], "it is empty: write a directory"),
+        (["--dir", ""], "the value is empty: write a directory"),
     ],
 )
 def test_invalid_option_values_are_refused_at_once(

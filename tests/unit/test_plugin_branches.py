@@ -136,7 +136,7 @@ def test_a_branch_that_cannot_be_made_gets_a_sentence_and_leaves_nothing(cluster
         assert sentence in cluster.type(f"branch demo {options}", 1)
     failed = {"type": "Degraded", "status": "True", "reason": "StatementFails", "message": "syntax error"}
     cluster.fate = {"phase": "Bootstrapping", "conditions": [failed]}
-    assert "an SQL statement failed: syntax error" in cluster.type("branch demo --name new --on-create-sql SELEC", 1)
+    assert "or onCreateSQL): syntax error" in cluster.type("branch demo --name new --on-create-sql SELEC", 1)
     cluster.refused, cluster.refusal = BRANCHES, {"code": 404}
     assert "lacks the CustomResourceDefinition branches.lakebase.dev" in cluster.type("branch demo --name new", 1)
 

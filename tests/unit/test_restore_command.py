@@ -151,7 +151,7 @@ def test_a_restore_goes_to_the_moment_that_was_shown(capsys: pytest.CaptureFixtu
         "Anything committed while this runs is lost too.",
         "The database as it is now is kept for 1d: `lakebase restore --undo` returns to it.",
         "demo is restored to 2026-12-22 07:49:59 UTC (LSN 0/3000000). It took 2.1 s; writes were blocked for 120 ms.",
-        "Not in the database: the commits after LSN 0/3000000, up to 0/3D00000.",
+        "The commits after LSN 0/3000000, up to 0/3D00000, are no longer in the database.",
         "The previous state is kept until 2026-12-23 08:00:00 UTC: `lakebase restore --undo` returns to it.",
     ]
     assert "starting PostgreSQL on the restored data" in shown.err
@@ -322,5 +322,5 @@ def test_an_undo_without_one_kept_state_is_refused() -> None:
     assert scene.failure("--undo -y") == "demo has nothing to undo: it was never restored"
     scene.status = scene.status.model_copy(update={"kept": KEPT})
     assert "write one of aaaa1111 of 2026-12-22 07:59:00 UTC, aaaa2222" in scene.failure("--undo aaaa -y")
-    assert "does not name one kept state" in scene.failure("--undo b -y")
+    assert "does not identify exactly one" in scene.failure("--undo b -y")
     assert scene.requests == []

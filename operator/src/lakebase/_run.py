@@ -78,7 +78,10 @@ class Run:
         if lines[1] != ascii(source):
             raise Error(ONE_SEED)
         if (found := calls.find(self._mark.seed)) is None:
-            raise Error(f"the run's seed, branch {self._mark.seed}, was deleted or has expired: run the tests again")
+            raise Error(
+                f"branch {self._mark.seed}, which holds this test run's data from lakebase_seed, "
+                "was deleted or has expired: run the tests again"
+            )
         return Branch(calls, found)
 
     @contextmanager

@@ -89,8 +89,9 @@ def make_seed(
         admin = _admin(calls, made, is_required=is_superuser) if has_superuser else application
     if not admin.user:
         _warn(
-            "the lakebase's manifest defines no user, "
-            f"so tests may see gaps in sequence values and empty unlogged tables: {_AS_SUPERUSER}"
+            "the lakebase's manifest defines no user with which the plugin could prepare sequences and unlogged "
+            "tables for branching, so tests may see gaps in sequence values and empty unlogged tables: "
+            f"{_AS_SUPERUSER}"
         )
         fill(seed)
         return seed
@@ -146,7 +147,10 @@ def _look_at_parent(calls: Calls, *, warns: bool = True) -> dict[object, object]
             return _last_values(connection)
     except psycopg.Error as error:
         if warns:
-            _warn(f"the lakebase's sequences cannot be read, so tests may find that they skip values: {error}")
+            _warn(
+                "the lakebase's sequences cannot be read, "
+                f"so their exact values are not copied to the tests' branches, where they may skip values: {error}"
+            )
         return {}
 
 
@@ -181,7 +185,8 @@ def _put_into_wal(login: Login, database: str) -> None:
         # `spec.postgres.hba` may admit a user to some databases only, and then the seed has not used the others.
         if "pg_hba.conf" not in str(error):
             _warn(
-                f"in the database {database}, tests may see gaps in sequence values and empty unlogged tables: {error}"
+                f"cannot connect to the database {database} to prepare it for branching, "
+                f"so tests may see gaps in its sequence values and empty unlogged tables: {error}"
             )
         return
     with connection:
@@ -195,7 +200,7 @@ def _put_into_wal(login: Login, database: str) -> None:
         if names := ", ".join(str(name) for (name,) in connection.execute(_NOT_SETTABLE, [list(last_values)])):
             _warn(
                 f"{login.user} lacks the privilege to set the sequences {names} in {database}, "
-                f"so tests may see gaps in their values: {_AS_SUPERUSER}"
+                f"so they may skip up to 32 values in each test's branch: {_AS_SUPERUSER}"
             )
 
 

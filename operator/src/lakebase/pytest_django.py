@@ -166,7 +166,7 @@ class _Switch:
     def _check(self, alias: str, configured: dict[str, object]) -> None:
         if self._address is _NOWHERE:
             raise lakebase.Error(
-                "Django has no branch here, since no test with database access is running: "
+                "Django has no branch to connect to, since no test with database access is running: "
                 "mark the test with django_db, and load data for all tests in lakebase_seed"
             )
         if any(configured[key] != self._address[key] for key in ("HOST", "PORT")):

@@ -45,8 +45,8 @@ def pytest_configure(config: pytest.Config) -> None:
             return None
         if not run.in_use:
             raise lakebase.Error(
-                "SQLAlchemy has no branch here: request the fixture lakebase_branch in the test before anything "
-                "connects, and fill the database in lakebase_seed"
+                "SQLAlchemy has no branch to connect to: request the fixture lakebase_branch in the test before "
+                "anything connects, and fill the database in lakebase_seed"
             )
         branch = entry.info[_BRANCH] = run.in_use[-1]
         arguments, address = dialect.create_connect_args(make_url(branch.dsn))

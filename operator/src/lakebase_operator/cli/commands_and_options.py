@@ -17,7 +17,7 @@ class _Path(click.Path):
 
     def convert(self, value: Any, param: Parameter | None, ctx: click.Context | None) -> Path:
         if value == "":
-            self.fail(f"it is empty: write a {self.name}", param, ctx)
+            self.fail(f"the value is empty: write a {self.name}", param, ctx)
         return Path(value)
 
 

@@ -28,7 +28,10 @@ def submit(target: Target, person: Person, request: Request) -> None:
             return
         if person.seconds() > deadline:
             if ahead is None:
-                raise CommandFailed("another request was made at the same time: try again")
+                raise CommandFailed(
+                    "another command sent a request to the operator at the same time, "
+                    f"so this {request.kind.value} was not requested: try again"
+                )
             why = "; ".join(target.read_status().waiting) or "check that the operator is running"
             advice = f"wait for it, or withdraw it with `{target.command('cancel')}`"
             raise CommandFailed(f"an earlier {ahead.kind.value} is still pending ({why}): {advice}")
@@ -49,7 +52,10 @@ def follow(target: Target, person: Person, request: Request) -> Iterator[tuple[C
             seen_at = person.seconds()
         elif person.seconds() - seen_at > LATE_SECONDS:
             advice = f"look at `{target.command('status')}`, and try again"
-            raise CommandFailed(f"another command replaced this request before the operator began it: {advice}")
+            raise CommandFailed(
+                "another command replaced this request with its own, "
+                f"so the operator has not begun the {request.kind.value}: {advice}"
+            )
         person.pause()
 
 
@@ -99,7 +105,10 @@ def cancel(target: Target, person: Person) -> None:
             f"too late to cancel: the operator has already begun the {request.kind}: see `{target.command('status')}`"
         )
     if (now := target.read_request()) and target.read_status().last_request != now.id:
-        person.remark(f"the operator has not confirmed the cancellation, and may still begin the {request.kind.value}")
+        person.remark(
+            f"the operator has not confirmed the cancellation, and may still begin the {request.kind.value}: "
+            f"check with `{target.command('status')}`"
+        )
     person.tell(f"the {request.kind.value} is withdrawn")
 
 

@@ -32,8 +32,8 @@ def find_user(spec: ClusterSpec, name: str | None, *, is_branch: bool) -> User:
         if user.name == (owner if name is None else name):
             if is_branch and user.secret:
                 raise CommandFailed(
-                    "the manifest's spec.roles are not applied to a branch, "
-                    f"so the password of {name} there is unknown: leave out --user to connect as the owner of the database"
+                    f"the manifest's spec.roles are not applied to a branch, so the password of {name} in this branch "
+                    "is unknown: leave out --user to connect as the owner of the database"
                 )
             return user
     problem = (

@@ -276,8 +276,9 @@ def _conditional_writes(draft: Draft) -> list[Condition]:
     if all(tried) and (tried or known is None):
         return []
     text = (
-        "object storage replaces an object although If-None-Match forbids it, so a page server that was replaced, or a copy of "
-        "this lakebase, could overwrite data: turn conditional writes on, or move to another store"
+        "object storage ignores conditional writes (If-None-Match), which prevent overwriting an existing file. "
+        "An old page server that still runs, or a copy of this lakebase, could therefore overwrite data: "
+        "turn conditional writes on, or move to another store"
     )
     if known is None:
         draft.event("ConditionsIgnored", text, warning=True)
@@ -330,8 +331,8 @@ def _io_uring(draft: Draft) -> Condition:
     polling = sorted(name for name, last in _engine_members(draft) if last.report and last.report.driver == "polling")
     if polling:
         why = (
-            "io_uring is forbidden, or Linux is older than 5.15, so ordinary system calls are used, "
-            "which costs more CPU per commit"
+            "io_uring is forbidden, or Linux is older than 5.15, so I/O uses ordinary system calls, "
+            "which works but costs more CPU per commit"
         )
         return Condition.of("IoUring", False, "Forbidden", f"{', '.join(polling)}: {why}")
     return Condition.of("IoUring", True, "InUse")
@@ -356,8 +357,10 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         yield "RestoredCopy", observed.copy
     if failover is not None and failover.phase is FailoverPhase.STOPPED:
         text = (
-            f"the failover has stopped, since it would lose commits: the WAL that can be reached ends at "
-            f"{failover.end_of_log}, before the commit at {failover.highest_commit_lsn_seen}"
+            "the failover has stopped, since it would lose commits: "
+            f"the WAL that can be reached ends at {failover.end_of_log}, before the commit at "
+            f"{failover.highest_commit_lsn_seen}. Bring the missing safekeeper back, "
+            "or see docs/operations/disaster-recovery.md"
         )
         yield "EndOfLogBelowCommit", text
     if failed_import := given_up(draft):
@@ -401,8 +404,8 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
         yield "DiskFull", f"{', '.join(full)}: the disk for WAL is full: make space, and writing resumes by itself"
     elif draft.kind is Kind.NAMED and any(acceptor.log.disk_full for acceptor in log.acceptors.values()):
         text = (
-            "this branch's WAL has used its share of the safekeepers' disks, so commits wait: enlarge the disks, "
-            "or delete the branch"
+            "this branch's WAL has used its share of the safekeepers' disks (at most a third), so commits wait: "
+            "enlarge the disks, or delete the branch"
         )
         yield "DiskShareUsed", text
     if failed := sorted(name for name in observed.safekeepers if has_failed(draft, name)):
@@ -442,7 +445,7 @@ def _problems(draft: Draft, log: Log, storage: Condition, ahead: _PagesAhead | N
     if small := {name: member.size_refusal for name, member in observed.members.items() if member.stays_small}:
         text = (
             f"{', '.join(sorted(small))}: the volume cannot grow to the size in the manifest; "
-            "replace the volumes one at a time"
+            "check the storage class and the quota, or replace the volumes one at a time"
         )
         why = next((small[name] for name in sorted(small) if small[name]), "")
         yield "VolumeStaysSmall", f"{text}: {why}"[:MESSAGE_CHARACTERS] if why else text
@@ -601,7 +604,8 @@ def _fenced(draft: Draft, log: Log) -> Condition:
         "Fenced",
         False,
         "Unconfirmed",
-        "spec.fenced is set, but too few safekeepers have confirmed the fence, so the primary may still commit",
+        "spec.fenced is set, but too few safekeepers have confirmed the fence, so the primary may still commit: "
+        "check that the safekeepers are running",
     )
 
 

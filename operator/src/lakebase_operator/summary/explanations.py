@@ -56,7 +56,7 @@ _CHECK_FAILED = Explanation(
 )
 _SIGNER = Explanation(
     "The certificate authority in spec.certificateAuthority cannot sign certificates, or expires soon. "
-    "Clients that trust no other authority will then refuse to connect.",
+    "Without a valid certificate from it, clients that trust only this authority will refuse to connect.",
     "Renew that authority's certificate and key.",
 )
 _NO_PRIMARY = Explanation("Clients cannot write until the primary has started.", weight=Weight.OUTAGE)
@@ -117,8 +117,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
         "Correct the access keys for object storage, or their permissions: see docs/operations/object-storage.md.",
     ),
     "ConditionsIgnored": Explanation(
-        "Object storage ignores conditional writes (If-None-Match), so a replaced server or a copy of this lakebase could "
-        "overwrite data.",
+        "Object storage ignores conditional writes (If-None-Match), which prevent overwriting an existing file. "
+        "An old page server that still runs, or a copy of this lakebase, could therefore overwrite data.",
         "Turn conditional writes on, or move to an object storage service that supports them.",
         quotes=False,
     ),
@@ -189,7 +189,8 @@ EXPLANATIONS: Mapping[str, Explanation] = {
     ),
     # FencingArmed, Fenced, Paused
     "Unconfirmed": Explanation(
-        f"Fewer than a majority of the {_SAFEKEEPERS} have confirmed which server is the primary, so commits may wait.",
+        f"Fewer than a majority of the {_SAFEKEEPERS} have confirmed that they accept WAL only from the current "
+        "primary, so commits may wait.",
         f"If this lasts, get the safekeepers running and reachable again. {_LOGS}",
         "logs",
         quotes=False,

@@ -201,6 +201,9 @@ def _others(situation: Situation, moment: Moment) -> Iterator[Notice]:
     if (last := status.backup and status.backup.last) and last.warning:
         yield Notice(Weight.PROBLEM, "The last backup is complete, but has a warning.", last.warning)
     if (borrowing := status.borrowing) is not None and borrowing.bytes:
-        text = f"The database was restored from a backup, and {size_text(borrowing.bytes)} are yet to be copied from there."
+        text = (
+            f"The database was restored from a backup, and {size_text(borrowing.bytes)} are yet to be copied from the "
+            "backup to the lakebase's object storage."
+        )
         weight = Weight.PROBLEM if borrowing.problem else Weight.WORK
         yield Notice(weight, text, borrowing.problem, "Keep that backup until the copy is done.")

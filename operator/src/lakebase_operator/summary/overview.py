@@ -24,7 +24,7 @@ _CAUSES: dict[str, str] = {
     FailoverCause.PRIMARY_UNREACHABLE: "the primary had stopped or did not answer",
     FailoverCause.TARGET_UNREACHABLE: "an earlier attempt to start a new primary had failed",
     FailoverCause.FORCED: "somebody forced the failover",
-    FailoverCause.TERM_UNKNOWN: "a server unknown to the operator had been allowed to write",
+    FailoverCause.TERM_UNKNOWN: "the safekeepers had recorded a primary that the operator did not know",
 }
 _HEALTH = {
     "": "is being created",

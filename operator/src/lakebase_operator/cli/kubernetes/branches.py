@@ -131,8 +131,8 @@ class KubernetesBranches:
         while any(self._session.get("Secret", str(metadata(it)["name"])) for it in logins):
             if self._person.seconds() > deadline:
                 raise CommandFailed(
-                    f"branch {name} is deleted, but could not be recreated, since its old Secrets still exist: "
-                    "run `branch create` when they are gone"
+                    f"branch {name} is deleted, but could not be recreated, since Kubernetes has not yet removed the "
+                    "Secrets with its passwords: run `branch create` when they are gone"
                 )
             self._person.pause()
         notes = {key: it for key, it in annotations(before).items() if not key.startswith(f"{naming.API_GROUP}/")}
@@ -148,8 +148,8 @@ class KubernetesBranches:
                 self._session.wait(self._api.create(new_object("Secret", meta, data=data)))
             except ApiFailed as error:
                 raise CommandFailed(
-                    f"branch {name} is reset, but gets a new password, which its clients must use. "
-                    f"The old one could not be kept: {error}"
+                    f"branch {name} is reset, but gets a new password, which its clients must use: `dsn` prints it. "
+                    f"The old password could not be kept: {error}"
                 ) from error
 
     def how_to_connect(self, name: str) -> str:

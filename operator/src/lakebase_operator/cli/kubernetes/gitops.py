@@ -23,5 +23,9 @@ def warn_if_managed(found: Object, field: str) -> None:
             fields = cast("Object | None", (fields or {}).get(f"f:{name}"))
         if tool is not None and fields is not None:
             advice = "change the field in Git, or remove it from the manifest in Git"
-            print(f"warning: {tool} manages {field}, and its next sync undoes this command: {advice}", file=sys.stderr)
+            print(
+                f"warning: {tool} manages {field}, and will reset it to the value in Git at its next sync, "
+                f"which undoes this command: {advice}",
+                file=sys.stderr,
+            )
             return

@@ -114,8 +114,8 @@ class KubernetesTarget(Target):
         host = self.session.get(LAKEBASE, self.host_name) if self.is_branch else self.find()
         if host is None:
             raise CommandFailed(
-                f"branch {self.name} has no lakebase: it belongs to {self.host_name}, "
-                f"which does not exist in namespace {self.namespace}"
+                f"branch {self.name} belongs to the lakebase {self.host_name}, "
+                f"which does not exist in namespace {self.namespace}: recreate that lakebase, or delete the branch"
             )
         return host
 
@@ -152,7 +152,10 @@ class KubernetesTarget(Target):
         secret = found.secret or (naming.superuser if found.is_superuser else naming.application)(name)
         stored = self.session.get("Secret", secret)
         if stored is None:
-            raise CommandFailed(f"{found.name} has no password yet: there is no Secret {secret}")
+            raise CommandFailed(
+                f"{found.name} has no password yet: there is no Secret {secret}. "
+                "If the manifest refers to that Secret, create it; otherwise wait until the operator has created it"
+            )
         encoded = cast("dict[str, str]", stored.get("data") or {}).get("password", "")
         password = read_password(base64.b64decode(encoded), f"`password` in Secret {secret}")
         service = naming.pooler_service if pooler else naming.read_only if read_only else naming.read_write
@@ -261,7 +264,10 @@ class KubernetesTarget(Target):
     def read_password(self, place: str) -> str:
         data = cast("dict[str, str]", (self.session.get("Secret", place) or {}).get("data", {}))
         if "password" not in data:
-            raise CommandFailed(f"the namespace {self.namespace} has no Secret {place} with the key `password`")
+            raise CommandFailed(
+                f"the namespace {self.namespace} has no Secret {place} with the key `password`: "
+                "create it with `kubectl create secret generic`"
+            )
         return base64.b64decode(data["password"]).decode(errors="replace")
 
     def page_server_shell(self) -> PageServerShell:

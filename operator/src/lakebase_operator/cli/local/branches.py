@@ -88,8 +88,9 @@ def apply_branches(directory: Directory, manifests: Sequence[Branch], seconds: f
             raise
         if manifest.spec.postgres.superuser_access and (lacks := shortcomings()):
             person.remark(
-                f"{name} is not fully confined to a sandbox, "
-                f"so its superuser can reach the files and processes of {branches.lakebase}: this machine lacks {lacks}"
+                f"{name} is not fully confined to its own directory, "
+                f"so its superuser can reach the files and processes of {branches.lakebase}: "
+                f"this machine lacks {lacks}. Give the branch's superuser password only to people whom you trust"
             )
         person.tell(f"branch {name} is ready\n{branches.how_to_connect(name)}")
 

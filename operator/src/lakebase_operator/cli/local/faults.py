@@ -73,8 +73,8 @@ def _wait_ended(directory: Directory, name: str, before: MemberState) -> None:
             return
         time.sleep(_POLL_SECONDS)
     raise NotReady(
-        f"{name} was not reported as stopped within {_END_SECONDS:g} s: "
-        f"the background process that supervises it may have died; run {directory.up}"
+        f"{name} was killed, but its status has not changed within {_END_SECONDS:g} s: "
+        f"the background process that supervises it may have died; run {directory.up} to restart that process"
     )
 
 

@@ -202,8 +202,8 @@ def _settings(
         known = directory.settings()
         if known.name != declared.metadata.name:
             raise NotReady(
-                f"{directory.root} holds the lakebase {known.name}, not {declared.metadata.name}: "
-                f"choose another --dir, or delete that one with `{directory.command('down --delete-data')}`"
+                f"{directory.root} holds the lakebase {known.name}, not {declared.metadata.name}: choose another "
+                f"--dir, or delete {known.name} and its data with `{directory.command('down --delete-data')}`"
             )
         if object_storage is None:
             url = known.object_storage_url
@@ -225,7 +225,7 @@ def loopback_for(directory: Directory, *, ipv6: bool) -> str:
         )
     if loopback == LOOPBACK_IPV6 and not is_free(0, loopback):
         otherwise = "" if directory.exists else ", or leave out --ipv6"
-        raise NotReady(f"this machine has no address {loopback}: enable IPv6{otherwise}")
+        raise NotReady(f"this machine has no address {loopback} (IPv6 localhost) to listen on: enable IPv6{otherwise}")
     return loopback
 
 
@@ -244,7 +244,7 @@ def _check_reachable(root: Path, engine: Engine) -> None:
         if not rights(file) & os.R_OK:
             raise NotReady(
                 f"PostgreSQL's user {user.pw_name} cannot read {file}: install Lakebase as an ordinary user, "
-                "or reinstall it in a new directory after `umask 022`"
+                "or reinstall it in a new directory after `umask 022`, so that all users can read its files"
             )
     move = "install as an ordinary user, or install Lakebase in a directory that this user can access"
     places = {Path(engine.vfs_library).parent: move, Path(engine.postgres_bin_dir): move}
@@ -427,7 +427,7 @@ def _wait_available(directory: Directory, generation: int, timeout_seconds: floa
         progress.show(stage, status if is_news else None)
         # A missing supervisor alone is no error: a running operator would start another.
         if running_supervisor(directory.supervisor) is None and not left_behind(directory.supervisor):
-            raise NotReady("everything was stopped by another command")
+            raise NotReady("the lakebase was stopped by another command")
         check_daemons(directory, before)
         _check_import(directory, status)
         if stored != old:
@@ -617,7 +617,7 @@ def _run_in_foreground(directory: Directory) -> None:
     try:
         while running_supervisor(directory.supervisor) is not None:
             time.sleep(1)
-        raise NotReady("everything was stopped by another command")
+        raise NotReady("the lakebase was stopped by another command")
     except KeyboardInterrupt:
         with held():
             print("everything is being stopped ...", flush=True)

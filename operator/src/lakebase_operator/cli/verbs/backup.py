@@ -26,8 +26,8 @@ def back_up(lakebase: Target, person: Person, *, prove: bool, keep: str | None, 
             person.tell(f"  it is kept at least until {last.kept_until}")
         elif keep:
             raise CommandFailed(
-                "the backup was made, but the operator has not confirmed --keep, so it may be deleted earlier: "
-                "try again, or upgrade the operator and its engine"
+                "the backup was made, but the operator has not confirmed --keep, so the backup may be deleted as "
+                "early as spec.backup.keep allows: try again, or upgrade the operator and its engine"
             )
         if last.warning:
             person.remark(last.warning)
@@ -82,8 +82,8 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
             raise CommandFailed(f"the {what} was refused: {status.refusal.problem}")
         if state.since_ms != first.since_ms:
             raise CommandFailed(
-                "the outcome is unknown, because spec.backup.to was changed or the lakebase's status was lost while "
-                "this command waited: try again"
+                f"it is unknown whether the {what} succeeded, because spec.backup.to was changed or the lakebase's "
+                "status was lost while this command waited: try again"
             )
         if _has_later_end(before, runs):
             if runs.problem:
@@ -92,7 +92,7 @@ def _await_run(lakebase: Target, person: Person, kind: RequestKind, deadline: fl
         is_heard |= status.last_request == request.id or runs.is_requested or runs.started_ms != before.started_ms
         if not is_heard and person.seconds() > answer_by and withdraw(lakebase, person, request):
             raise CommandFailed(
-                "the operator has not begun the request, so it was cancelled: "
+                f"the operator has not begun the {what}, so it was cancelled: "
                 "check that the operator is running and that no other command replaced the request, then try again"
             )
         waits = status.reason("NoBackupYet")

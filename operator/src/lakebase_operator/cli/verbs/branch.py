@@ -176,12 +176,15 @@ def parent_of(host: Target, name: str) -> Target:
     spec = host.branches.read(name).spec
     if spec.id:
         raise CommandFailed(
-            f"branch {name} was attached to existing data with spec.id, so its parent is unknown: "
-            "this command needs a branch that was made with `branch create`"
+            f"branch {name} was made from data that was already in object storage (spec.id in its manifest), "
+            "so its parent is unknown: this command needs a branch that was made with `branch create`"
         )
     parent = spec.parent
     if parent and ((found := host.branches.find(parent)) is None or found.is_over):
-        raise CommandFailed(f"the parent of {name}, branch {parent}, is deleted or has expired")
+        raise CommandFailed(
+            f"the parent of {name}, branch {parent}, is deleted or has expired, "
+            "and this command needs the parent's data"
+        )
     return host.named(parent or host.name)
 
 
@@ -198,7 +201,10 @@ def await_ready(branches: Branches, person: Person, name: str, seconds: float) -
         if status is not None and found.is_over:
             raise CommandFailed(over(name, status))
         if failed := _failed_statement(found):
-            raise CommandFailed(f"branch {name} does not accept clients, because an SQL statement failed: {failed}")
+            raise CommandFailed(
+                f"branch {name} does not accept clients, because an SQL statement failed while it was being set up "
+                f"(--on-create-sql or onCreateSQL): {failed}"
+            )
         if status is None and waited > min(seconds, ANSWER_SECONDS):
             raise CommandFailed(
                 f"branch {name} was requested, but the operator has not answered: check that it runs, and is up to date"
@@ -255,7 +261,10 @@ def living_branch(host: Target, name: str, identity: str = "") -> FoundBranch:
     """Returns a branch that has data. identity: refuses any other branch of that name. Raises: CommandFailed."""
     found = _existing(host, name)
     if identity and found.identity != identity:
-        raise CommandFailed(f"branch {name} was deleted, and another branch has that name now")
+        raise CommandFailed(
+            f"branch {name} was deleted, and another branch has that name now: "
+            "this operation is not applied to the new branch"
+        )
     if found.status is not None and found.is_over:
         raise CommandFailed(over(name, found.status))
     return found
@@ -268,7 +277,7 @@ def _existing(host: Target, name: str) -> FoundBranch:
     for entry in host.read_status().branches:
         if (entry.name, entry.state) == (name, BranchState.UNCLAIMED):
             raise CommandFailed(
-                f"branch {name} is unclaimed (it has data, but no manifest): "
-                f"first apply a Branch manifest with that name and spec.id {entry.branch}"
+                f"branch {name} is unclaimed (its data is in object storage, but its manifest is missing): "
+                f"to use or delete it, first apply a Branch manifest with that name and spec.id {entry.branch}"
             )
     raise CommandFailed(f"{host.name} has no branch {name}: `{host.command('branch list')}` lists its branches")

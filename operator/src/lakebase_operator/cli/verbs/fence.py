@@ -32,7 +32,11 @@ def confirmation(status: ClusterStatus, generation: int, *, release: bool) -> st
     if max(status.observed_generation, status.refused_generation) < generation:
         return ""
     if release and status.sleep is not None and not status.primary:
-        return "" if status.holds("Fenced") else "released: the lakebase is asleep, and a connection wakes it"
+        return (
+            ""
+            if status.holds("Fenced")
+            else "released: writes are allowed again; the lakebase is asleep, and a connection wakes it"
+        )
     if release:
         return f"released: {status.primary} is the primary, and accepts writes" if status.holds("Available") else ""
     return "fenced: no client can write until you run `fence --release`" if status.holds("Fenced") else ""
@@ -44,7 +48,7 @@ def unconfirmed(status: ClusterStatus) -> str:
     if status.holds("Paused"):
         reasons = ["the lakebase is paused, so the operator changes nothing: set spec.paused to false", *reasons]
     why = "; ".join(reasons) or "check that the operator and a majority of the safekeepers are running"
-    return f"requested, but not confirmed within {FENCE_SECONDS:g} s: {why}"
+    return f"the request is saved in spec.fenced, but not confirmed within {FENCE_SECONDS:g} s: {why}"
 
 
 def refusal(status: ClusterStatus) -> str:

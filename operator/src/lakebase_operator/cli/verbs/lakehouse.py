@@ -39,7 +39,10 @@ def sync(target: Target, person: Person, *, as_json: bool, timeout: float) -> No
     tables = _await_tables(target, person, timeout)
     _tell(target, person, tables, as_json=as_json)
     if stopped := [_printable(it.table) for it in tables if it.state is TableState.STOPPED]:
-        raise CommandFailed(f"mirroring of these tables has stopped: {', '.join(stopped)}")
+        raise CommandFailed(
+            f"mirroring of these tables has stopped: {', '.join(stopped)}. For the remedies, "
+            "see docs/guides/lakehouse.md"
+        )
 
 
 def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> None:
@@ -54,7 +57,8 @@ def verify(target: Target, person: Person, *, as_json: bool, timeout: float) -> 
         person.remark("no table matches spec.lakehouse.tables")
     if others := [_printable(it.table) for it in verdicts if it.problem]:
         raise CommandFailed(
-            f"these tables differ from their copies in the lake, or could not be compared: {', '.join(others)}"
+            f"these tables differ from their copies in the lake, or could not be compared: {', '.join(others)}. "
+            "A table that differs is copied to the lake again automatically"
         )
 
 

@@ -31,7 +31,8 @@ def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
     """
     if status.refused_generation >= generation:
         raise CommandFailed(
-            "the number of page servers was saved, but the manifest is invalid: see the event ManifestRefused"
+            "the number of page servers was saved in the manifest, but is not applied, "
+            "because the manifest is invalid: `status` or the event ManifestRefused shows the mistake"
         )
     if status.observed_generation < generation:
         return ""
@@ -39,16 +40,18 @@ def confirmation(status: ClusterStatus, generation: int, count: int) -> str:
         return f"{count} page servers serve" if count > 1 else "1 page server serves"
     if status.holds("Paused"):
         raise CommandFailed(
-            "the number of page servers was saved, but the lakebase is paused: set spec.paused to false"
+            "the number of page servers was saved in the manifest, but is not applied while the lakebase is paused: "
+            "set spec.paused to false"
         )
     if not status.declared_shards:
         raise CommandFailed(
-            "the number of page servers was saved, but the running operator is too old to change page servers: "
-            "upgrade the operator"
+            "the number of page servers was saved in the manifest, but is not applied, "
+            "because the running operator is too old to change page servers: upgrade the operator"
         )
     if status.declared_shards != count:
         raise CommandFailed(
-            f"someone else set spec.pageServers.shards to {status.declared_shards} while this command was waiting"
+            f"someone else set spec.pageServers.shards to {status.declared_shards} while this command was waiting, "
+            "and that number is applied instead of yours"
         )
     last = status.last_resharding
     if status.resharding is None and last is not None and last.problem and last.generation >= generation:

@@ -144,7 +144,7 @@ def _show_undo(lakebase: Target, person: Person, status: ClusterStatus, typed: s
 
 def _undo_loss(lakebase: Target, person: Person, last: RestoreRecord | None) -> str:
     if last is None:
-        return f"Lost: all that was committed since that state was replaced. {_ALSO_LOST}"
+        return f"Lost: all that was committed since the restore or undo that replaced the kept state. {_ALSO_LOST}"
     since = f"since {time_text(last.finished_ms)}"
     # With milliseconds: the beginning of that second still belongs to the state before.
     moment = f"{format_time(last.finished_ms).removesuffix('Z')}.{last.finished_ms % 1000:03d}Z"
@@ -166,7 +166,10 @@ def _kept_state(lakebase: Target, status: ClusterStatus, typed: str) -> KeptStat
     found = [each for each in status.kept if each.branch.startswith(typed.strip().lower())]
     if not found or (typed and len(found) > 1):
         states = ", ".join(map(_kept_text, status.kept))
-        raise CommandFailed(f"--undo: {typed!r} does not name one kept state: write one of {states}")
+        raise CommandFailed(
+            f"--undo: {typed!r} does not identify exactly one of the earlier states to which you can return: "
+            f"write one of {states}"
+        )
     return found[0]
 
 
@@ -290,7 +293,9 @@ def _closing(lakebase: Target, status: ClusterStatus, record: RestoreRecord) -> 
     took = f"It took {record.milliseconds / 1000:.1f} s{still}."
     lines = [f"{lakebase.name} {done} {target}. {took}"]
     if record.lost_after_lsn and record.end_of_log:
-        lines.append(f"Not in the database: the commits after LSN {record.lost_after_lsn}, up to {record.end_of_log}.")
+        lines.append(
+            f"The commits after LSN {record.lost_after_lsn}, up to {record.end_of_log}, are no longer in the database."
+        )
     if status.bootstrap.warning:
         lines.append(status.bootstrap.warning)
     for kept in status.kept:

@@ -102,8 +102,8 @@ def upgrade(
     except CommandFailed as error:
         # The upgrade is done, so the exit status must not say that it has failed.
         person.remark(
-            "the upgrade is done, but the check for indexes that need rebuilding failed, "
-            f"so rebuild those that the rehearsal listed: {error}"
+            "the upgrade is done, but the check for indexes that need rebuilding failed. "
+            f"If the rehearsal listed indexes above, rebuild them now. The error was: {error}"
         )
 
 
@@ -175,21 +175,24 @@ def _check_slots(lakebase: Target, person: Person, timeout: float) -> None:
     if status.sleep is not None:
         if status.slots:
             raise CommandFailed(
-                "the lakebase is asleep, so no consumer of its logical slots is connected: start the consumers, or drop the slots"
+                "logical slots must be read to the end before an upgrade, but the lakebase is asleep, "
+                "so no consumer of its logical slots is connected: start the consumers, or drop the slots"
             )
         return
     with lakebase.superuser() as ask:
         slots = json.loads(ask("postgres", _SLOTS))
     for name, is_read, is_valid, confirmed, lag_bytes in slots:
         if not is_valid:
-            raise CommandFailed(f"the logical slot {name} is invalid: drop it")
+            raise CommandFailed(f"the logical slot {name} is invalid, and prevents the upgrade: drop it")
         if lag_bytes > _SLOT_LAG_BYTES_MAX:
             raise CommandFailed(
-                f"the logical slot {name} is {size_text(lag_bytes)} behind: let its consumer catch up, or drop the slot"
+                f"the logical slot {name} is {size_text(lag_bytes)} behind, "
+                "and must be read to the end before an upgrade: let its consumer catch up, or drop the slot"
             )
         if not is_read and ((answer := preview(lakebase, person, confirmed, timeout)).problem or answer.commits_after):
             raise CommandFailed(
-                f"the logical slot {name} is behind, and no consumer is connected: start the consumer, or drop the slot"
+                f"the logical slot {name} is behind, and no consumer is connected. "
+                "It must be read to the end before an upgrade: start the consumer, or drop the slot"
             )
 
 

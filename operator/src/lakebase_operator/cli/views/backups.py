@@ -18,7 +18,11 @@ def backups(moment: Moment) -> list[Text]:
     parts: list[Text] = []
     if moment.borrowed_bytes:
         parts.append(
-            Text(f"restored from a backup, of which {size_text(moment.borrowed_bytes)} are yet to be copied", _BUSY)
+            Text(
+                f"restored from a backup, of which {size_text(moment.borrowed_bytes)} are yet to be copied to the "
+                "lakebase's object storage",
+                _BUSY,
+            )
         )
     if moment.backup is not None:
         upcoming = f"; the next backup is at {time_text(moment.backup.next_ms)}" if moment.backup.next_ms else ""

@@ -55,10 +55,14 @@ def drill(target: Target, person: Person, *, seconds: int, timeout: float, as_js
         else:
             person.tell(picture(report))
     if lost:
-        raise CommandFailed(f"the drill has failed: acknowledged commits are lost, the first with the id {lost[0]}")
+        raise CommandFailed(
+            "the drill has failed: acknowledged commits are lost on the drill's branch; "
+            f"the first missing test row has the id {lost[0]}"
+        )
     if report.conditional_writes is False:
         raise CommandFailed(
-            "the drill has failed: object storage that ignores conditional writes is not safe for a lakebase"
+            "the drill has failed: object storage that ignores conditional writes (If-None-Match) is not safe for a "
+            "lakebase, since data could be overwritten: turn them on, or use a service that supports them"
         )
 
 

@@ -101,8 +101,9 @@ def finish(
         is_branch = lakebase.name != lakebase.host_name
         if sides.is_copy and (keep_source_current or not (is_branch or source_is_gone)):
             raise CommandFailed(
-                "this is a copy of the lakebase in which the migration was started: to allow writes in this copy "
-                "without touching the source, use --source-is-gone without --keep-source-current"
+                "this is a copy of the lakebase in which the migration was started (a branch or a restored backup): "
+                "to allow writes in this copy without touching the source, "
+                "use --source-is-gone without --keep-source-current"
             )
         if source_is_gone or is_branch:
             _open_alone(sides, person, yes=yes or is_branch)
@@ -191,14 +192,14 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
             if is_retired and sides.migration.step in _BEFORE_THE_MOVE:
                 undo = f" {undo_advice(sides)}." if sides.is_restored else ""
                 raise CommandFailed(
-                    "the source refuses connections from users, as it does after `migrate finish`, "
-                    f"so the lakebase may have newer data than the source.{undo} To drop the lakebase's copy anyway, "
-                    "add --source-is-gone"
+                    "the source refuses connections from users, so `migrate finish` may already have run. "
+                    "The lakebase may then have newer data than the source, which `migrate abort` would "
+                    f"delete.{undo} To drop the lakebase's copy anyway, add --source-is-gone"
                 )
         if sides.migration.step not in _BEFORE_THE_MOVE:
             raise CommandFailed(
-                f"{sides.migration.database} has moved to the lakebase, "
-                "or may have, so it is too late to abort: see `migrate status`"
+                f"{sides.migration.database} may already accept writes in the lakebase, "
+                "since `migrate finish` has begun the switch, so it is too late to abort: see `migrate status`"
             )
         source = None if is_alone else sides.there
         cutover.remove_way_back(sides, source)
@@ -207,8 +208,8 @@ def abort(lakebase: Target, person: Person, *, database: str | None, source_is_g
         "The copy is removed"
         if is_removed
         else (
-            f"The database {sides.migration.database} was not dropped, "
-            "because it has contents that the migration did not create: check its owner and privileges"
+            f"The database {sides.migration.database} was not dropped, because it has contents that the migration did "
+            "not create. The migration may have changed its owner and privileges, so check them"
         )
     )
     person.tell(
@@ -239,7 +240,7 @@ def read_source(address: str, password: str, database: str | None) -> tuple[Data
     if "sslpassword" in parts:
         raise CommandFailed("--from has an sslpassword, which would show in process lists: use a key without one")
     if "\n" in (password := password or typed or os.environ.get("PGPASSWORD", "")):
-        raise CommandFailed("the source's password has a line break: use a role with another one")
+        raise CommandFailed("the source's password has a line break: change the password, or connect as another role")
     if len((name := database or parts["dbname"]).encode()) > _NAME_BYTES_MAX:
         raise CommandFailed(f"a database name can have at most {_NAME_BYTES_MAX} bytes")
     return Database("the source", make_conninfo("", **parts), password), name
@@ -344,8 +345,8 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
         state = "empty" if migration.step is Step.COPYING else "as of `migrate start`"
         stale = [shown(it.name) for it in read_tables(sides.here) if it.why_not_streamed]
         person.remark(
-            f"the source's latest changes may be missing, and the following are not replicated, so they are {state}: "
-            f"{names_text([*stale, 'large objects'])}"
+            "the source's latest changes may be missing. Also, some data is not replicated, and can no longer be "
+            f"copied from the source, so it remains {state}: {names_text([*stale, 'large objects'])}"
         )
     if not yes:
         person.confirm(f"Open {migration.database} without the source?")
@@ -355,8 +356,9 @@ def _open_alone(sides: Sides, person: Person, *, yes: bool) -> None:
             postponed.make_up(sides.here, creation)
         if names := [shown(it) for it in leftovers.advance_sequences(sides.here)]:
             person.remark(
-                f"the sequences {names_text(names)} are not used by a numeric column from which their last value could "
-                "be derived, so they were not advanced: set them with setval()"
+                f"the sequences {names_text(names)} were not advanced, and may return values that are already in use: "
+                "set them with setval(). Without the source, "
+                "a sequence's last value can be derived only from a numeric column that uses it"
             )
     if migration.step not in (Step.OPEN, Step.KEEPING):
         sides.advance(Step.MOVED)
@@ -374,8 +376,8 @@ def _outcome_told(sides: Sides, paused: str) -> Generator[None]:
         again = "run this command again"
         sides.close()
         advice = (
-            f"{paused} will accept connections again automatically, "
-            f"unless its server has restarted or the move has completed: {again}"
+            f"it is unknown whether the switch has completed: {again}. If it has not, "
+            f"{paused} will accept connections again automatically, unless its server has restarted"
         )
         with _advised(advice, error), connected(sides.target) as anew:
             anew.choose(sides.migration.database)

@@ -213,8 +213,9 @@ def prepare_way_back(sides: Sides, address: str | None) -> None:
     if names := _written_by_event_triggers(there, migration.name, name):
         remove_way_back(sides, there)
         raise CommandFailed(
-            f"the source's event triggers would write to {names_text(names)} after the move, which prevents moving back: "
-            "GRANT SET ON PARAMETER session_replication_role to the source's user, or disable the triggers on both sides"
+            f"the source's event triggers would write to {names_text(names)} after the move, "
+            "so the source's rows would differ from the lakebase's, which prevents moving back: GRANT SET ON "
+            "PARAMETER session_replication_role to the source's user, or disable the triggers on both sides"
         )
 
 
@@ -304,8 +305,8 @@ def _make_redefined_equal(way: Way, person: Person) -> None:
         )
         if is_copied is None:
             person.remark(
-                f"{name} is too busy to be compared now, so it will be compared during the switch, "
-                "which blocks writes for longer"
+                f"{name} could not be compared now because of concurrent writes, "
+                "so it will be compared during the switch, which then blocks writes for longer"
             )
             continue
         if is_copied:

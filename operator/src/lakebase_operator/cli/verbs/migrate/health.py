@@ -62,7 +62,7 @@ def read_health(sides: Sides, now_seconds: float) -> Health:
     health = Health(migration.database, migration.step)
     if sides.is_copy:
         health.next = (
-            "this is a copy of the lakebase in which the migration was started: "
+            "this is a copy of the lakebase in which the migration was started (a branch or a restored backup): "
             "`migrate finish --source-is-gone` allows writes in this copy without touching the source"
         )
     elif verb := _INTERRUPTED.get(migration.step):
@@ -136,7 +136,7 @@ def undo_advice(sides: Sides) -> str:
     undo = sides.target.command("restore --undo")
     return (
         "If `migrate finish` had completed before the restore, "
-        f"`{undo}` brings back the later writes, which a new migration would lose"
+        f"run `{undo}` to recover what was written to the lakebase afterwards: the source does not have those writes"
     )
 
 

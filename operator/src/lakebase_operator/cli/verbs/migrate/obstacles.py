@@ -104,7 +104,7 @@ _NOTES = {
         SELECT DISTINCT srvname FROM pg_user_mappings WHERE umoptions IS NULL""",
     "the materialized views {} are refreshed, not copied, so their contents may be newer than at the source": """
         SELECT oid::regclass FROM pg_class WHERE relkind = 'm' AND relispopulated""",
-    "the event triggers {} also fire on this command's CREATE and DROP PUBLICATION, unless its user may turn them off: "
+    "the event triggers {} may fire when the migration runs CREATE PUBLICATION and DROP PUBLICATION at the source: "
     "make sure that they do not reject those statements": (
         "SELECT evtname FROM pg_event_trigger WHERE evtenabled <> 'D' ORDER BY 1"
     ),
@@ -173,7 +173,10 @@ def examine(shell: PrimaryShell, source: Database, lakebase: Database, database:
             )
         obstacles += _database_obstacles(shell, lakebase, database, theirs, ours)
         if ours is not None and ours.locale != theirs.locale:
-            notes.append(f"text may sort differently: the source has {theirs.locale}, and {database} has {ours.locale}")
+            notes.append(
+                f"text may sort differently: the source has {theirs.locale}, and {database} has {ours.locale}. "
+                "To keep the source's locale, choose a new database name with --database"
+            )
         if not obstacles:
             obstacles += _restore_obstacles(shell, there, here, maintenance, database if ours else "template1")
         return Findings(obstacles, notes, maintenance, sum(it.size_bytes for it in tables if not it.why_not_streamed))
@@ -200,8 +203,8 @@ def source_obstacles(server: Server, tables: Sequence[Table], maintenance_databa
     for setting, free in (("max_replication_slots", server.free_slots), ("max_wal_senders", server.free_senders)):
         if free < _SLOTS:
             yield (
-                f"the source's {setting} is too low: the copy needs {_SLOTS} unused, and finds {free}: "
-                "raise the setting, and restart the source"
+                f"the source's {setting} is too low: the copy needs {_SLOTS} in addition to those in use, "
+                f"but the setting leaves only {free}: raise it, and restart the source"
             )
     if not server.may_replicate:
         yield (

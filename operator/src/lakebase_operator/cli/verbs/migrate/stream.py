@@ -112,8 +112,9 @@ def worker_obstacles(subscriber: Session, *, copies: bool) -> Iterator[str]:
         limit, free = map(int, found.split("|"))
         if free < needed:
             yield (
-                f"{setting} ({limit}) of {subscriber.side} is too low: replication needs {needed} unused, "
-                f"and finds {max(free, 0)}: raise the setting, or finish another migration first"
+                f"{setting} ({limit}) of {subscriber.side} is too low: replication needs {needed} in addition to "
+                f"those in use, but the setting leaves only {max(free, 0)}: raise it, "
+                "or finish another migration first"
             )
 
 
