@@ -1,6 +1,7 @@
 """`psql --at`, `recover` and `revert`, on one lakebase."""
 
 import json
+import re
 from collections.abc import Generator, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -16,12 +17,17 @@ from lakebase_operator.cli.verbs.history import search
 from lakebase_operator.cli.verbs.past_wal import PastWal
 from lakebase_operator.cli.verbs.undo.written import blocks_in_log
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
+from lakebase_operator.platform.local.branches import read_branch
 from lakebase_testing import mistakes
 from lakebase_testing.environment import environment, scratch
 from lakebase_testing.local import LocalLakebase, superuser_dsn
 from lakebase_testing.postgres import StockServer, base_backup, number, value
 from lakebase_testing.waiting import wait_for
 
+REFUSED = ("dropped", "altered", "renewed", "widened", "always", "secured")
+ROLES = "FROM pg_roles WHERE rolname ~ '^lakebase_undo'"
+WAITS = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)"
+PARAMETERS = {"max_prepared_transactions": "1"}
 # `guard` fails in a session that a superuser has opened, whatever its role is now. Being immutable, it runs in the planner.
 GUARD = """
 CREATE FUNCTION guard() RETURNS int IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN
@@ -37,12 +43,16 @@ END $$
 @pytest.fixture(scope="module")
 def lakebase() -> Iterator[LocalLakebase]:
     """Every command must have deleted its branches and its roles."""
-    cron = {"shared_preload_libraries": "pg_cron", "cron.database_name": "app"} if has_pg_cron() else {}
-    with LocalLakebase(parameters={**cron, "max_prepared_transactions": "1"}) as lakebase:
+    with LocalLakebase(parameters=PARAMETERS) as lakebase:
         yield lakebase
         with superuser(lakebase) as connection:
-            assert rows(connection, "SELECT rolname FROM pg_roles WHERE rolname ~ '^lakebase_undo'") == []
-        wait_for("the branches to be removed", lambda: not list(lakebase.directory.root.glob("branches/past-*")), 120)
+            assert rows(connection, f"SELECT rolname {ROLES}") == []
+        wait_for("the branches to be removed", lambda: not past_branches(lakebase), 120)
+
+
+def past_branches(lakebase: LocalLakebase) -> list[str]:
+    """Returns the names of those that the operator has not removed yet."""
+    return [path.name for path in lakebase.directory.root.glob("branches/past-*")]
 
 
 def has_pg_cron() -> bool:
@@ -61,7 +71,7 @@ def superuser(lakebase: LocalLakebase, database: str = "app") -> Connection:
 def app(lakebase: LocalLakebase) -> Iterator[Connection]:
     """The application's session, with an empty schema `public`."""
     with superuser(lakebase) as connection:
-        connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION app")
+        connection.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public AUTHORIZATION pg_database_owner")
     with lakebase.connect() as connection:
         yield connection
 
@@ -97,13 +107,41 @@ def test_psql_reads_the_past_and_cannot_write(lakebase: LocalLakebase, app: Conn
     assert "read-only transaction" in seen.stderr
 
 
+def kill_while_it_copies(lakebase: LocalLakebase, app: Connection, xid: str, table: str) -> None:
+    """Kills a `recover` whose check waits for the advisory lock 7, and judges what it leaves. Then its role's time is up."""
+    wait_for("earlier branches to be removed", lambda: not past_branches(lakebase), 120)
+    app.execute("SELECT pg_advisory_lock(7)")
+    with lakebase.spawn("recover", "--table", table, "--before", xid) as command:
+        wait_for("the copy to wait for the lock", lambda: command.poll() is not None or value(app, WAITS), 300)
+        assert command.poll() is None, command.communicate()
+        command.kill()
+    app.execute("SELECT pg_advisory_unlock(7)")
+    sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'lakebase undo'"
+    wait_for("its sessions to end", lambda: number(app, sessions) == 0)
+
+    assert not value(app, f"SELECT has_schema_privilege('recovered_{xid}', 'CREATE')")
+    assert rows(app, f"SELECT relname FROM pg_class WHERE relnamespace = 'recovered_{xid}'::regnamespace") == []
+    (name,) = past_branches(lakebase)
+    assert read_branch(lakebase.directory.of_branch(name)).manifest.spec.expires_after == 6 * 3_600_000
+    ((role, can_log_in, expires),) = rows(app, f"SELECT rolname, rolcanlogin, rolvaliduntil < now() + '10 min' {ROLES}")
+    assert (can_log_in, expires) == (False, True)
+
+    with superuser(lakebase) as connection:
+        commit(connection, f"ALTER ROLE {role} VALID UNTIL 'yesterday'")
+    lakebase.command("branch", "--name", name, "--delete")
+
+
 def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: LocalLakebase, app: Connection) -> None:
-    """Its checks run as its owner, and default privileges give nobody else access."""
+    """Its checks run as its owner, and default privileges give nobody else access. It drops the role of a killed run.
+
+    Regression: a killed run left the owner CREATE on the schema.
+    """
     commit(
         app,
         GUARD,
         """
-        CREATE FUNCTION is_app() RETURNS bool LANGUAGE sql AS $$ SELECT current_user = 'app' $$;
+        CREATE FUNCTION is_app() RETURNS bool LANGUAGE sql
+          AS $$ SELECT pg_advisory_xact_lock_shared(7); SELECT current_user = 'app' $$;
         CREATE TABLE payers (id int PRIMARY KEY); INSERT INTO payers VALUES (1);
         CREATE TABLE "In'voices" (id serial PRIMARY KEY, payer int REFERENCES payers, total int CHECK (total > 0 AND is_app()),
           tax int GENERATED ALWAYS AS (total / 5) STORED) PARTITION BY HASH (id);
@@ -116,7 +154,8 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     xid = commit(app, 'DROP TABLE "In\'voices"')
     copy = f'recovered_{xid}."In\'voices"'
 
-    told = stored(lakebase).command("recover", "--table", '"In\'voices"', "--before", xid).stdout
+    kill_while_it_copies(stored(lakebase), app, xid, '"In\'voices"')
+    told = lakebase.command("recover", "--table", '"In\'voices"', "--before", xid).stdout
 
     commit(app, *(f"ALTER DEFAULT PRIVILEGES REVOKE ALL ON {kind} FROM PUBLIC" for kind in ("TABLES", "SEQUENCES")))
     assert told == f'{copy} has the 100 rows of public."In\'voices", for app alone.\n'
@@ -128,6 +167,7 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     assert not value(app, f"SELECT has_table_privilege('public', {oid}, 'SELECT')")
     assert not value(app, f"SELECT has_sequence_privilege('public', pg_get_serial_sequence($${copy}$$, 'id'), 'USAGE')")
     assert not value(app, f"SELECT has_schema_privilege('recovered_{xid}', 'CREATE')")
+    assert rows(app, f"SELECT rolname {ROLES}") == []
 
 
 def test_dropped_database_comes_back_under_a_new_name(lakebase: LocalLakebase) -> None:
@@ -170,7 +210,10 @@ def stock_server() -> Generator[Connection]:
 def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
     lakebase: LocalLakebase, app: Connection, seed: int
 ) -> None:
-    """Other transactions run before, across and after the mistake's commit. Even seeds have a failover, and a rewrite."""
+    """Other transactions run before, across and after the mistake's commit. Even seeds have a failover, and a rewrite.
+
+    Every third mistake is a prepared transaction. One table belongs to the application as pg_database_owner.
+    """
     random = Random(seed)
     changed, deleted, across, aborted, *others = random.sample(range(mistakes.CUSTOMERS), mistakes.CUSTOMERS)
     earlier = [mistakes.SHOP, *mistakes.statements(random, changed)[:4]]
@@ -183,7 +226,7 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
             for statement in statements:
                 commit(connection, statement)
 
-    write(earlier)
+    write([*earlier, "ALTER TABLE events_early OWNER TO pg_database_owner"])
     # Blocks become all-visible, so that the search leaves some out.
     app.execute("VACUUM (FREEZE) customers, orders, items, events, audit, tags, notes, old_notes")
     with ThreadPoolExecutor() as threads, lakebase.connect() as slow, lakebase.connect() as failing:
@@ -193,7 +236,8 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
         slow.execute("; ".join(["BEGIN", *open_ones]).encode())
         app.execute("; ".join(wrong[6:]).encode())
         xid = str(value(app, "SELECT pg_current_xact_id()::text"))
-        app.execute("COMMIT")
+        for end in ("COMMIT",) if seed % 3 else ("PREPARE TRANSACTION 'wrong'", "COMMIT PREPARED 'wrong'"):
+            app.execute(end)
         slow.execute("COMMIT")
         failing.execute("ROLLBACK")
         for writer in writers:
@@ -214,10 +258,26 @@ def test_revert_leaves_what_stock_postgresql_has_without_the_mistake(
         assert mistakes.contents(connection) == expected
 
 
-def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalLakebase, app: Connection) -> None:
-    """One of them is committed while the revert waits for the row. A second run does the rest, and can be reverted in turn."""
+@pytest.fixture
+def owner(lakebase: LocalLakebase, app: Connection) -> Iterator[Connection]:
+    """The superuser's session in the role `a`. Neither that nor the role `b` may log in or make temporary tables."""
+    with superuser(lakebase) as connection:
+        commit(app, "GRANT ALL ON SCHEMA public TO PUBLIC; REVOKE TEMPORARY ON DATABASE app FROM PUBLIC")
+        commit(connection, "CREATE ROLE a; CREATE ROLE b; SET ROLE a")
+        yield connection
+        commit(app, "GRANT TEMPORARY ON DATABASE app TO PUBLIC")
+
+
+def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
+    lakebase: LocalLakebase, owner: Connection
+) -> None:
+    """One conflict is committed while the revert waits for the row. The second run can be reverted in turn.
+
+    Regressions: after `--except`, the rest counted as taken back. Of rows that swapped keys and changed otherwise, one was
+    doubled and the other lost.
+    """
     commit(
-        app,
+        owner,
         """
         CREATE TABLE p (id int PRIMARY KEY, v text UNIQUE);
         CREATE TABLE c (id int PRIMARY KEY, p int REFERENCES p ON DELETE CASCADE);
@@ -225,94 +285,73 @@ def test_conflicts_are_named_and_stop_the_revert_unless_skipped(lakebase: LocalL
         CREATE TABLE q (id int PRIMARY KEY); CREATE TABLE d (q int REFERENCES q);
         CREATE TABLE bag AS SELECT 'a' AS v;
         CREATE TABLE shifted (id int PRIMARY KEY DEFERRABLE, v text); INSERT INTO shifted VALUES (1, 'A'), (2, 'B'), (3, 'C');
-        CREATE TABLE swapped (LIKE shifted INCLUDING ALL); INSERT INTO swapped TABLE shifted
+        CREATE TABLE swapped (id int PRIMARY KEY, v int); INSERT INTO swapped SELECT n, n FROM generate_series(1, 500) n;
+        RESET ROLE; CREATE TABLE of_b AS SELECT 'b' AS v; ALTER TABLE of_b OWNER TO b
         """,
     )
     xid = commit(
-        app,
+        owner,
         "UPDATE p SET v = 'wrong' || id WHERE id IN (1, 2, 5); DELETE FROM p WHERE id = 3; DELETE FROM c WHERE id = 4",
-        "INSERT INTO q VALUES (7); UPDATE bag SET v = 'b'",
-        "UPDATE shifted SET id = id + 1; UPDATE swapped SET id = 3 - id WHERE id < 3; UPDATE swapped SET v = 'x' WHERE id = 3",
+        "INSERT INTO q VALUES (7); UPDATE bag SET v = 'b'; UPDATE shifted SET id = id + 1; DELETE FROM of_b",
+        # The blocks are full, so a scan prunes the versions that lead from each old row to its new one.
+        "UPDATE swapped SET v = v + 1000; UPDATE swapped SET v = v + 1000",
+        "UPDATE swapped SET id = -id WHERE id < 3; UPDATE swapped SET id = 3 + id WHERE id < 0",
     )
-    commit(app, "UPDATE p SET v = 'later' WHERE id = 1; UPDATE p SET v = '3' WHERE id = 6; DELETE FROM p WHERE id = 4")
-    commit(app, "INSERT INTO d VALUES (7); UPDATE bag SET v = 'c'")
-    commit(app, "UPDATE shifted SET v = 'A2' WHERE id = 2; UPDATE swapped SET v = 'A2' WHERE id = 2")
+    commit(
+        owner, "UPDATE p SET v = 'later' WHERE id = 1; UPDATE p SET v = '3' WHERE id = 6; DELETE FROM p WHERE id = 4"
+    )
+    commit(owner, "INSERT INTO d VALUES (7); UPDATE bag SET v = 'c'")
+    commit(owner, "UPDATE shifted SET v = 'A2' WHERE id = 2; UPDATE swapped SET v = 0 WHERE id IN (2, 9)")
     everything = "SELECT t::text FROM p t UNION ALL SELECT t::text FROM c t UNION ALL TABLE bag ORDER BY 1"
-    present = rows(app, everything)
+    present, still_wrong = rows(owner, everything), "SELECT * FROM swapped WHERE v <> id ORDER BY id"
 
-    stopped = stored(lakebase).command("revert", xid, "--apply", check=False)
+    refusal = stored(lakebase).command("revert", xid, check=False).stderr
+    stopped = lakebase.command("revert", xid, "--apply", "--except=of_b", check=False)
 
+    assert "public.bag belongs to a, public.of_b belongs to b" in refusal
     assert stopped.returncode == 1
     assert (
         f"public.p: 2 rows can go back; 2 cannot, because of later changes (recovered_{xid}.conflicts)"
         in stopped.stdout
     )
-    assert rows(app, everything) == present
-    assert set(rows(app, f"SELECT coalesce(before, after), reason FROM recovered_{xid}.conflicts")) == {
-        ("(1,1)", "changed or deleted since"),
+    assert rows(owner, everything) == present
+    versions = ("(a)", "(1,A)", "(3,C)", "(4,C)", "(1,1)")
+    assert set(rows(owner, f"SELECT coalesce(before, after), reason FROM recovered_{xid}.conflicts")) == {
+        *((row, "changed or deleted since") for row in ("(1,1)", "(b)", "(2,B)", "(2,2)", "(9,9)")),
         ("(3,3)", "another row has its value in public.p_v_key"),
         ("(3,3)", "the row that it refers to by c_p_fkey is gone"),
         ("(4,4)", "the row that it refers to by c_p_fkey is gone"),
         ("(7)", "other rows refer to it by d_q_fkey"),
-        ("(b)", "changed or deleted since"),
-        ("(2,B)", "changed or deleted since"),
-        *((row, "it may be another version of a row with a conflict") for row in ("(a)", "(1,A)", "(3,C)", "(4,C)")),
+        *((row, "it may be another version of a row with a conflict") for row in versions),
     }
 
-    app.execute("BEGIN; UPDATE p SET v = 'meanwhile' WHERE id = 2")
-    with lakebase.spawn("revert", xid, "--apply", "--skip-conflicts", "--json") as command:
-        waits = "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)"
-        wait_for("the revert to wait for the row", lambda: command.poll() is not None or value(app, waits), 300)
-        app.execute("COMMIT")
+    owner.execute("BEGIN; UPDATE p SET v = 'meanwhile' WHERE id = 2")
+    with lakebase.spawn("revert", xid, "--apply", "--skip-conflicts", "--except=of_b", "--json") as command:
+        wait_for("the revert to wait for the row", lambda: command.poll() is not None or value(owner, WAITS), 300)
+        owner.execute("COMMIT")
         told, errors = command.communicate()
     assert command.returncode == 0, errors
-    assert rows(app, "SELECT v FROM p ORDER BY id") == [("later",), ("meanwhile",), ("5",), ("3",)]
-    assert rows(app, "TABLE shifted ORDER BY id") == [(2, "A2"), (3, "B"), (4, "C")]
-    assert rows(app, "TABLE swapped ORDER BY id") == [(1, "B"), (2, "A2"), (3, "C")]
+    assert rows(owner, "SELECT v FROM p ORDER BY id") == [("later",), ("meanwhile",), ("5",), ("3",)]
+    assert rows(owner, "TABLE shifted ORDER BY id") == [(2, "A2"), (3, "B"), (4, "C")]
+    assert rows(owner, still_wrong) == [(1, 2002), (2, 0), (9, 0)]
+    assert rows(owner, "TABLE of_b") == []
 
-    commit(app, "UPDATE shifted SET v = 'A' WHERE id = 2")
-    rest = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--json")
+    commit(owner, "UPDATE shifted SET v = 'A' WHERE id = 2; UPDATE swapped SET v = 2009 WHERE id = 9")
+    rest = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--trust-owners", "--json")
     assert f"transaction {json.loads(told)['revertedBy']} has taken back a part already" in rest.stderr
-    assert rows(app, "TABLE shifted ORDER BY id") == [(1, "A"), (2, "B"), (3, "C")]
-    assert rows(
-        app, f"SELECT before FROM recovered_{xid}.conflicts WHERE table_name = 'public.swapped' ORDER BY 1"
-    ) == [
-        ("(1,A)",),
-        ("(2,B)",),
-    ]
+    assert rows(owner, "TABLE shifted ORDER BY id") == [(1, "A"), (2, "B"), (3, "C")]
+    assert rows(owner, still_wrong) == [(1, 2002), (2, 0)]
+    assert rows(owner, "TABLE of_b") == [("b",)]
+    left = f"SELECT before FROM recovered_{xid}.conflicts WHERE table_name = 'public.swapped' ORDER BY 1"
+    assert rows(owner, left) == [("(1,1)",), ("(2,2)",)]
 
-    outcome = api.local(stored(lakebase).directory.root).revert(json.loads(rest.stdout)["revertedBy"], apply=True)
-    assert outcome.reverted_by is not None
-    assert rows(app, "TABLE shifted ORDER BY id") == [(2, "A"), (3, "B"), (4, "C")]
+    unfinished = (f"--except={name}" for name in ("p", "c", "q", "bag", "swapped"))
+    again = lakebase.command("revert", xid, "--apply", "--trust-owners", *unfinished, check=False)
+    assert "has taken it back already" in again.stderr
 
-
-def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase, app: Connection) -> None:
-    """With those tables excepted, the preview shows the rest, and changes nothing."""
-    names = ("plain", "dropped", "altered", "renewed", "widened", "always", "secured")
-    commit(app, *(f"CREATE TABLE {name} AS SELECT 1 AS n" for name in names), "CREATE UNLOGGED TABLE unlogged ()")
-    commit(
-        app,
-        "CREATE TRIGGER t BEFORE UPDATE ON always FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
-        "ALTER TABLE always ENABLE ALWAYS TRIGGER t",
-    )
-    updates = (f"UPDATE {name} SET n = 2" for name in names)
-    xid = commit(
-        app, *updates, "DROP TABLE dropped; ALTER TABLE altered ADD m int; ALTER TABLE renewed DROP n, ADD n int"
-    )
-    commit(
-        app, "ALTER TABLE widened ADD m int; ALTER TABLE secured ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"
-    )
-    refused = [*names[1:], "unlogged"]
-
-    errors = stored(lakebase).command("revert", xid, "--apply", check=False).stderr
-    preview = lakebase.command("revert", xid, *(f"--except={name}" for name in refused)).stdout
-
-    assert {line.split(":")[0] for line in errors.splitlines() if line.startswith("  public.")} == {
-        f"  public.{name}" for name in refused
-    }
-    assert "  public.plain: 1 row can go back\n" in preview
-    assert "It also ran DDL" in preview
-    assert rows(app, "TABLE plain") == [(2,)]
+    database = api.local(stored(lakebase).directory.root)
+    assert database.revert(json.loads(rest.stdout)["revertedBy"], apply=True, trust_owners=True).reverted_by is not None
+    assert rows(owner, "TABLE shifted ORDER BY id") == [(2, "A"), (3, "B"), (4, "C")]
 
 
 def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, app: Connection) -> None:
@@ -354,6 +393,7 @@ def test_owners_functions_never_run_with_more_rights(lakebase: LocalLakebase, ap
         CREATE TABLE part PARTITION OF bystander DEFAULT;
         CREATE INDEX ON part ((n + guard())); INSERT INTO bystander VALUES (1);
         ALTER TABLE part ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY; CREATE POLICY p ON part USING (true);
+        ALTER TABLE bystander OWNER TO pg_database_owner; ALTER TABLE part OWNER TO pg_database_owner;
         INSERT INTO t VALUES ('a', 'x', 1)
         """,
     )
@@ -387,45 +427,6 @@ def test_side_effects_of_owners_functions_stop_the_revert(lakebase: LocalLakebas
 
     assert "has deferred the trigger late and written to public.other" in errors
     assert rows(app, "TABLE t") == rows(app, "TABLE other") == []
-
-
-def test_tables_of_several_owners_go_back_one_by_one_or_on_trust(lakebase: LocalLakebase, app: Connection) -> None:
-    """Regression: after `--except`, the rest counted as taken back. Neither owner may log in or make temporary tables."""
-    with superuser(lakebase) as connection:
-        commit(connection, "GRANT USAGE ON SCHEMA public TO PUBLIC; REVOKE TEMPORARY ON DATABASE app FROM PUBLIC")
-        for name in ("a", "b", "c"):
-            commit(
-                connection,
-                f"CREATE ROLE {name}; CREATE TABLE {name} AS SELECT 1 AS n; ALTER TABLE {name} OWNER TO {name}",
-            )
-        xid = commit(connection, "DELETE FROM a; DELETE FROM b; DELETE FROM c")
-        everything = "SELECT 'a' FROM a UNION ALL SELECT 'b' FROM b UNION ALL SELECT 'c' FROM c"
-
-        refusal = stored(lakebase).command("revert", xid, check=False).stderr
-        lakebase.command("revert", xid, "--apply", "--except=b", "--except=c")
-        assert rows(connection, everything) == [("a",)]
-        lakebase.command("revert", xid, "--apply", "--trust-owners")
-        again = lakebase.command("revert", xid, "--apply", "--trust-owners", check=False).stderr
-
-        assert "public.a belongs to a, public.b belongs to b, public.c belongs to c" in refusal
-        assert rows(connection, everything) == [("a",), ("b",), ("c",)]
-        assert "has taken it back already" in again
-        commit(connection, "GRANT TEMPORARY ON DATABASE app TO PUBLIC")
-
-
-def test_changed_jobs_of_pg_cron_are_refused_by_name(lakebase: LocalLakebase, app: Connection) -> None:
-    """Regression: a branch rewrites the jobs at its start, which hid the change. Unchanged jobs are no obstacle."""
-    if not has_pg_cron():
-        pytest.skip("this PostgreSQL has no pg_cron")
-    commit(app, "CREATE TABLE t AS SELECT 1 AS n")
-    with superuser(lakebase) as connection:
-        commit(connection, "CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 29 2 *', 'SELECT 1')")
-        with_jobs = commit(connection, "UPDATE t SET n = 2; UPDATE cron.job SET command = 'SELECT 2'")
-        without = commit(connection, "UPDATE t SET n = 3")
-
-        assert "\n  cron.job: it changed jobs" in stored(lakebase).command("revert", with_jobs, check=False).stderr
-        assert "public.t: 1 row can go back" in lakebase.command("revert", without).stdout
-        commit(connection, "DROP EXTENSION pg_cron")
 
 
 def test_history_of_a_table_lists_each_committed_transaction(lakebase: LocalLakebase, app: Connection) -> None:
@@ -505,3 +506,58 @@ def test_revert_finds_the_blocks_of_an_unvacuumed_table_in_the_wal(lakebase: Loc
     assert blocks == {number(app, "SELECT pg_relation_filenode('wide')"): {7, 700, 1400}}
     assert "WAL" not in errors
     assert rows(app, "TABLE wide ORDER BY id") == present
+
+
+def spoil(connection: Connection, schema: str, *statements: str) -> str:
+    """Returns a transaction that has changed the table `plain`, and those of `REFUSED` in ways that cannot be taken back."""
+    commit(connection, f"CREATE SCHEMA {schema}; SET search_path = {schema}")
+    names = ("plain", *REFUSED)
+    commit(
+        connection,
+        *(f"CREATE TABLE {name} AS SELECT 1 AS n" for name in names),
+        "CREATE TRIGGER t BEFORE UPDATE ON always FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger()",
+        "ALTER TABLE always ENABLE ALWAYS TRIGGER t; ALTER TABLE secured OWNER TO app",
+    )
+    xid = commit(
+        connection,
+        *(f"UPDATE {name} SET n = 2" for name in names),
+        "DROP TABLE dropped; ALTER TABLE altered ADD m int; ALTER TABLE renewed DROP n, ADD n int",
+        *statements,
+    )
+    commit(
+        connection,
+        "ALTER TABLE widened ADD m int; ALTER TABLE secured ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY",
+    )
+    return xid
+
+
+def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -> None:
+    """With those tables excepted, the preview shows the rest, and changes nothing. Unchanged jobs of pg_cron are no obstacle.
+
+    Regression: a branch rewrites the jobs at its start, which hid their change. This test is the last, because with pg_cron
+    every branch starts twice.
+    """
+    if not has_pg_cron():
+        pytest.skip("this PostgreSQL has no pg_cron")
+    cron = {"shared_preload_libraries": "pg_cron", "cron.database_name": "app"}
+    lakebase.declare(postgres={"parameters": PARAMETERS | cron})
+    with superuser(lakebase) as connection:
+        commit(connection, "CREATE EXTENSION pg_cron; SELECT cron.schedule('0 0 29 2 *', 'SELECT 1')")
+        commit(connection, "CREATE UNLOGGED TABLE unlogged ()")
+        with_jobs, without = (
+            spoil(connection, "one", "UPDATE cron.job SET command = 'SELECT 2'"),
+            spoil(connection, "two"),
+        )
+
+        errors = stored(lakebase).command("revert", with_jobs, "--apply", check=False).stderr
+        preview = lakebase.command(
+            "revert", without, "--except=unlogged", *(f"--except=two.{it}" for it in REFUSED)
+        ).stdout
+
+        named = {line.split(":")[0].strip() for line in errors.splitlines() if re.match(r"  \w+\.\w+: ", line)}
+        assert named == {"cron.job", "public.unlogged", *(f"one.{name}" for name in REFUSED)}
+        assert "\n  cron.job: it changed jobs" in errors
+        assert "  two.plain: 1 row can go back\n" in preview
+        assert "It also ran DDL" in preview
+        assert rows(connection, "TABLE one.plain UNION ALL TABLE two.plain") == [(2,), (2,)]
+        commit(connection, "DROP EXTENSION pg_cron; DROP TABLE public.unlogged; DROP SCHEMA one, two CASCADE")

@@ -51,7 +51,7 @@ GRANT EXECUTE ON FUNCTION pg_catalog.lakebase_visibility, pg_catalog.lakebase_ma
 """
 _PREPARE = """
 SET enable_seqscan = off;
-CREATE TEMP TABLE suspects (relation oid, place tid, writer xid);
+CREATE TEMP TABLE suspects (relation oid, place tid, writer xid, newest tid);
 CREATE TEMP TABLE asked (LIKE suspects);
 CREATE TEMP TABLE changed (LIKE suspects);
 CREATE TEMP TABLE blocks (relation oid, numbers int8[]);
@@ -110,11 +110,14 @@ class Changes:
         return not (self.tables or self.obstacles or self.catalogs)
 
     def rows(self, table: Table, columns: str) -> str:
-        """Returns the query for the rows `t` of a table that only the branch which runs it has."""
+        """Returns the query for the rows `t` of a table that only the branch which runs it has.
+
+        A last column has the place of each row's newest version, if that is known.
+        """
         if table.oid in self.replaced:
-            return f"SELECT {columns} FROM ONLY {table.name} t"
+            return f"SELECT {columns}, NULL::tid FROM ONLY {table.name} t"
         return f"""
-            SELECT found.* FROM (SELECT place FROM pg_temp.changed WHERE relation = {table.oid} ORDER BY place) c,
+            SELECT found.*, newest FROM (SELECT place, newest FROM pg_temp.changed WHERE relation = {table.oid} ORDER BY place) c,
               LATERAL (SELECT {columns} FROM ONLY {table.name} t WHERE t.ctid = c.place OFFSET 0) found
         """
 
@@ -233,16 +236,23 @@ def _choose_blocks(before: Session, after: Session, oids: Sequence[int], written
 def _find_places(before: Session, after: Session, xid: int, fill_blocks: str) -> None:
     """Fills the table `changed` of each session with the rows that the other does not see."""
     # Subtransactions have later ids than their parent. xmax may be a group of lockers, so any value is suspect.
-    for session, condition in ((before, "NOT t.xmax = 0"), (after, f"age(t.xmin) <= age(''{xid}''::xid)")):
-        session.send(f"{_PREPARE}; {fill_blocks}; CALL pg_temp.suspect('{condition}')")
     for session in (before, after):
-        session.receive()
-        if session.holds(_WAS_VACUUMED):
-            raise CommandFailed(
-                "a vacuum has run in the branch of the past, so changed rows could be missed: use `recover`"
-            )
-    for session, other in ((before, after), (after, before)):
+        session.run(f"{_PREPARE}; {fill_blocks}")
+    # A scan of the later branch prunes the versions that lead from an old row to its newest, so those are followed first.
+    for session, other, condition, newest in (
+        (before, after, "NOT t.xmax = 0", "currtid2(name, place)"),
+        (after, before, f"age(t.xmin) <= age(''{xid}''::xid)", "place"),
+    ):
+        session.run(f"CALL pg_temp.suspect('{condition}')")
         copy_rows(session, "TABLE pg_temp.suspects", other, "pg_temp.asked")
         other.run("CALL pg_temp.keep_unseen()")
-        copy_rows(other, "TABLE pg_temp.asked", session, "pg_temp.changed")
+        unseen = f"""
+            WITH names AS MATERIALIZED (SELECT relation, relation::regclass::text AS name FROM pg_temp.blocks)
+            SELECT relation, place, writer, {newest} FROM pg_temp.asked JOIN names USING (relation)
+        """
+        copy_rows(other, unseen, session, "pg_temp.changed")
         session.run("CREATE INDEX ON pg_temp.changed (relation)")
+    if any(session.holds(_WAS_VACUUMED) for session in (before, after)):
+        raise CommandFailed(
+            "a vacuum has run in the branch of the past, so changed rows could be missed: use `recover`"
+        )

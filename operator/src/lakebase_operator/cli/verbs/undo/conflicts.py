@@ -33,7 +33,7 @@ def mark_conflicts(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignK
     rules = list(_violations(plan, keys, pending=plan))
     _mark(live, rules)
     if any(live.holds(f"EXISTS (SELECT FROM {steps.name} WHERE conflict IS NOT NULL)") for steps in plan):
-        _mark(live, [*rules, *_find_moves(live, plan)])
+        _mark(live, [*rules, *_moves(plan)])
 
 
 def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
@@ -70,7 +70,13 @@ def _locate(live: Session, steps: Steps) -> None:
     if key := steps.key:
         same = equal("t", key.columns, key.operators, "(s.new)", key.columns)
         # With the texts as a condition of the join, the planner might read the whole table to compare them.
-        found = f"SET place = t.ctid FROM ONLY {table} t WHERE {same} AND ({image} = s.became) IS TRUE"
+        is_it = f"({image} = s.became) IS TRUE"
+        # Most rows still are where the mistake left them.
+        live.run(f"""
+            UPDATE {steps.name} s SET place = NULL
+            WHERE place IS NOT NULL AND NOT EXISTS (SELECT FROM ONLY {table} t WHERE t.ctid = s.place AND {is_it} OFFSET 0)
+        """)
+        found = f"SET place = t.ctid FROM ONLY {table} t WHERE s.place IS NULL AND {same} AND {is_it}"
     else:
         found = f"""
             SET place = present.place
@@ -95,11 +101,8 @@ def _violations(
             same = equal("t", unique.columns, unique.operators, "(s.old)", unique.columns)
             rows = f"FROM ONLY {steps.table.name} t WHERE {same}"
             taken = f"EXISTS (SELECT {rows} {_stays([steps])})" if pending else f"(SELECT count(*) {rows}) > 1"
-            yield (
-                steps,
-                f"another row has its value in {readable(unique.name)}",
-                f"{_changes(unique.columns)} AND {taken}",
-            )
+            changes = f"{'NOT s.is_in_place AND ' * (unique == steps.key)}{_changes(unique.columns)}"
+            yield steps, f"another row has its value in {readable(unique.name)}", f"{changes} AND {taken}"
         for key in keys:
             yield from _foreign_violations(steps, key, pending)
 
@@ -142,37 +145,20 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
             yield steps, f"other rows refer to it by {readable(key.name)}", " AND ".join([*loses_key, referrer])
 
 
-def _find_moves(live: Session, plan: Sequence[Steps]) -> Iterator[tuple[Steps, str, str]]:
+def _moves(plan: Sequence[Steps]) -> Iterator[tuple[Steps, str, str]]:
     """Yields the rules by which the steps of rows that may have changed their key are left out together.
 
-    Steps pair rows by key, so such a row is spread over two, and one without the other would double or lose it. Where one key
-    has gone and another has come, any step may lie on the way between them. Otherwise, values that changed keys show a move.
+    Steps pair rows by key, so such a row is spread over two, and one without the other would double or lose it. It can be in
+    any step that is no update in place, if among those a row has gone and a row has come.
     """
     for root in dict.fromkeys(steps.table.root for steps in plan):
-        family, moves = [steps for steps in plan if steps.table.root == root], f"pg_temp.moves_{root}"
-        keys = {column for steps in family if steps.key for column in steps.key.columns}
-        rest = sorted(it.name for it in family[0].table.columns if not (it.name in keys or it.is_generated))
-        values = " UNION ALL ".join(
-            f"""SELECT {steps.table.oid}::oid AS relation, id,
-              CASE WHEN was IS NOT NULL THEN hashtextextended({text_of("(s.old)", rest)}, 0) END AS was,
-              CASE WHEN became IS NOT NULL THEN hashtextextended({text_of("(s.new)", rest)}, 0) END AS became
-            FROM {steps.name} s"""
-            for steps in family
+        family = [steps for steps in plan if steps.table.root == root]
+        moved = " UNION ALL ".join(
+            f"SELECT was, became, conflict FROM {it.name} WHERE NOT is_in_place" for it in family
         )
-        live.run(f"""
-            CREATE TABLE {moves} AS WITH steps AS ({values})
-            SELECT relation, id FROM steps
-              WHERE EXISTS (SELECT FROM steps WHERE was IS NULL) AND EXISTS (SELECT FROM steps WHERE became IS NULL)
-            UNION SELECT relation, id FROM steps WHERE was IN (SELECT became FROM steps)
-            UNION SELECT relation, id FROM steps WHERE became IN (SELECT was FROM steps);
-            ANALYZE {moves}
-        """)
-        moved = {it.name: f"id IN (SELECT id FROM {moves} WHERE relation = {it.table.oid})" for it in family}
-        left_out = " OR ".join(
-            f"EXISTS (SELECT FROM {name} WHERE conflict IS NOT NULL AND {among})" for name, among in moved.items()
-        )
+        left_out = f"(SELECT count(was) > 0 AND count(became) > 0 AND count(conflict) > 0 FROM ({moved}) AS moved)"
         for steps in family:
-            yield steps, "it may be another version of a row with a conflict", f"s.{moved[steps.name]} AND ({left_out})"
+            yield steps, "it may be another version of a row with a conflict", f"NOT s.is_in_place AND {left_out}"
 
 
 def _changes(columns: Sequence[str]) -> str:

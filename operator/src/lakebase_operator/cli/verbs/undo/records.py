@@ -15,7 +15,7 @@ from lakebase_operator.platform.user_messages import CommandFailed
 _MARK = "Made by lakebase revert."
 _CONFLICTS = "table_name text, reason text, before text, after text, owner name"
 _NOTES = """
-position text, relation oid, step bigint, by_transaction bigint NOT NULL, before text, after text,
+position text, relation oid, step bigint, by_transaction bigint NOT NULL, before text, after text, is_in_place bool,
 PRIMARY KEY (position, relation, step)
 """
 
@@ -62,7 +62,9 @@ class Records:
 
     def left_steps(self, steps: Steps) -> str:
         """Returns the query for the rows that an earlier run has left, before and after the mistake."""
-        return f"SELECT before AS was, after AS became {self._about(steps)} AND step > 0"
+        return (
+            f"SELECT before AS was, after AS became, is_in_place, NULL::tid AS place {self._about(steps)} AND step > 0"
+        )
 
     def note_revert(self, live: Session, plan: Sequence[Steps]) -> int:
         """Returns the id of the open transaction. Reverting that restores the notes, and a concurrent run fails on their key."""
@@ -73,7 +75,7 @@ class Records:
                 DELETE {self._about(steps)} AND by_transaction = {steps.reverted_by or 0};
                 INSERT INTO {self._notes(steps)} VALUES ({head}, 0, {xid});
                 INSERT INTO {self._notes(steps)}
-                  SELECT {head}, id, {xid}, was, became FROM {steps.name} WHERE conflict IS NOT NULL
+                  SELECT {head}, id, {xid}, was, became, is_in_place FROM {steps.name} WHERE conflict IS NOT NULL
             """)
         return xid
 

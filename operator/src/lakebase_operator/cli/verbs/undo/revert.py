@@ -1,6 +1,6 @@
 """`revert`: takes back the rows of one transaction, and keeps all later ones. Read next: `changes.py`, `steps.py`."""
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -32,6 +32,8 @@ from lakebase_operator.platform.history.servers import RECORD_ALIGNMENT, End, wr
 from lakebase_operator.platform.history.xid_and_restore_point import find_commit
 from lakebase_operator.platform.user_messages import CommandFailed
 
+_WORK_MEM = "32MB"
+"""With the default of 4MB, a million rows are joined in hundreds of batches."""
 _STAYS = "Not taken back: DDL, sequences, and what later transactions derived from the wrong rows."
 
 
@@ -137,7 +139,7 @@ def take_back(
         owners = read_owners(superuser, _touched(superuser, records, plan, keys), trusts_owners=trusts_owners)
         live = stack.enter_context(owners_session(shell, person, superuser, owners, fires_triggers=not applies))
         # One transaction, so that nothing of an owner's code is committed before `refuse_side_effects` has seen it.
-        live.run("BEGIN")
+        live.run(f"BEGIN; SET LOCAL work_mem = '{_WORK_MEM}'")
         present = _Present(superuser, live, owners, records)
         plan = _load(present, person, changes, tables, plan)
         earlier = max((steps.reverted_by or 0 for steps in plan), default=0)
@@ -155,15 +157,8 @@ def _search_databases(
     target: Target, end: End, shells: Sequence[PrimaryShell], stack: ExitStack, blocks: FindBlocks
 ) -> tuple[str, Changes]:
     """A transaction works in one database, so the search ends at the first with a trace of it."""
-    with connect(shells[1], "template1", PAST) as session:
-        names = session.texts(
-            "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid DESC"
-        )
-    with connect(shells[0], "template1", PAST) as session:
-        earlier = session.texts("SELECT datname FROM pg_database")
-    first = application_database(target)
     parts: Callable[[Collection[int]], Collection[int]] = partial(_subtransactions, target, end)
-    for name in sorted((name for name in names if name in earlier), key=lambda name: name != first):
+    for name in _databases(target, shells):
         with ExitStack() as sessions:
             if not (changes := find_changes(sessions, shells, name, end.xid, parts, blocks)).is_empty:
                 stack.enter_context(sessions.pop_all())
@@ -172,6 +167,18 @@ def _search_databases(
         f"transaction {end.xid} has changed no row of a logged table in a database that accepts connections: "
         "for a dropped database, use `recover --database`"
     )
+
+
+def _databases(target: Target, shells: Sequence[PrimaryShell]) -> Iterator[str]:
+    """Yields the databases that both branches have. The application's is the likeliest, and every branch has it."""
+    first = application_database(target)
+    yield first
+    with connect(shells[0], "postgres", PAST) as before, connect(shells[1], "postgres", PAST) as after:
+        earlier = before.texts("SELECT datname FROM pg_database")
+        names = after.texts(
+            "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY oid DESC"
+        )
+    yield from (name for name in names if name in earlier and name != first)
 
 
 def _subtransactions(target: Target, end: End, xids: Collection[int]) -> list[int]:

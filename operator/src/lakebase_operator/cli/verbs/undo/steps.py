@@ -1,8 +1,9 @@
 """The steps that take a table's rows back, in a temporary table of the live database, and the SQL that carries them out.
 
 A step has the row before the mistake (`was` as text, `old` as a row) and after it (`became`, `new`). Without the first it
-deletes, without the second it inserts, and with both it updates. `place` is where the row is now. A step with a `conflict` is
-left out. Read next: `conflicts.py`.
+deletes, without the second it inserts, and with both it updates. `is_in_place` says that the mistake updated the first into the
+second; otherwise they merely have the same key. `place` is where the row is now. A step with a `conflict` is left out.
+Read next: `conflicts.py`.
 """
 
 from collections.abc import Sequence
@@ -48,39 +49,51 @@ def load(live: Session, changes: Changes, then: Table, steps: Steps) -> None:
     identities = [column.name for column in table.columns if column.is_identity]
     key = text_of("t", [*steps.key.columns, *identities]) if steps.key else "NULL::text"
     # These serve all tables, since each dropped one would keep its locks until the commit.
-    live.run(
-        "CREATE TEMP TABLE IF NOT EXISTS olds (key text, image text); CREATE TEMP TABLE IF NOT EXISTS news (LIKE olds)"
-    )
+    live.run("""
+        CREATE TEMP TABLE IF NOT EXISTS olds (key text COLLATE "C", image text COLLATE "C", newest tid);
+        CREATE TEMP TABLE IF NOT EXISTS news (LIKE olds)
+    """)
     for branch, images in ((changes.before, "pg_temp.olds"), (changes.after, "pg_temp.news")):
         copy_rows(branch, changes.rows(then, f"{key} AS key, {table.image('t')} AS image"), live, images)
 
-    def only(images: str, others: str) -> str:
-        rest = f"TABLE pg_temp.{images} EXCEPT ALL TABLE pg_temp.{others}"
+    def moved(images: str, others: str) -> str:
+        updated = f"SELECT FROM pg_temp.{others} o WHERE o.newest = i.newest AND o.key = i.key"
+        return f"SELECT key, image FROM pg_temp.{images} i WHERE NOT EXISTS ({updated})"
+
+    def only(rows: str, others: str) -> str:
+        rest = f"TABLE {rows} EXCEPT ALL TABLE {others}"
         return f"(SELECT *, row_number() OVER (PARTITION BY key) AS n FROM ({rest}) AS rest)"
 
-    live.run("ANALYZE pg_temp.olds (key), pg_temp.news (key)")
+    live.run("ANALYZE pg_temp.olds (key, newest), pg_temp.news (key, newest)")
     pairs = f"""
-        SELECT o.image AS was, n.image AS became
-        FROM {only("olds", "news")} o FULL JOIN {only("news", "olds")} n ON o.key = n.key AND o.n = n.n
+        WITH gone AS ({moved("olds", "news")}), come AS ({moved("news", "olds")})
+        SELECT o.image AS was, n.image AS became, true AS is_in_place, newest AS place
+          FROM pg_temp.olds o JOIN pg_temp.news n USING (newest, key) WHERE o.image <> n.image
+        UNION ALL SELECT o.image, n.image, false, NULL
+          FROM {only("gone", "come")} o FULL JOIN {only("come", "gone")} n ON o.key = n.key AND o.n = n.n
     """
     load_pairs(live, steps, pairs)
     live.run("TRUNCATE pg_temp.olds, pg_temp.news")
 
 
 def load_pairs(live: Session, steps: Steps, pairs: str) -> None:
-    """Creates the table of steps from a query for `was` and `became`."""
+    """Creates the table of steps from a query for `was`, `became`, `is_in_place` and the likely `place`."""
     table = steps.table
     live.run(f"""
-        CREATE OR REPLACE TEMP VIEW pairs AS {pairs};
+        CREATE OR REPLACE TEMP VIEW pairs AS SELECT was COLLATE "C", became COLLATE "C", is_in_place, place FROM ({pairs}) AS p;
         CREATE TABLE {steps.name} (
-          id bigint, was text, became text, old {table.name}, new {table.name}, place tid, conflict text);
-        CREATE INDEX ON {steps.name} (place) WHERE place IS NOT NULL;
+          id bigint, was text, became text, is_in_place bool, place tid, old {table.name}, new {table.name}, conflict text);
         GRANT SELECT ON pg_temp.pairs TO {table.owner}; GRANT SELECT, INSERT ON {steps.name} TO {table.owner}
     """)
     # Reading a value runs the checks of its domain.
-    rows = f"SELECT row_number() OVER (), was, became, was::{table.name}, became::{table.name} FROM pg_temp.pairs"
+    rows = f"SELECT row_number() OVER (), *, was::{table.name}, became::{table.name} FROM pg_temp.pairs"
     as_owner(live, table.owner, f"INSERT INTO {steps.name} {rows}")
-    live.run(f"ANALYZE {steps.name} (id, conflict)")
+    # The second index saves most checks a scan of all steps.
+    live.run(f"""
+        CREATE INDEX ON {steps.name} (place) WHERE place IS NOT NULL;
+        CREATE INDEX ON {steps.name} (id) WHERE NOT is_in_place OR conflict IS NOT NULL OR place IS NULL;
+        ANALYZE {steps.name} (id, is_in_place, place, conflict)
+    """)
 
 
 def carry_out(live: Session, steps: Steps) -> None:
@@ -92,22 +105,39 @@ def carry_out(live: Session, steps: Steps) -> None:
     values = ", ".join(f"(s.old).{column.name}" for column in stored)
     # In this order, a unique value is given up before another row takes it.
     here, image = "AND t.ctid = s.place", table.image("t")
-    statements = (
-        ("s.was IS NULL", f"DELETE FROM ONLY {table.name} t USING", f"{here} RETURNING NULL::text"),
-        ("s.was <> s.became", f"UPDATE ONLY {table.name} t SET {settings} FROM", f"{here} RETURNING {image}"),
-        ("s.became IS NULL", f"INSERT INTO {table.name} AS t {names} SELECT {values} FROM", f"RETURNING {image}"),
+    deletes, updates, inserts = (
+        f"{wanted} AND {kind}"
+        for kind in (
+            "NOT s.is_in_place AND s.was IS NULL",
+            "s.was <> s.became",
+            "NOT s.is_in_place AND s.became IS NULL",
+        )
     )
-    for kind, head, tail in statements:
-        if not live.holds(f"EXISTS (SELECT FROM {wanted} AND {kind})"):
+    # Each statement, and the query for the number of steps that it has not carried out.
+    statements = (
+        (deletes, f"DELETE FROM ONLY {table.name} t USING {deletes} {here} RETURNING true", _uncounted(deletes)),
+        (
+            updates,
+            f"UPDATE ONLY {table.name} t SET {settings} FROM {updates} {here} RETURNING {image} = s.was",
+            _uncounted(updates),
+        ),
+        (
+            inserts,
+            f"INSERT INTO {table.name} AS t {names} SELECT {values} FROM {inserts} RETURNING {image}",
+            f'SELECT count(*) FROM (SELECT s.was COLLATE "C" FROM {inserts} EXCEPT ALL TABLE written) AS missing',
+        ),
+    )
+    for rows, statement, count in statements:
+        if not live.holds(f"EXISTS (SELECT FROM {rows})"):
             continue
-        query = f"""
-            WITH written AS ({head} {wanted} AND {kind} {tail})
-            SELECT count(*) FROM (SELECT s.was FROM {wanted} AND {kind} EXCEPT ALL TABLE written) AS missing
-        """
-        if missing := int(as_owner(live, table.owner, query)[0]):
+        if missing := int(as_owner(live, table.owner, f"WITH written (result) AS ({statement}) {count}")[0]):
             raise CommandFailed(
                 f"{readable(table.name)}: {missing:,} rows would not be exactly as before, as when a generated column has changed"
             )
+
+
+def _uncounted(rows: str) -> str:
+    return f"SELECT (SELECT count(*) FROM {rows}) - count(*) FROM written WHERE result"
 
 
 def equal(

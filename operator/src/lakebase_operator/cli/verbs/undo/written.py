@@ -16,12 +16,16 @@ FindBlocks = Callable[[int, int], Blocks | None]
 
 _BLOCKS_MAX = 1 << 20
 """Beyond so many blocks, 8 GiB, the list would take too much memory, and is given up."""
+_DECODING_BYTES = 16 * 8192
+"""What a found block counts against `bytes_max`. If the transaction wrote a good part of the blocks that would be read anyway,
+decoding the rest of its records takes longer than it saves.
+"""
 
 
 def written_blocks(
     person: Person, primary: PrimaryShell, after: PrimaryShell, end: End, database: int, bytes_max: int
 ) -> Blocks | None:
-    """Returns None if the WAL is gone, or longer than `bytes_max` and two segments. after: the branch just after the commit."""
+    """Returns None if the WAL is gone, or takes longer than reading `bytes_max`. after: the branch just after the commit."""
     try:
         with PastWal(primary) as wal:
             if (blocks := blocks_in_log(wal, end, database, bytes_max)) is None:
@@ -52,10 +56,10 @@ def blocks_in_log(wal: PastWal, end: End, database: int, bytes_max: int) -> dict
         for write in stretch.writes():
             if write.xid in own:
                 blocks[write.file].add(write.block)
-        if sum(map(len, blocks.values())) > _BLOCKS_MAX:
+        if (count := sum(map(len, blocks.values()))) > _BLOCKS_MAX:
             break
         if stretch.has_start_of(end.xid):
             return blocks
-        if last.begin - stretch.begin > bytes_max:
+        if last.begin - stretch.begin > bytes_max or count * _DECODING_BYTES > bytes_max:
             break
     return None
