@@ -38,6 +38,9 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
         120,
     )
 
+    listed = patient.command("history", "--table", "undone", "--since", "5 minutes ago")
+    assert "2 rows updated in public.undone" in listed
+
     with ThreadPoolExecutor() as threads:
         copying = ("recover", "--table", "regained", "--before", dropping)
         recovery = threads.submit(patient.command, *copying, seconds=READY_SECONDS)

@@ -23,10 +23,12 @@ from lakebase_operator.platform.user_messages import CommandFailed
 _XIDS = 1 << 32
 _PAGE_BYTES, _HEADER_BYTES, _LONG_HEADER_BYTES = 8192, 24, 40
 _END_SECONDS = 2
+_SEGMENTS_MAX = 4
+"""Of one stretch. A single record may have 1 GiB, which could fill the primary's disk."""
 _NO_RECORD = "could not find a valid record"
 
 # Sums up the records that change rows, so that little leaves the pod. A DELETE with the flag 0x08 takes back the speculative
-# insertion of an INSERT ON CONFLICT. An UPDATE may name two blocks.
+# insertion of an INSERT ON CONFLICT. An UPDATE may name two blocks. Block numbers stay text: mawk may round those above 2^31.
 _SUM_ROWS = r"""
 { sub(/^[^,]*, tx: +/, "") }
 $7 ~ /^((MULTI_)?INSERT|(HOT_)?UPDATE|DELETE)(\+INIT)?$/ {
@@ -34,22 +36,33 @@ $7 ~ /^((MULTI_)?INSERT|(HOT_)?UPDATE|DELETE)(\+INIT)?$/ {
   rows = $8 == "ntuples:" ? $9 + 0 : 1
   if (kind == "deleted" && /flags: 0x.[89A-F]/) { kind = "inserted"; rows = -1 }
   for (i = 8; i < NF; i++) if ($i == "rel" && $(i + 2) == "blk" && split($(i + 1), place, "/") && place[2] == database) {
-    sums[$1 " " kind " " place[3] " " (blocks ? $(i + 3) + 0 : 0)] += rows
+    block = $(i + 3); sub(/,/, "", block)
+    sums[$1 " " kind " " place[3] " " (blocks ? block : 0)] += rows
     rows = 0
   }
 }
 END { for (key in sums) print "rows", key, sums[key] }
 """
+# PREPARE prints a user's text, whose lines could pass for commits. A time follows it, in a zone with a random name.
+_LIST_ENDS = r"""
+/ desc: PREPARE / { in_text = 1 }
+!in_text { sub(/^[^\/]*\/[^\/]*\/ */, "ended "); print }
+index($0, " " zone) { in_text = 0 }
+END { exit in_text }
+"""
 # A log is one sequence of bytes, so its newest timeline leads to all of it. `pg_receivewal` begins at a `.partial` file.
-# Each kind of record has its own run of `pg_waldump` and its own prefix, since PREPARE prints a user's text, with line breaks.
+# Each kind of record has its own run of `pg_waldump` and its own prefix. A stage that fails may have printed half a line.
+# The error stream stays open as 9: containerd ends the input when it is closed.
 # A volume may have the directory of a pod that was killed.
 _SCRIPT = r"""
-exec 2>&1
-bin=${1%/*} scratch=$2 sum_rows=$3; shift 3
+exec 9>&2 2>&1 3>&1
+bin=${1%/*} scratch=$2 sum_rows=$3 list_ends=$4; shift 4
 export LC_ALL=C
 [ -z "$scratch" ] || find "$scratch" -maxdepth 1 -name 'lakebase-wal.*' -mmin +60 -exec rm -rf {} +
 directory=$(mktemp -d "${scratch:-${TMPDIR:-/tmp}}/lakebase-wal.XXXXXX") || exit
 trap 'rm -rf "$directory"' EXIT; trap exit HUP INT PIPE TERM
+zone=${directory##*.}; export TZ="<$zone>0"
+fail() { printf '\nfailed %s\n' "$*" >&3; }
 identify() { timeout --foreground 30 "$bin/psql" -XwAt -c IDENTIFY_SYSTEM -c 'SHOW wal_segment_size' "$1 replication=true"; }
 receive() {
   rm -f "$directory"/*; truncate -s "$size" "$directory/$file.partial" &&
@@ -59,21 +72,19 @@ receive() {
 any() {
   action=$1; shift
   for safekeeper; do said=$("$action" "$safekeeper" 2>&1 </dev/null) && return; done
-  echo failed $said; false
+  fail $said; false
 }
 dump() {
-  nice "$bin/pg_waldump" -p "$directory" -t "$timeline" -s "$begin" -e "$end" "$@" 2>"$directory/said" ||
-    echo failed $(tail -n 1 "$directory/said") >>"$directory/failed"
-}
+  said=$(nice "$bin/pg_waldump" -p "$directory" -t "$timeline" -s "$begin" -e "$end" "$@" 2>&1 >&4) || fail $said
+} 4>&1
 any identify "$@" && echo log $said
 echo end
 while read -r timeline file size begin last end database blocks only; do
   if any receive "$@"; then
-    dump -n 1 | sed -n '1s/^/first /p'
-    dump -r Standby | sed -n 's/.* desc: RUNNING_XACTS nextXid \([0-9]*\).*/next \1/p'
-    dump -r Transaction $only | sed -n 's/^rmgr: Transaction [^,]*: *[0-9]*\/ */ended /p'
-    dump -r Heap -r Heap2 $only | nice awk -v database="$database" -v blocks="$blocks" "$sum_rows" || echo failed in awk
-    [ ! -e "$directory/failed" ] || cat "$directory/failed"
+    dump -n 1 | sed -n '1s/^/first /p' || fail in sed
+    dump -r Standby | sed -n 's/.* desc: RUNNING_XACTS nextXid \([0-9]*\).*/next \1/p' || fail in sed
+    dump -r Transaction $only | nice awk -v zone="$zone" "$list_ends" || fail in awk
+    dump -r Heap -r Heap2 $only | nice awk -v database="$database" -v blocks="$blocks" "$sum_rows" || fail in awk
   fi
   rm -f "$directory"/*; echo end
 done
@@ -153,7 +164,7 @@ class PastWal:
     """The log of one lakebase or branch. Every method may raise Unreadable."""
 
     def __init__(self, shell: PrimaryShell) -> None:
-        arguments = [shell.scratch, _SUM_ROWS, *shell.safekeepers]
+        arguments = [shell.scratch, _SUM_ROWS, _LIST_ENDS, *shell.safekeepers]
         self._process = start_program(shell, _SCRIPT, "psql", arguments, subprocess.STDOUT)
         try:
             if (log := _LOG.search(text := self._answer())) is None:
@@ -191,6 +202,8 @@ class PastWal:
         # The first record of a log names 0 as the start of the one before it.
         while within > 0:
             begin = within - within % self._segment_bytes
+            if end - begin > _SEGMENTS_MAX * self._segment_bytes:
+                raise Unreadable(f"the record at {written(within)} is too long")
             text = self._read(begin, end, wanted)
             if (failed := _FAILED.search(text)) and _NO_RECORD in failed[1] and end - begin <= self._segment_bytes:
                 # The last record began in the segment before.

@@ -110,6 +110,8 @@ async def list_table_history(
         remarks.append(f"older entries are left out: `history` shows them with --until {written(shown[-1].commit.lsn)}")
     ends = await servers.ends({each.commit.xid: each.commit.lsn for each in shown})
     entries = (_entry(database, each, end) for each in reversed(shown) if (end := _own_end(ends, each.commit)))
+    if lost := [str(each.commit.xid) for each in shown if _own_end(ends, each.commit) is None]:
+        remarks.append(f"these transactions changed the table, but the history lacks their commits: {', '.join(lost)}")
     return Listing(tuple(entries), tuple(dict.fromkeys(remarks)))
 
 
@@ -161,7 +163,7 @@ class _Search:
         commit, table, later = transaction.commit, self._table, self._parts
         try:
             if (end := _own_end(await self._servers.ends({commit.xid: commit.lsn}), commit)) is None:
-                return True
+                raise Unanswered(f"the history has no commit of transaction {commit.xid}")
             catalog = Catalog(self._servers, table.database, end.lsn)
             earlier = await read_parts(catalog, table.oid, catalog.before)
             verbs = await changed_parts(catalog, table.oid, earlier, later)
@@ -189,7 +191,7 @@ class _Search:
 
 
 def _own_end(ends: Mapping[int, End], commit: Commit) -> End | None:
-    """Returns None for a line that only looked like a commit: see `past_wal.py`."""
+    """Returns None if the page server lacks the commit, as when it has left the history meanwhile."""
     end = ends.get(commit.xid)
     return end if end is not None and end.committed and end.xid == commit.xid else None
 
