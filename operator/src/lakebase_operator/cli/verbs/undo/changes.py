@@ -151,7 +151,7 @@ def find_changes(
     replaced = frozenset(table.oid for table in stored if table.file != old[table.oid].file)
     scanned = [table.oid for table in stored if table.oid not in replaced]
     scanned += map(int, after.texts(_CATALOGS))
-    _find_places(before, after, xid, _choose_blocks(before, after, scanned, written))
+    _find_places(before, after, xid, _choose_blocks(after, scanned, written))
     others = set(map(int, after.texts("SELECT DISTINCT writer::text FROM pg_temp.changed"))) - {xid}
     own = ",".join(map(str, [xid, *(parts(others) if others else ())]))
     foreign = f"FROM pg_temp.changed WHERE NOT writer = ANY ('{{{own}}}'::xid[])"
@@ -206,7 +206,7 @@ def _digest(session: Session, query: str) -> str:
     return session.run(f"SELECT sha256(convert_to({rows}, 'UTF8')) FROM ({query}) AS t")[0]
 
 
-def _choose_blocks(before: Session, after: Session, oids: Sequence[int], written: FindBlocks) -> str:
+def _choose_blocks(after: Session, oids: Sequence[int], written: FindBlocks) -> str:
     """Returns the statements that fill the table `blocks` with those in which the transaction may have changed rows."""
     (counted,) = after.run(f"""
         SELECT (SELECT oid FROM pg_database WHERE datname = current_database()),
@@ -215,12 +215,12 @@ def _choose_blocks(before: Session, after: Session, oids: Sequence[int], written
     database, unmarked = map(int, counted.split("|"))
     known: dict[int, Collection[int]] = {}
     if unmarked > _FEW_BLOCKS and (blocks := written(database, unmarked * _BLOCK_BYTES)) is not None:
-        # The WAL names the rows of a rewritten catalog at their old places, and has other records for other access methods.
+        # A writer keeps no lock on a catalog, so VACUUM FULL may move its rows. Other access methods have other records.
         files = f"""
             SELECT c.oid, pg_relation_filenode(c.oid) FROM pg_class c JOIN pg_am a ON a.oid = relam
-            WHERE c.oid = ANY ({oid_array(oids)}) AND amname = 'heap'
+            WHERE c.oid = ANY ({oid_array(oids)}) AND c.oid >= 16384 AND amname = 'heap'
         """
-        for line in set(before.run(files)) & set(after.run(files)):
+        for line in after.run(files):
             oid, file = map(int, line.split("|"))
             if (numbers := blocks.get(file, ())) is not None:
                 known[oid] = numbers
