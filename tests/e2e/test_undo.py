@@ -45,7 +45,7 @@ def test_mistakes_are_undone_and_later_commits_stay(patient: Lakebase) -> None:
         copying = ("recover", "--table", "regained", "--before", dropping)
         recovery = threads.submit(patient.command, *copying, seconds=READY_SECONDS)
         assert "public.undone: 2 rows went back" in patient.command("revert", wrong, "--apply", seconds=READY_SECONDS)
-        assert "has the 2 rows of public.regained, for app alone" in recovery.result()
+        assert "has the 2 rows of public.regained. Its owner is app" in recovery.result()
 
     sums = f"SELECT (SELECT sum(n) FROM undone), (SELECT sum(n) FROM recovered_{dropping}.regained)"
     assert sql(patient, sums).strip() == "6|3"

@@ -158,7 +158,7 @@ def test_dropped_table_comes_back_with_its_indexes_and_constraints(lakebase: Loc
     told = lakebase.command("recover", "--table", '"In\'voices"', "--before", xid).stdout
 
     commit(app, *(f"ALTER DEFAULT PRIVILEGES REVOKE ALL ON {kind} FROM PUBLIC" for kind in ("TABLES", "SEQUENCES")))
-    assert told == f'{copy} has the 100 rows of public."In\'voices", for app alone.\n'
+    assert told == f'{copy} has the 100 rows of public."In\'voices". Its owner is app, and it has no grants.\n'
     assert rows(app, f"INSERT INTO {copy} (total) VALUES (50) RETURNING id > 100, tax") == [(True, 10)]
     oid = number(app, f"SELECT $${copy}$$::regclass::oid")
     kinds = f"SELECT contype::text FROM pg_constraint WHERE conrelid = {oid} AND contype <> 'n' ORDER BY 1"
@@ -338,7 +338,7 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
 
     commit(owner, "UPDATE shifted SET v = 'A' WHERE id = 2; UPDATE swapped SET v = 2009 WHERE id = 9")
     rest = lakebase.command("revert", xid, "--apply", "--skip-conflicts", "--trust-owners", "--json")
-    assert f"transaction {json.loads(told)['revertedBy']} has taken back a part already" in rest.stderr
+    assert f"transaction {json.loads(told)['revertedBy']} already reverted some of the rows" in rest.stderr
     assert rows(owner, "TABLE shifted ORDER BY id") == [(1, "A"), (2, "B"), (3, "C")]
     assert rows(owner, still_wrong) == [(1, 2002), (2, 0)]
     assert rows(owner, "TABLE of_b") == [("b",)]
@@ -347,7 +347,7 @@ def test_conflicts_and_other_owners_stop_the_revert_and_later_runs_do_the_rest(
 
     unfinished = (f"--except={name}" for name in ("p", "c", "q", "bag", "swapped"))
     again = lakebase.command("revert", xid, "--apply", "--trust-owners", *unfinished, check=False)
-    assert "has taken it back already" in again.stderr
+    assert "was already reverted by transaction" in again.stderr
 
     database = api.local(stored(lakebase).directory.root)
     assert database.revert(json.loads(rest.stdout)["revertedBy"], apply=True, trust_owners=True).reverted_by is not None
@@ -426,6 +426,7 @@ def test_side_effects_of_owners_functions_stop_the_revert(lakebase: LocalLakebas
     errors = stored(lakebase).command("revert", xid, "--apply", check=False).stderr
 
     assert "has deferred the trigger late and written to public.other" in errors
+    assert "\nNo rows were changed.\n" in errors
     assert rows(app, "TABLE t") == rows(app, "TABLE other") == []
 
 
@@ -556,7 +557,7 @@ def test_what_cannot_be_taken_back_is_refused_by_name(lakebase: LocalLakebase) -
 
         named = {line.split(":")[0].strip() for line in errors.splitlines() if re.match(r"  \w+\.\w+: ", line)}
         assert named == {"cron.job", "public.unlogged", *(f"one.{name}" for name in REFUSED)}
-        assert "\n  cron.job: it changed jobs" in errors
+        assert "\n  cron.job: the transaction changed pg_cron jobs" in errors
         assert "  two.plain: 1 row can go back\n" in preview
         assert "It also ran DDL" in preview
         assert rows(connection, "TABLE one.plain UNION ALL TABLE two.plain") == [(2,), (2,)]

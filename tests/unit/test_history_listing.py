@@ -45,7 +45,7 @@ def test_list_says_what_it_lacks() -> None:
     assert [entry.transaction for entry in listing.entries] == list(_XIDS)
     assert listing.entries[0].what == "database 5 (name unknown): 2,000 rows deleted in file 16402 (name unknown)"
     counts, names = listing.remarks
-    assert "counts too low: demo-ps-1: its release cannot" in counts
+    assert "counts may be too low: demo-ps-1: its release cannot" in counts
     assert names == "some names cannot be read: demo-ps-0: a layer is lost"
     assert len(requests) < 10, "questions travel together"
 

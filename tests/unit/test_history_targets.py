@@ -58,7 +58,7 @@ def test_going_back_to_an_interrupted_drop_is_said() -> None:
     assert (once.text, twice.text) == ("0/7F8", "0/1F8")
     assert "interrupted" not in once.note
     assert "interrupted" in twice.note
-    assert "name position 0/8F8" in twice.note
+    assert "specify the WAL position 0/8F8" in twice.note
     with pytest.raises(CommandFailed, match="no longer has a moment at which the database was usable"):
         _before(_DROP, _TWICE, horizon="0/400")
 

@@ -781,7 +781,8 @@ def test_undoing_needs_a_moment_that_the_history_has(scene: Scene) -> None:
 
     assert "the history has no commit of transaction 7" in scene.type("revert", "7", expected=1)
     assert "the history has no commit of transaction 7" in scene.type("psql", "--before 7", expected=1)
-    assert "name the moment" in scene.type("recover", "--table t", expected=1)
+    assert "\nNo rows were changed." in scene.type("revert", "7", expected=1)
+    assert "--at MOMENT\nNo existing data was changed." in scene.type("recover", "--table t", expected=1)
 
 
 def test_no_verb_lacks_its_success() -> None:

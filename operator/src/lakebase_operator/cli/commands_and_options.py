@@ -22,7 +22,7 @@ class _Path(click.Path):
 
 
 _FILE, _DIRECTORY = _Path(dir_okay=False), _Path(file_okay=False)
-_TIMES = "'10 minutes ago', '2026-12-22 08:00+01:00', '2026-12-22 08:00 Europe/Berlin' or a position as in 0/3A2F118"
+_TIMES = "'10 minutes ago', '2026-12-22 08:00+01:00', '2026-12-22 08:00 Europe/Berlin' or an LSN such as 0/3A2F118"
 _MOMENT = f"the name of a restore point, {_TIMES}"
 _DIR = option("--dir root", "D", "directory of the lakebase (.lakebase)", type=_DIRECTORY, default=".lakebase")
 _BRANCH = option("--branch", "NAME", "run the command on this branch instead of the lakebase")
@@ -31,11 +31,18 @@ _JSON = option("--json as_json", "", "print JSON")
 _BEFORE = option(
     "--before",
     "TRANSACTION",
-    "just before the commit of this transaction, given by its ID from `history` or from a row's xmin",
+    "use the moment just before this transaction committed; get its ID from `history` or from a row's xmin",
     type=value("transaction"),
 )
 # Pods may have to wait for a node, a volume and an image.
 _TIMEOUT = option("--timeout", "S", "seconds to wait for completion (default: 600)", type=value("seconds"), default=600)
+_PAST_TIMEOUT = option(
+    "--timeout",
+    "S",
+    "seconds to wait for each temporary branch from which the earlier rows are read (default: 600)",
+    type=value("seconds"),
+    default=600,
+)
 _COMPLETION = Verb(
     "completion",
     "Print a shell script for tab completion of commands and options",
@@ -175,8 +182,13 @@ def _local() -> list[click.Command]:
     ]
     lose_disk = option("--lose-disk", "", "also delete the member's local files, as if its disk had failed")
     seconds = option("--seconds", "N", "seconds to suspend the member (default: 30)", type=value("seconds"), default=30)
-    delete = option("--delete-data", "", "also delete the lakebase's directory, and its data in object storage")
-    export = Argument(["to"], metavar="DIR", type=_DIRECTORY), option("--at", "MOMENT", f"{_MOMENT} (default: now)")
+    delete = option(
+        "--delete-data", "", "also permanently delete the lakebase's directory and its data in object storage"
+    )
+    export = (
+        Argument(["to"], metavar="DIR", type=_DIRECTORY),
+        option("--at", "MOMENT", f"export the database as of this moment: {_MOMENT} (default: now)"),
+    )
     return [
         Verb(
             "up",
@@ -216,8 +228,15 @@ def _background(name: str) -> Verb:
 
 
 def _everyday(on: _Platform) -> list[Verb]:
-    ways = [option("--read-only", "", "use the read replicas"), option("--pooler", "", "use the pooler")]
-    user = option("--user", "ROLE", "a role from the manifest's spec.roles (default: the owner of the database)")
+    ways = [
+        option("--read-only", "", "connect to the read replicas"),
+        option("--pooler", "", "connect through the pooler (PgBouncer)"),
+    ]
+    user = option(
+        "--user",
+        "ROLE",
+        "print the URI for this role from the manifest's spec.roles (default: the owner of the database)",
+    )
     watch = option("--watch", "", "refresh until Ctrl-C")
     verbose = option("-v --verbose", "", "also show members, WAL positions, conditions and failovers")
     login = option(
@@ -232,11 +251,11 @@ def _everyday(on: _Platform) -> list[Verb]:
             ".psql:psql",
             f"Open psql as the {'owner of the database' if on.is_local else 'superuser'}",
             *([*ways, login] if on.is_local else []),
-            option("--superuser", "", "as postgres, on the primary", expose_value=on.is_local),
+            option("--superuser", "", "connect to the primary as the superuser postgres", expose_value=on.is_local),
             option(
                 "--at",
                 "MOMENT",
-                "query the database as of this moment, in a temporary branch that is deleted when psql exits: "
+                "open a read-only session on a temporary branch, for at most an hour, to see the data as of this moment: "
                 f"{_MOMENT}",
             ),
             _BEFORE,
@@ -262,7 +281,7 @@ def _everyday(on: _Platform) -> list[Verb]:
 def _data(on: _Platform) -> list[Verb]:
     verb = partial(on.verb, branches=False)
     backing_up = (
-        option("--prove", "", "then verify the backup by starting a PostgreSQL server from it"),
+        option("--prove", "", "after making the backup, verify it by starting a PostgreSQL server from it"),
         option(
             "--keep",
             "DURATION",
@@ -300,12 +319,20 @@ def _data(on: _Platform) -> list[Verb]:
         on.verb(
             "history",
             "verbs.history:history",
-            "List drops, truncations, restore points and large transactions",
-            option("--since first", "MOMENT", f"{_TIMES} (default: the whole history)"),
+            "List drops, truncations, restore points and large transactions, or the changes to one table",
+            option(
+                "--since first",
+                "MOMENT",
+                f"list nothing earlier than this moment: {_TIMES} (default: the whole history)",
+            ),
             option("--until last", "MOMENT", "list nothing later than this moment"),
             option("--limit", "N", "list only the newest N entries (default: 50)", type=value("entries"), default=50),
             option("--table", "TABLE", "list every transaction that changed this table, however small"),
-            option("--database", "NAME", "the database of --table (default: the application's database)"),
+            option(
+                "--database",
+                "NAME",
+                "the database that contains the table given with --table (default: the application's database)",
+            ),
             _JSON,
         ),
         on.verb(
@@ -319,36 +346,36 @@ def _data(on: _Platform) -> list[Verb]:
                 "",
                 "skip the rows that conflict with later changes, and undo the others",
             ),
-            option("--except excepted", "TABLE", "leave this table as it is; repeatable", multiple=True),
+            option("--except excepted", "TABLE", "do not revert the rows of this table; repeatable", multiple=True),
             option(
                 "--trust-owners trusts_owners",
                 "",
-                "proceed even if the tables have several owners, "
-                "whose functions could then use each other's privileges",
+                "proceed even if the tables have different owners; "
+                "functions in their constraints and indexes then run with the privileges of all these owners",
             ),
-            _TIMEOUT,
+            _PAST_TIMEOUT,
             _JSON,
         ),
         on.verb(
             "recover",
             "verbs.undo.recover:recover",
-            "Copy a table or a database as of an earlier moment, under a new name",
-            option("--table", "TABLE", "copy this table into a new schema"),
+            "Copy a table or a database as of an earlier moment, under a new name; overwrites nothing",
+            option("--table", "TABLE", "copy this table into a schema named recovered_..., in the same database"),
             option(
                 "--database",
                 "NAME",
-                "the database to copy, or with --table the one that contains the table (default: "
-                "the application's database)",
+                "copy this database to a new one, NAME_recovered_...; with --table, "
+                "the database that contains the table (default: the application's database)",
             ),
-            option("--at", "MOMENT", _MOMENT),
+            option("--at", "MOMENT", f"copy the data as of this moment: {_MOMENT}"),
             _BEFORE,
             option(
                 "--trust-owners trusts_owners",
                 "",
-                "proceed even though functions of a table's owner could use other owners' privileges, "
-                "or the superuser's when a whole database is copied",
+                "let functions in constraints and indexes run with more privileges than their table's owner has; "
+                "required for a whole database, where they run as the superuser, and for tables with different owners",
             ),
-            _TIMEOUT,
+            _PAST_TIMEOUT,
             exclusive=["--at --before"],
             needs="--table --database",
         ),
@@ -356,7 +383,7 @@ def _data(on: _Platform) -> list[Verb]:
             "restore",
             "verbs.restore:restore",
             "Restore the database in place to an earlier moment, or undo a restore",
-            option("--to", "MOMENT", _MOMENT),
+            option("--to", "MOMENT", f"restore to this moment, discarding later commits: {_MOMENT}"),
             _BEFORE,
             option(
                 "--undo",
@@ -376,17 +403,22 @@ def _data(on: _Platform) -> list[Verb]:
             "verbs.upgrade:upgrade",
             "Upgrade to a later major version of PostgreSQL in place, without copying tables, or undo an upgrade",
             option("--to", "MAJOR", "the new major version, as in 18", type=value("major")),
-            option("--rehearse", "", "upgrade only a new branch, NAME-pg18, which is kept for your tests"),
+            option(
+                "--rehearse",
+                "",
+                "upgrade a new branch (such as NAME-pg18) instead of the lakebase, and keep it for your tests",
+            ),
             option(
                 "--undo",
                 "",
-                "return to the database as it was before the upgrade, without later writes",
+                "return to the database as it was before the upgrade, discarding all writes made since",
                 expose_value=False,
             ),
             option(
                 "--give-up-after",
                 "S",
-                "cancel the upgrade if it blocks writes for S seconds (default: 60 plus three times the rehearsal's duration)",
+                "cancel the upgrade if it blocks writes for S seconds "
+                "(default: 60 plus three times the duration of the trial upgrade that runs first)",
                 type=value("seconds"),
             ),
             option("-y --yes", "", "do not ask for confirmation"),
@@ -409,9 +441,9 @@ def _branch(on: _Platform) -> Verb:
     verb, lifetime, named = partial(on.verb, branches=False), value("lifetime_ms"), value("branch_name")
     name, duration = Argument(["name"], type=named), Argument(["lifetime_ms"], metavar="DURATION", type=lifetime)
     making = (
-        option("--to --at at", "MOMENT", f"{_MOMENT} (default: now)"),
+        option("--to --at at", "MOMENT", f"create the branch as of this moment: {_MOMENT} (default: now)"),
         _BEFORE,
-        option("--from parent", "BRANCH", "create it from this branch instead of the lakebase", type=named),
+        option("--from parent", "BRANCH", "create the new branch from this branch instead of the lakebase", type=named),
         option(
             "--expires-after", "DURATION", "delete the branch after this long, or `never` (default: 7d)", type=lifetime
         ),
@@ -428,10 +460,10 @@ def _branch(on: _Platform) -> Verb:
         "branch",
         "verbs.branch:by_options",
         "Create, list, extend, reset, compare or delete branches",
-        option("--name", "NAME", "the same as `create NAME`", type=named),
+        option("--name", "NAME", "the same as `branch create NAME`", type=named),
         *making,
-        option("--extend lifetime_ms", "DURATION", "with --name: the same as `extend`", type=lifetime),
-        option("--delete deletes", "", "with --name: the same as `delete`"),
+        option("--extend lifetime_ms", "DURATION", "with --name: the same as `branch extend`", type=lifetime),
+        option("--delete deletes", "", "with --name: the same as `branch delete`"),
         *([file] if on.is_local else []),
         _JSON,
         exclusive=["--at --before", "--extend --delete", "--json --name"],
@@ -579,7 +611,10 @@ def _migrate(on: _Platform) -> Program:
 
 def _operations(on: _Platform) -> list[Verb]:
     to = option("--to", "COMPUTE", "the new primary (default: the best replica, or a spare)", default="")
-    release, remove = option("--release", "", "allow writes again"), option("--remove", "", "delete the listed files")
+    release, remove = (
+        option("--release", "", "allow writes again"),
+        option("--remove", "", "also delete these unused files"),
+    )
     return [
         on.verb(
             "switchover", "verbs.failover:switchover", "Make a replica or a spare the primary, and wait for it", to

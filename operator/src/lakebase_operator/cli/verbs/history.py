@@ -32,7 +32,7 @@ def history(
 ) -> None:
     """Prints the list. Raises: CommandFailed."""
     if table is None and database is not None:
-        raise CommandFailed("--database names the database of --table: add that")
+        raise CommandFailed("--database can be used only together with --table")
     target.check_running()
     since, until = _bound(person, "--since", first), _bound(person, "--until", last)
     if isinstance(until, Time) and until.unix_us % 1_000_000 == 0:
@@ -70,9 +70,15 @@ def find_target(connect: Connect, person: Person, option: str, typed: str | int)
             try:
                 found = search(connect, lambda servers: restore_point(servers, os.fsencode(typed)))
             except CommandFailed as error:
-                raise CommandFailed(f"{no_time}\nAs the name of a restore point: {error}") from error
+                raise CommandFailed(
+                    f"{no_time}\nThe search for a restore point of that name also failed: {error}"
+                ) from error
             if found is None:
-                advice = f"for a transaction, write --before {typed}" if typed.isdigit() else "`history` lists them"
+                advice = (
+                    f"for a transaction, write --before {typed}"
+                    if typed.isdigit()
+                    else "`history` lists the restore points"
+                )
                 raise CommandFailed(f"{no_time}\nThe history has no restore point of that name: {advice}") from None
     person.remark(found.note)
     return found.text
@@ -85,8 +91,8 @@ def refuse_left_time(status: ClusterStatus, moment: str) -> None:
         return
     if status.lacks_restores:
         raise CommandFailed(
-            "--at: the status was lost, and no primary has reported earlier restores yet, "
-            "so a time may be ambiguous: specify an LSN instead"
+            "--at: the lakebase's record of earlier restores was lost, and is unknown until a primary has started. "
+            "A time could therefore refer to data that a restore replaced: specify an LSN instead"
         )
     if why := why_time_is_left(status, time.unix_ms):
         raise CommandFailed(f"--at: {why}")

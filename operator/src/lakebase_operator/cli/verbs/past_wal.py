@@ -203,7 +203,7 @@ class PastWal:
         while within > 0:
             begin = within - within % self._segment_bytes
             if end - begin > _SEGMENTS_MAX * self._segment_bytes:
-                raise Unreadable(f"the record at {written(within)} is too long")
+                raise Unreadable(f"the WAL record at {written(within)} is too long to be read")
             text = self._read(begin, end, wanted)
             if (failed := _FAILED.search(text)) and _NO_RECORD in failed[1] and end - begin <= self._segment_bytes:
                 # The last record began in the segment before.
@@ -242,4 +242,5 @@ class PastWal:
 
 def _reason(text: str) -> str:
     failed = _FAILED.search(text)
-    return (failed[1] if failed else text.strip().rpartition("\n")[2])[:500] or "there is no answer"
+    reason = failed[1] if failed else text.strip().rpartition("\n")[2]
+    return reason[:500] or "the programs that read the WAL gave no output"

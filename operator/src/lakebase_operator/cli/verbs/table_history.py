@@ -79,19 +79,25 @@ async def list_table_history(
     limit: int,
 ) -> Listing:
     """Returns the newest entries after `since`, up to `until`. Raises: Unanswered."""
-    remarks = ["tables that inherit from it are not included: name each with --table"] if table.has_heirs else []
+    remarks = (
+        ["inheritance children of the table are not included: list each with its own --table"]
+        if table.has_heirs
+        else []
+    )
     extent, after, through = await find_span(servers, since, until, remarks)
     if extent.behind and through == extent.newest_lsn:
-        remarks.append(f"the newest entries may be missing: {servers.first} has the log up to {written(through)}")
+        remarks.append(
+            f"the newest entries may be missing: {servers.first} has received WAL only up to {written(through)}"
+        )
     if through <= after:
         return Listing((), tuple(remarks))
     await asyncio.gather(*map(servers.extent, servers.names))
     catalog = Catalog(servers, table.database, through)
     if not (parts := await read_parts(catalog, table.oid, catalog.after)):
-        return Listing((), (*remarks, "the table that has this name now did not exist then"))
+        return Listing((), (*remarks, "the table that now has this name did not exist yet in the requested period"))
     database = await catalog.name(PG_DATABASE, table.database)
     search = _Search(servers, table, parts, after, limit, remarks)
-    reached, why = through, "this database began there, as a branch or by a restore or an upgrade"
+    reached, why = through, "the WAL begins at that position, where a branch, a restore or an upgrade started"
     try:
         for stretch in wal.backwards(through, table.database):
             await search.take(stretch)
@@ -107,7 +113,9 @@ async def list_table_history(
         remarks.append(f"changes before position {written(reached)} are neither listed nor counted: {why}")
     shown = search.found[:limit]
     if len(search.found) > limit:
-        remarks.append(f"older entries are left out: `history` shows them with --until {written(shown[-1].commit.lsn)}")
+        remarks.append(
+            f"older entries are not shown: to see them, run `history` with --until {written(shown[-1].commit.lsn)}"
+        )
     ends = await servers.ends({each.commit.xid: each.commit.lsn for each in shown})
     entries = (_entry(database, each, end) for each in reversed(shown) if (end := _own_end(ends, each.commit)))
     if lost := [str(each.commit.xid) for each in shown if _own_end(ends, each.commit) is None]:

@@ -116,16 +116,16 @@ async def list_history(
         is_cut, cut = True, order[-limit - 1]
     if drops.chain_after > cut:
         remarks.append(
-            f"nothing is listed up to position {written(drops.chain_after)}, since page servers ran a release without "
-            "`history` then: times, positions and --before work there, too"
+            f"nothing is listed up to position {written(drops.chain_after)}, because the page servers then ran a release "
+            "without `history`. You can still restore or branch to that period, by time, LSN or --before"
         )
     if rows_cut > cut:
         remarks.append(
-            "older large transactions may be missing, and counts too low: "
-            f"`history` searches on with --until {written(rows_cut)}"
+            "older large transactions may be missing from the list, and row counts may be too low: "
+            f"to search further back, run `history` with --until {written(rows_cut)}"
         )
     if is_cut:
-        remarks.append(f"older entries are left out: `history` shows them with --until {written(cut)}")
+        remarks.append(f"older entries are not shown: to see them, run `history` with --until {written(cut)}")
     return Listing(tuple(entries[lsn] for lsn in order[-limit:]), tuple(dict.fromkeys(remarks)))
 
 
@@ -138,7 +138,7 @@ async def find_span(
     after = horizon if since is None else await _position(servers, since)
     through = newest if until is None else min(newest, await _position(servers, until))
     if min(after, through) < horizon:
-        begins = f": it begins at position {written(horizon)}" if int in (type(since), type(until)) else ""
+        begins = f": it begins at WAL position {written(horizon)}" if int in (type(since), type(until)) else ""
         remarks.append(f"the history does not reach as far back as you asked{begins}")
     return extent, max(after, horizon), through
 
@@ -169,15 +169,19 @@ async def _row_notes(servers: Servers, name: str, after: int, through: int, rema
     try:
         extent = await servers.extent(name)
         if extent.behind:
-            remarks.append(f"the newest entries may be missing: {name} has the log up to {written(extent.newest_lsn)}")
+            remarks.append(
+                f"the newest entries may be missing: {name} has received WAL only up to {written(extent.newest_lsn)}"
+            )
         found = await servers.notes(name, Topic.ROWS, after, min(through + _LATE_NOTES_BYTES, extent.newest_lsn))
         if after < through <= found.complete_after:
             # Later notes have filled the reply.
-            remarks.append("the newest large transactions may be missing, and their counts too low")
+            remarks.append(
+                "the newest large transactions may be missing from the list, or their row counts may be too low"
+            )
             return await servers.notes(name, Topic.ROWS, after, through)
         return found
     except Unanswered as error:
-        remarks.append(f"large transactions may be missing, and counts too low: {error}")
+        remarks.append(f"large transactions may be missing from the list, or their row counts may be too low: {error}")
         return Notes.model_construct(notes=(), complete_after=after)
 
 

@@ -25,6 +25,8 @@ def history_for_page(connect: Callable[[str], AbstractAsyncContextManager[Server
         except CommandFailed as error:
             return Listing((), (str(error),))
         except TimeoutError:
-            return Listing((), (f"no list within {_SECONDS:g} s: try `history` with --since",))
+            return Listing(
+                (), (f"the history could not be listed within {_SECONDS:g} s: run the command `history` with --since",)
+            )
 
     return lambda name: json.dumps(asdict(asyncio.run_coroutine_threadsafe(search(name), loop).result()))

@@ -26,7 +26,7 @@ Bytes = Annotated[bytes, BeforeValidator(lambda text: bytes.fromhex(str(text)))]
 
 RECORD_ALIGNMENT = 8
 """This far before the end of a record is the last position that leaves the record out."""
-OLD_RELEASE = "its release cannot search the history: wait until it is updated, or name a time"
+OLD_RELEASE = "its release cannot search the history: wait until this page server is updated, or specify a time"
 
 _REQUEST_BYTES = 256 << 10
 """A request takes no further question beyond this size. Admin ports refuse more than 1 MiB."""
@@ -165,7 +165,9 @@ class Servers:
         try:
             return kind.model_validate(reply)
         except ValidationError as error:
-            raise Unanswered(f"{name}: this release does not understand its answer: {error}") from error
+            raise Unanswered(
+                f"{name}: this version of the command cannot read the page server's reply: {error}"
+            ) from error
 
     async def _send(self, name: str) -> None:
         if name in self._failures:
@@ -187,7 +189,7 @@ class Servers:
             is_old = isinstance(error, CallRefused) and error.word == "not_found"
             self._failures[name] = f"{name}: {OLD_RELEASE}" if is_old else str(error)
         except ValueError as error:
-            self._failures[name] = f"{name}: its answer does not fit the questions: {error}"
+            self._failures[name] = f"{name}: the page server's reply does not match the request: {error}"
 
 
 def written(lsn: int) -> str:

@@ -30,15 +30,17 @@ async def find_commit(servers: Servers, number: int) -> tuple[End, str]:
     end = (await servers.ends({xid: 0})).get(xid) if is_possible else None
     if end is None:
         raise CommandFailed(
-            f"the history has no commit of transaction {number}{_lag(extent)}: it is older than the history, "
-            "has not committed, or belongs to a state that a restore has left"
+            f"the history has no commit of transaction {number}{_lag(extent)}: the transaction is older than the "
+            "retained history, has not committed, or was discarded by a restore"
         )
     if not end.committed:
         raise CommandFailed(f"transaction {number} was rolled back, so it has changed nothing")
-    which = f"transaction {number}" if end.xid == xid else f"{number} is a part of transaction {end.xid}, which"
+    which = (
+        f"transaction {number}" if end.xid == xid else f"{number} is a subtransaction of transaction {end.xid}, which"
+    )
     committed = f"{which} committed at {time_text(end.time_us // 1000)}"
     if end.lsn - RECORD_ALIGNMENT < extent.horizon_lsn:
-        raise CommandFailed(f"{committed}, and the history no longer has the moment before it")
+        raise CommandFailed(f"{committed}, but the moment before that commit is older than the retained history")
     return end, committed
 
 
@@ -53,10 +55,14 @@ async def before_transaction(servers: Servers, number: int) -> TypedMoment:
         drops = await servers.notes(servers.first, Topic.DROPS, extent.horizon_lsn, end.lsn)
         if any(note.kind is Kind.DROPPED_DATABASE and note.xid == end.xid for note in drops.notes):
             raise CommandFailed(
-                f"{committed} and dropped a database, whose last moment cannot be found now: {error}"
+                f"{committed} and dropped a database, but the last moment at which that database was usable "
+                f"cannot be determined now: {error}"
             ) from error
         before_drop = None
-        committed += f"; if it was a DROP DATABASE that `history` does not list, this moment is too late ({error})"
+        committed += (
+            "; could not check whether it was a DROP DATABASE, "
+            f"in which case the database is already unusable at this moment ({error})"
+        )
     return before_drop or TypedMoment(written(end.lsn - RECORD_ALIGNMENT), committed)
 
 
@@ -75,11 +81,11 @@ async def restore_point(servers: Servers, name: bytes) -> TypedMoment | None:
     places = [f"{written(point.lsn)} of {time_text(point.time_us // 1000)}" for point in found[:_POINTS_SHOWN]]
     if len(found) > 1:
         raise CommandFailed(
-            f"{len(found)} restore points are named {printable(name)}: write the position of one: {', '.join(places)}"
+            f"{len(found)} restore points are named {printable(name)}: specify one by its WAL position: {', '.join(places)}"
         )
     if not found and extent.behind:
         raise CommandFailed(f"there is no restore point {printable(name)}{_lag(extent)}")
-    note = f"restore point {printable(name)} is position"
+    note = f"restore point {printable(name)} is at WAL position"
     return TypedMoment(written(found[0].lsn), f"{note} {places[0]}") if found else None
 
 
@@ -102,7 +108,7 @@ async def _before_dropped_database(servers: Servers, end: End, horizon: int, com
     if dropped is None:
         return None
     marked = await _first_position(horizon, end.lsn, deleters, bool)
-    instead = f"without the database, name position {written(end.lsn - RECORD_ALIGNMENT)}"
+    instead = f"without the database, specify the WAL position {written(end.lsn - RECORD_ALIGNMENT)}"
     if marked - RECORD_ALIGNMENT < horizon:
         raise CommandFailed(
             f"{committed}, and the history no longer has a moment at which the database was usable: to go back {instead}"
@@ -112,8 +118,8 @@ async def _before_dropped_database(servers: Servers, end: End, horizon: int, com
     cause = "an earlier, interrupted DROP DATABASE" if is_repeated else "DROP DATABASE"
     return TypedMoment(
         written(marked - RECORD_ALIGNMENT),
-        f"{committed}, but {cause} made the database unusable at {written(marked)}, so all commits since then are "
-        f"left out; to keep them, {instead}",
+        f"{committed}, but {cause} made the database unusable at {written(marked)}, so the moment before that is used, and later "
+        f"commits in all databases are left out; to keep those commits {instead}",
     )
 
 
@@ -128,4 +134,6 @@ async def _first_position(
 
 
 def _lag(extent: Extent) -> str:
-    return f" up to {written(extent.newest_lsn)}, where the page server waits for the log" if extent.behind else ""
+    return (
+        f" up to {written(extent.newest_lsn)} (the page server has not received later WAL yet)" if extent.behind else ""
+    )

@@ -132,8 +132,8 @@ def find_changes(
 ) -> Changes:
     """stack: closes the sessions. shells: of both branches. parts: picks the subtransactions of `xid` from some ids."""
     (before, old, defined), (after, new, redefined) = (_open_reader(stack, shell, database) for shell in shells)
-    obstacles = [(table, "it dropped the table") for oid, table in old.items() if oid not in new]
-    obstacles += [(table, "it created the table") for oid, table in new.items() if oid not in old]
+    obstacles = [(table, "the transaction dropped the table") for oid, table in old.items() if oid not in new]
+    obstacles += [(table, "the transaction created the table") for oid, table in new.items() if oid not in old]
     kept: list[Table] = []
     for table in (table for oid, table in new.items() if oid in old):
         was = old[table.oid]
@@ -143,7 +143,7 @@ def find_changes(
             table.root,
             table.is_unlogged,
         ):
-            obstacles.append((table, "it altered the table"))
+            obstacles.append((table, "the transaction altered the table"))
         elif table.kind != "p":
             kept.append(table)
     unseen = [table for table in kept if table.is_unlogged or table.kind == "f"]
@@ -169,12 +169,21 @@ def find_changes(
     for table in stored:
         if table.oid in jobs:
             if table.oid in oids or len({_digest(it, f"TABLE ONLY {table.name}") for it in (before, after)}) > 1:
-                obstacles.append((table, "it changed jobs of pg_cron, which no branch has as they were"))
+                obstacles.append((table, "the transaction changed pg_cron jobs, which cannot be reverted"))
         elif table.oid in overwritten:
-            obstacles.append((table, "the branch of the past has written to it, so a change cannot be ruled out"))
+            obstacles.append(
+                (
+                    table,
+                    "the table was written to in the temporary branch, so it is unknown whether the transaction changed it",
+                )
+            )
     changed = sorted((table for table in stored if table.oid in oids), key=lambda table: table.name)
-    obstacles += [(table, "it refreshed the materialized view") for table in changed if table.kind == "m"]
-    large = [(None, "it changed large objects")] if set(names) & set(_LARGE_OBJECTS) else []
+    obstacles += [(table, "the transaction refreshed the materialized view") for table in changed if table.kind == "m"]
+    large = (
+        [(None, "the transaction changed large objects, which cannot be reverted or skipped with --except")]
+        if set(names) & set(_LARGE_OBJECTS)
+        else []
+    )
     tables = tuple(table for table in changed if table.kind == "r")
     return Changes(before, after, tables, replaced, (*obstacles, *large), tuple(unseen), tuple(map(readable, names)))
 
@@ -254,5 +263,6 @@ def _find_places(before: Session, after: Session, xid: int, fill_blocks: str) ->
         session.run("CREATE INDEX ON pg_temp.changed (relation)")
     if any(session.holds(_WAS_VACUUMED) for session in (before, after)):
         raise CommandFailed(
-            "a vacuum has run in the branch of the past, so changed rows could be missed: use `recover`"
+            "a vacuum ran in the temporary branch, so some of the transaction's rows might not be found: "
+            "use `recover --table` to get a copy of the earlier rows"
         )

@@ -76,8 +76,9 @@ def read_owners(session: Session, oids: Collection[int], *, trusts_owners: bool)
             SELECT format('%s belongs to %s', min(oid::regclass::text), owner::regrole) {tables} GROUP BY owner ORDER BY 1
         """)
         raise CommandFailed(
-            f"nothing was changed, since tables of several owners are involved: {', '.join(map(readable, owned))}. "
-            "The functions in one owner's checks and indexes could use the rights of the others: --trust-owners accepts that."
+            f"the tables involved have different owners: {', '.join(map(readable, owned))}. "
+            "Functions in one owner's constraints and indexes would run with the privileges of all these owners. "
+            "If you trust the owners, add --trust-owners."
         )
     return owners
 
@@ -112,7 +113,9 @@ def owners_session(
             with Session(shell, superuser.database) as session:
                 session.run(_DROP_ROLES.format(own=role, prefix=_PREFIX))
         except CommandFailed as error:
-            person.remark(f"the role {role} may be left, and cannot be used to log in: {error}")
+            person.remark(
+                f"could not drop the temporary role {role}; nobody can log in as it, and a later run cleans it up: {error}"
+            )
 
 
 def readers_session(shell: PrimaryShell, superuser: Session) -> Session:
@@ -157,7 +160,11 @@ def refuse_side_effects(session: Session, oids: Collection[int]) -> None:
         UNION SELECT format('deferred the trigger %I', tgname) FROM pg_trigger
         WHERE tgrelid = {written} AND tgdeferrable AND tgenabled IN ('A', 'R') ORDER BY 1
     """):
-        raise CommandFailed(f"a function in a check or an index has {' and '.join(map(readable, effects))}")
+        raise CommandFailed(
+            f"a function in a constraint or an index has {' and '.join(map(readable, effects))}. "
+            "Such side effects are not allowed, because triggers do not fire during a revert: "
+            "skip the table that uses the function with --except"
+        )
 
 
 def _new_name() -> str:
@@ -184,8 +191,8 @@ def _log_in(shell: PrimaryShell, superuser: Session, role: str, rights: str, rep
     try:
         session = Confined(shell, Database(superuser.side, where, password), role)
     except CommandFailed as error:
-        needs = "a free connection, and that spec.postgres.hba admits it with a password at the local socket"
-        raise CommandFailed(f"{error}\nThis command logs in as a temporary role, which needs {needs}.") from error
+        needs = "a free connection slot, and spec.postgres.hba must allow its password login on the Unix socket"
+        raise CommandFailed(f"{error}\nThis command logs in as a temporary role. That needs {needs}.") from error
     try:
         superuser.run(f"ALTER ROLE {role} NOLOGIN PASSWORD NULL")
         session.run(OWN_SETTINGS)

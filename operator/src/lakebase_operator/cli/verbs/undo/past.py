@@ -83,4 +83,4 @@ def _delete(host: Target, person: Person, name: str) -> None:
         if host.branches.find(name) is not None:
             host.branches.mark_deleted(name)
     except CommandFailed as error:
-        person.remark(f"branch {name} is left, and expires: {error}")
+        person.remark(f"could not delete the temporary branch {name}, which will expire by itself: {error}")

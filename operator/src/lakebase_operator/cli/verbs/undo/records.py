@@ -111,7 +111,9 @@ class Records:
             return False
         is_own = f"relowner = current_user::regrole AND obj_description(oid, 'pg_class') = '{_MARK}'"
         if not superuser.holds(f"SELECT {is_own} FROM pg_class WHERE oid = '{table}'::regclass"):
-            raise CommandFailed(f"there is a table {table} that this command has not made: rename it")
+            raise CommandFailed(
+                f"`revert` lists conflicts in {table}, but a table that it did not create has that name: rename that table"
+            )
         return True
 
 

@@ -23,6 +23,7 @@ from lakebase_operator.cli.verbs.migrate.psql import (
     identifier,
     literal,
 )
+from lakebase_operator.cli.verbs.undo.effect import Effect
 from lakebase_operator.cli.verbs.undo.logins import as_owner, owners_session, read_owners, reserve_branch
 from lakebase_operator.cli.verbs.undo.past import past_branches, typed_moment
 from lakebase_operator.cli.verbs.undo.sessions import (
@@ -38,6 +39,7 @@ from lakebase_operator.cli.verbs.undo.sessions import (
 from lakebase_operator.cli.verbs.undo.tables import Table, linked_tables, oid_array, read_foreign_keys, read_tables
 from lakebase_operator.platform.user_messages import CommandFailed
 
+_UNCHANGED = "No existing data was changed."
 _NAME_BYTES = 63
 _HEAD_LINES_MAX = 100
 """A dump that has not created its database by then is not loaded."""
@@ -80,30 +82,33 @@ def recover(
     timeout: float,
 ) -> str:
     """Returns the name of the copy, after printing it. With a table, the database is where that is. Raises: CommandFailed."""
-    if at is None and before is None:
-        raise CommandFailed("name the moment: --before TRANSACTION or --at MOMENT")
-    if table is None and not trusts_owners:
-        raise CommandFailed(
-            "a database is copied like any dump, by the superuser, so the functions in its owners' checks and indexes "
-            "run with all rights on this server: --trust-owners accepts that, and --table copies a table without it"
-        )
-    moment = typed_moment(target, person, at, before)
-    label = re.sub("[^0-9a-z]+", "_", re.sub("[-:]", "", (moment or f"{person.now():%Y%m%dt%H%M%Sz}").lower()))
-    name = f"recovered_{label if before is None else before}"
-    database = database or application_database(target)
-    with (
-        past_branches(target, person, [moment], timeout) as (branch,),
-        branch.primary_shell() as then,
-        target.primary_shell() as now,
-    ):
-        if table is None:
-            return _recover_database(person, then, now, target.name, database, name)
-        with connect(then, database, PAST) as past, connect(now, database, target.name) as live:
-            return _recover_table(person, then, now, past, live, table, name, trusts_owners)
+    with Effect(f"{_UNCHANGED} No copy was made.") as effect:
+        if at is None and before is None:
+            raise CommandFailed("specify the moment to copy from, with --before TRANSACTION or --at MOMENT")
+        if table is None and not trusts_owners:
+            raise CommandFailed(
+                "a whole database is restored from a dump by the superuser, so functions in its constraints and indexes "
+                "run with superuser privileges. If you trust the roles that own its objects, add --trust-owners. "
+                "Otherwise, copy single tables with --table."
+            )
+        moment = typed_moment(target, person, at, before)
+        label = re.sub("[^0-9a-z]+", "_", re.sub("[-:]", "", (moment or f"{person.now():%Y%m%dt%H%M%Sz}").lower()))
+        name = f"recovered_{label if before is None else before}"
+        database = database or application_database(target)
+        with (
+            past_branches(target, person, [moment], timeout) as (branch,),
+            branch.primary_shell() as then,
+            target.primary_shell() as now,
+        ):
+            if table is None:
+                return _recover_database(person, effect, then, now, target.name, database, name)
+            with connect(then, database, PAST) as past, connect(now, database, target.name) as live:
+                return _recover_table(person, effect, then, now, past, live, table, name, trusts_owners)
 
 
 def _recover_table(
     person: Person,
+    effect: Effect,
     then: PrimaryShell,
     now: PrimaryShell,
     past: Session,
@@ -115,7 +120,9 @@ def _recover_table(
     """past, live: the superuser's sessions."""
     # Both would change the schema's privileges, and PostgreSQL would fail the second with an internal error.
     if not live.holds(f"pg_try_advisory_lock(hashtextextended('lakebase {schema}', 0))"):
-        raise CommandFailed(f"another `recover` is copying a table into {schema}: run this one after it")
+        raise CommandFailed(
+            f"another `recover` is copying a table into the schema {schema}: try again when it has finished"
+        )
     reserve_branch(past)
     originals = _family(past, typed)
     original, owner = readable(originals[0].name), originals[0].owner
@@ -125,7 +132,9 @@ def _recover_table(
         copy = _describe(then, past, source, originals, schema)
         name = readable(copy.tables[0].name)
         if live.holds(f"to_regclass({literal(copy.tables[0].name)}) IS NOT NULL"):
-            raise CommandFailed(f"{name} exists already, and is left as it is: drop or rename it first")
+            raise CommandFailed(
+                f"the copy would be named {name}, which already exists: drop or rename that table first"
+            )
         # Beside a table that still exists, a copy with foreign keys would only keep rows of other tables from being deleted.
         is_gone = live.holds(f"to_regclass({literal(originals[0].name)}) IS NULL")
         keys = [it for it in copy.parts if is_gone and it.referenced and _belongs_to(live, it.referenced, owner)]
@@ -137,10 +146,15 @@ def _recover_table(
             # The owner may create only within this transaction, so a killed command leaves it no right.
             destination.run(f"BEGIN; GRANT CREATE ON SCHEMA {schema} TO {owner}")
             rows, added = _create(source, destination, copy, owner, keys)
+            effect.text = f"{_UNCHANGED} The commit was not confirmed: if {name} exists, it is the complete copy."
             destination.run(f"REVOKE CREATE ON SCHEMA {schema} FROM {owner} CASCADE; COMMIT")
-    person.tell(f"{name} has the {rows:,} row{'s' * (rows != 1)} of {original}, for {readable(owner)} alone.")
+            effect.text = f"{_UNCHANGED} The copy {name} is complete."
+    person.tell(
+        f"{name} has the {rows:,} row{'s' * (rows != 1)} of {original}. Its owner is {readable(owner)}, and it has no grants."
+    )
     if left_out := [it for it in copy.parts if it not in added]:
-        person.tell("\n  ".join(["Left out, and yours to add:", *(f"{readable(it.definition)};" for it in left_out)]))
+        heading = "These foreign keys, triggers or rules were not copied. To add them, run:"
+        person.tell("\n  ".join([heading, *(f"{readable(it.definition)};" for it in left_out)]))
     return name
 
 
@@ -200,9 +214,12 @@ def _family(past: Session, typed: str) -> list[Table]:
     """)
     named = [tables[int(oid)] for oid in found if int(oid) in tables]
     if not named:
-        raise CommandFailed(f"there was no table {typed} at that moment: --database names another database")
+        raise CommandFailed(
+            f"there was no table {typed} at that moment: choose another moment, or specify its database with --database"
+        )
     if len(named) > 1:
-        raise CommandFailed(f"--table: write one of {', '.join(readable(table.name) for table in named)}")
+        names = ", ".join(readable(table.name) for table in named)
+        raise CommandFailed(f"--table: several schemas had a table of that name: specify one of {names}")
     below = past.texts(f"""
         WITH RECURSIVE family (oid) AS (
           SELECT {named[0].oid}::oid UNION SELECT inhrelid FROM pg_inherits JOIN family ON inhparent = oid
@@ -211,7 +228,9 @@ def _family(past: Session, typed: str) -> list[Table]:
     family = [named[0], *(tables[int(oid)] for oid in below)]
     for table in family:
         if table.is_unlogged or table.kind not in ("r", "p"):
-            raise CommandFailed(f"{readable(table.name)} is unlogged, foreign or a view, so it cannot be recovered")
+            raise CommandFailed(
+                f"{readable(table.name)} is an unlogged table, a foreign table or a materialized view, so it cannot be recovered"
+            )
     return family
 
 
@@ -297,7 +316,7 @@ def _succeeds(live: Session, owner: str, statement: str) -> bool:
 
 
 def _recover_database(
-    person: Person, then: PrimaryShell, now: PrimaryShell, side: str, database: str, suffix: str
+    person: Person, effect: Effect, then: PrimaryShell, now: PrimaryShell, side: str, database: str, suffix: str
 ) -> str:
     """The copy gets its name and admits clients when it is complete, so that a part is never taken for the whole."""
     name = f"{database.encode()[: _NAME_BYTES - len(suffix) - 1].decode(errors='ignore')}_{suffix}"
@@ -307,9 +326,11 @@ def _recover_database(
     )
     with connect(then, entrance, PAST) as past, connect(now, entrance, side) as live:
         if not (limits := past.texts(f"SELECT datconnlimit FROM pg_database WHERE datname = {literal(database)}")):
-            raise CommandFailed(f"there was no database {database} at that moment")
+            raise CommandFailed(f"there was no database {database} at that moment: check the name and the moment")
         if live.holds(f"EXISTS (SELECT FROM pg_database WHERE datname = {literal(name)})"):
-            raise CommandFailed(f"the database {name} exists already, and is left as it is: drop or rename it first")
+            raise CommandFailed(
+                f"the copy would be named {name}, which already exists: drop or rename that database first"
+            )
         past.run(f"""
             ALTER DATABASE {identifier(database)} ALLOW_CONNECTIONS false;
             SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = {literal(database)};
@@ -317,17 +338,24 @@ def _recover_database(
             ALTER DATABASE {unfinished} ALLOW_CONNECTIONS true IS_TEMPLATE false CONNECTION LIMIT -1
         """)
         person.progress(f"copying the database {database}")
+        effect.text = f"{_UNCHANGED} The copy was not finished: if a database {unfinished} remains, drop it."
         try:
             _pipe_dump(then, superuser_at(then, unfinished, PAST), now, live.database)
         except BaseException:
             live.run(f"DROP DATABASE IF EXISTS {unfinished} WITH (FORCE)")
             raise
+        effect.text = (
+            f"{_UNCHANGED} If the database {name} exists, it is the complete copy; otherwise drop {unfinished}."
+        )
         live.run(f"""
             SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{unfinished}';
             BEGIN; ALTER DATABASE {unfinished} RENAME TO {identifier(name)};
             ALTER DATABASE {identifier(name)} CONNECTION LIMIT {int(limits[0])}; COMMIT
         """)
-    person.tell(f"The database {name} is a copy of {database} as it was, with the same owners and privileges.")
+    effect.text = f"{_UNCHANGED} The copy {name} is complete."
+    person.tell(
+        f"The new database {name} is a copy of {database} as of that moment, with the same owners and privileges."
+    )
     return name
 
 
@@ -376,7 +404,7 @@ def _forward_closed(dump: IO[bytes], load: IO[bytes]) -> None:
         if not line:
             return  # pg_dump has failed, and says why.
         load.write(line)
-    raise CommandFailed("pg_dump has written no CREATE DATABASE")
+    raise CommandFailed("the output of pg_dump has no CREATE DATABASE statement, so it cannot be restored")
 
 
 def _program(shell: PrimaryShell, program: str, database: Database, *arguments: str) -> list[str]:

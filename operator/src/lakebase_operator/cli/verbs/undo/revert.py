@@ -11,6 +11,7 @@ from lakebase_operator.cli.verbs.history import search
 from lakebase_operator.cli.verbs.migrate.psql import Session, literal
 from lakebase_operator.cli.verbs.undo import conflicts
 from lakebase_operator.cli.verbs.undo.changes import Changes, find_changes
+from lakebase_operator.cli.verbs.undo.effect import Effect
 from lakebase_operator.cli.verbs.undo.logins import owners_session, read_owners, refuse_side_effects
 from lakebase_operator.cli.verbs.undo.past import past_branches
 from lakebase_operator.cli.verbs.undo.records import Records
@@ -34,7 +35,7 @@ from lakebase_operator.platform.user_messages import CommandFailed
 
 _WORK_MEM = "32MB"
 """With the default of 4MB, a million rows are joined in hundreds of batches."""
-_STAYS = "Not taken back: DDL, sequences, and what later transactions derived from the wrong rows."
+_STAYS = "A revert does not undo DDL, sequence values, or data that later transactions derived from the wrong rows."
 
 
 @dataclass(frozen=True)
@@ -75,6 +76,7 @@ class _Present:
     """Has the rights of `owners`."""
     owners: Sequence[str]
     records: Records
+    effect: Effect
 
 
 def revert(
@@ -101,8 +103,13 @@ def revert(
 
 def why_not_applied(outcome: Outcome) -> str:
     """Returns the error for an `--apply` that has changed nothing."""
-    advice = "--skip-conflicts takes back the others" if any(it.rows for it in outcome.tables) else "no row can go back"
-    return f"nothing was changed, since rows have conflicts (recovered_{outcome.transaction}.conflicts): {advice}"
+    advice = "add --skip-conflicts to revert the other rows"
+    if not any(it.rows for it in outcome.tables):
+        advice = "no row is free of conflicts, so correct the rows by hand"
+    return (
+        "nothing was changed, because rows conflict with later changes "
+        f"(see the table recovered_{outcome.transaction}.conflicts): {advice}"
+    )
 
 
 def take_back(
@@ -116,11 +123,12 @@ def take_back(
     seconds: float,
 ) -> Outcome:
     """Previews or applies the revert. seconds: to wait for the branches. Raises: CommandFailed."""
-    target.check_running()
-    end, committed = search(target.page_servers, lambda servers: find_commit(servers, transaction))
-    person.remark(committed)
-    moments = [written(end.lsn - RECORD_ALIGNMENT), written(end.lsn)]
-    with past_branches(target, person, moments, seconds) as branches, ExitStack() as stack:
+    with Effect("No rows were changed.") as effect, ExitStack() as stack:
+        target.check_running()
+        end, committed = search(target.page_servers, lambda servers: find_commit(servers, transaction))
+        person.remark(committed)
+        moments = [written(end.lsn - RECORD_ALIGNMENT), written(end.lsn)]
+        branches = stack.enter_context(past_branches(target, person, moments, seconds))
         shells = [stack.enter_context(branch.primary_shell()) for branch in branches]
         person.progress("looking for the transaction's rows")
         shell = stack.enter_context(target.primary_shell())
@@ -130,8 +138,8 @@ def take_back(
         left_out = _excepted(changes.before, changes.after, excepted)
         tables = [table for table in changes.tables if left_out.keys().isdisjoint((table.oid, table.root))]
         plan = _plan(superuser, changes, tables, left_out.keys())
-        ddl = f": it changed {', '.join(changes.catalogs)}, and DDL is not taken back" if changes.catalogs else ""
-        nothing = f"transaction {end.xid} has changed no row that could go back{ddl}"
+        ddl = f": its DDL, which changed {', '.join(changes.catalogs)}, is not undone" if changes.catalogs else ""
+        nothing = f"transaction {end.xid} changed no rows that can be reverted{ddl}"
         if not plan:
             raise CommandFailed(nothing)
         records = Records(f"recovered_{end.xid}", written(end.lsn))
@@ -140,15 +148,17 @@ def take_back(
         live = stack.enter_context(owners_session(shell, person, superuser, owners, fires_triggers=not applies))
         # One transaction, so that nothing of an owner's code is committed before `refuse_side_effects` has seen it.
         live.run(f"BEGIN; SET LOCAL work_mem = '{_WORK_MEM}'")
-        present = _Present(superuser, live, owners, records)
+        present = _Present(superuser, live, owners, records, effect)
         plan = _load(present, person, changes, tables, plan)
         earlier = max((steps.reverted_by or 0 for steps in plan), default=0)
         plan = [steps for steps in plan if live.holds(f"EXISTS (TABLE {steps.name})")]
         if not plan:
-            raise CommandFailed(f"transaction {earlier} has taken it back already" if earlier else nothing)
+            raise CommandFailed(
+                f"transaction {end.xid} was already reverted by transaction {earlier}" if earlier else nothing
+            )
         if earlier:
-            person.remark(f"transaction {earlier} has taken back a part already: this is the rest")
-        person.progress("comparing them with the present rows")
+            person.remark(f"transaction {earlier} already reverted some of the rows: this run covers only the others")
+        person.progress("comparing the transaction's rows with the current rows")
         outcome = Outcome(end.xid, database, (), tuple(left_out.values()), changes.catalogs)
         return _settle(present, person, plan, outcome, applies, skips_conflicts)
 
@@ -164,8 +174,8 @@ def _search_databases(
                 stack.enter_context(sessions.pop_all())
                 return name, changes
     raise CommandFailed(
-        f"transaction {end.xid} has changed no row of a logged table in a database that accepts connections: "
-        "for a dropped database, use `recover --database`"
+        f"transaction {end.xid} changed no row of a logged table in any database that accepts connections. "
+        "If it dropped a database, use `recover --database`"
     )
 
 
@@ -194,7 +204,9 @@ def _excepted(before: Session, after: Session, names: Sequence[str]) -> dict[int
         if "." in name:
             query = f"SELECT to_regclass({literal(name)})::oid"
         if not (oids := after.texts(query) or before.texts(query)):
-            raise CommandFailed(f"--except: there was no table {name}: write it as SCHEMA.TABLE")
+            raise CommandFailed(
+                f"--except: no table {name} existed when the transaction committed: write it as SCHEMA.TABLE"
+            )
         found[int(oids[0])] = name
     return found
 
@@ -205,14 +217,14 @@ def _plan(live: Session, changes: Changes, tables: Sequence[Table], left_out: Co
     problems = list(changes.obstacles)
     for table in changes.unseen:
         kind = "an unlogged" if table.is_unlogged else "a foreign"
-        problems.append((table, f"{kind} table has no history, so a change to it cannot be ruled out"))
+        problems.append((table, f"{kind} table has no history, so it is unknown whether the transaction changed it"))
     for table in tables:
         if table.oid not in present:
-            problems.append((table, "the table was dropped since"))
+            problems.append((table, "the table was dropped after the transaction"))
         elif present[table.oid].columns != table.columns:
-            problems.append((table, "its columns were changed since"))
+            problems.append((table, "the table's columns were changed after the transaction"))
         elif present[table.oid].root != table.root:
-            problems.append((table, "it was attached or detached as a partition since"))
+            problems.append((table, "the table was attached or detached as a partition after the transaction"))
     _refuse(
         [
             why if table is None else f"{table.name}: {why}"
@@ -227,8 +239,11 @@ def _plan(live: Session, changes: Changes, tables: Sequence[Table], left_out: Co
 def _refuse(problems: Sequence[str]) -> None:
     if problems:
         lines = "".join(f"\n  {readable(problem)}" for problem in problems)
-        advice = "`recover` copies a table as it was, and --except TABLE takes back the rest without one."
-        raise CommandFailed(f"nothing was changed, since the transaction cannot be taken back whole:{lines}\n{advice}")
+        advice = (
+            "Add --except TABLE for each listed table to revert only the other tables. "
+            "To get a copy of a table's earlier rows, use `recover --table`."
+        )
+        raise CommandFailed(f"the transaction cannot be reverted completely:{lines}\n{advice}")
 
 
 def _touched(session: Session, records: Records, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> set[int]:
@@ -241,7 +256,7 @@ def _touched(session: Session, records: Records, plan: Sequence[Steps], keys: Se
 def _check_owners(present: _Present, oids: Collection[int]) -> None:
     """Raises: CommandFailed if a table of a further owner has become involved since the login."""
     if not set(read_owners(present.live, oids, trusts_owners=True)) <= set(present.owners):
-        raise CommandFailed("a table was altered just now: run the command again")
+        raise CommandFailed("another session altered a table while this command ran: run the command again")
 
 
 def _load(
@@ -268,37 +283,39 @@ def _settle(
     live, records, oids = present.live, present.records, [steps.table.oid for steps in plan]
     if applies:
         records.prepare(present.superuser, plan)
-    try:
-        if applies:
-            _lock_tables(live, plan)
-        keys = read_foreign_keys(live, oids)
-        _check_owners(present, _touched(live, records, plan, keys))
-        if applies:
-            conflicts.lock_rows(live, plan, keys)
-        conflicts.mark_conflicts(live, plan, keys)
-        outcome = replace(outcome, tables=tuple(_count(live, steps) for steps in plan))
-        if applies and (skips_conflicts or not outcome.conflicts) and any(table.rows for table in outcome.tables):
-            outcome = replace(outcome, reverted_by=records.note_revert(live, plan))
-            for steps in plan:
-                carry_out(live, steps)
-            conflicts.check_written(live, plan, keys)
-        refuse_side_effects(live, {*oids, *records.find_notes(live, plan).values()})
-    except CommandFailed as error:
-        raise CommandFailed(f"nothing was changed: {error}") from error
-    try:
-        # The next transaction only reads the conflicts, and is never committed.
-        live.run("COMMIT AND CHAIN")
-    except CommandFailed as error:
-        raise CommandFailed(
-            f"{error}\nThe commit was not confirmed: the same command says whether it happened."
-        ) from error
+    if applies:
+        _lock_tables(live, plan)
+    keys = read_foreign_keys(live, oids)
+    _check_owners(present, _touched(live, records, plan, keys))
+    if applies:
+        conflicts.lock_rows(live, plan, keys)
+    conflicts.mark_conflicts(live, plan, keys)
+    outcome = replace(outcome, tables=tuple(_count(live, steps) for steps in plan))
+    if applies and (skips_conflicts or not outcome.conflicts) and any(table.rows for table in outcome.tables):
+        outcome = replace(outcome, reverted_by=records.note_revert(live, plan))
+        for steps in plan:
+            carry_out(live, steps)
+        conflicts.check_written(live, plan, keys)
+    refuse_side_effects(live, {*oids, *records.find_notes(live, plan).values()})
+    if outcome.reverted_by is not None:
+        present.effect.text = (
+            "The commit was not confirmed, so the revert may or may not have been applied. "
+            "Run the command again without --apply: it reports if the rows were already reverted."
+        )
+    # The next transaction only reads the conflicts, and is never committed.
+    live.run("COMMIT AND CHAIN")
+    if outcome.reverted_by is not None:
+        present.effect.text = f"The revert was applied, as transaction {outcome.reverted_by}."
     try:
         if outcome.conflicts and not applies:
             records.prepare(present.superuser, plan)
         records.keep_conflicts(present.superuser, live, plan)
     except CommandFailed as error:
         # The rows may be back already, and that must be told.
-        person.remark(f"the conflicts could not be stored in {records.schema}.conflicts: {error}")
+        person.remark(
+            f"{present.effect.text} The list of conflicting rows could not be saved, "
+            f"so the table {records.schema}.conflicts may be missing or out of date: {error}"
+        )
     return outcome
 
 
@@ -308,7 +325,9 @@ def _lock_tables(live: Session, plan: Sequence[Steps]) -> None:
     present = read_tables(live)
     for steps in plan:
         if present.get(steps.table.oid) != steps.table or tuple(read_uniques(live, steps.table)) != steps.uniques:
-            raise CommandFailed(f"{readable(steps.table.name)} was altered just now: run the command again")
+            raise CommandFailed(
+                f"another session altered {readable(steps.table.name)} while this command ran: run the command again"
+            )
     _refuse(read_obstacles(live, [steps.table.oid for steps in plan]))
 
 
@@ -331,13 +350,13 @@ def _text(target: Target, outcome: Outcome, applies: bool) -> str:
             f"  {table.table}: {table.rows:,} row{'s' * (table.rows != 1)} {verb}{stuck * bool(table.conflicts)}"
         )
     if outcome.left_out:
-        lines.append(f"Left as they are: {', '.join(outcome.left_out)}.")
+        lines.append(f"Skipped because of --except: {', '.join(outcome.left_out)}.")
     if outcome.catalogs:
         lines.append(f"It also ran DDL, which changed {', '.join(outcome.catalogs)}.")
     lines.append(_STAYS)
     if outcome.reverted_by is not None:
         again = f"{target.command('revert')} {outcome.reverted_by}"
-        lines.append(f"This was transaction {outcome.reverted_by}, which `{again}` takes back in turn.")
+        lines.append(f"The revert was committed as transaction {outcome.reverted_by}. To undo it, run `{again}`.")
     elif not applies:
-        lines.append(f"Nothing was changed. Apply it with --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
+        lines.append(f"Nothing was changed. To revert, add --apply{' --skip-conflicts' * bool(outcome.conflicts)}.")
     return "\n".join(lines)

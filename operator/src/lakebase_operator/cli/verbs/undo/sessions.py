@@ -10,7 +10,7 @@ from lakebase_operator.cli.verbs.migrate.psql import Database, Session, shown
 from lakebase_operator.platform.history.catalog import printable
 from lakebase_operator.platform.user_messages import CommandFailed
 
-PAST = "the branch of the past"
+PAST = "the temporary branch"
 OWN_SETTINGS = "SET application_name = 'lakebase undo'; SET array_nulls = on"
 
 _END_OF_COPY = re.compile(rb"^\\\.", re.MULTILINE)
@@ -43,7 +43,9 @@ def copy_rows(source: Session, query: str, destination: Session, table: str) -> 
     for lines in source.stream():
         # No row begins so, but the text of an error could, and psql would take what follows for commands.
         if _END_OF_COPY.search(lines):
-            raise CommandFailed(f"{source.side}: a function has failed or printed something while rows were read")
+            raise CommandFailed(
+                f"{source.side}: reading rows stopped, because a function raised an error or printed a message"
+            )
         destination.write(lines)
     destination.write(b"\\.\n")
     # Not an empty statement: psql 17.12 would take that for another COPY, and skip its further input.
@@ -60,7 +62,9 @@ def open_schema(session: Session, schema: str, owners: Iterable[str]) -> None:
         acl = f"(SELECT nspacl FROM pg_namespace WHERE nspname = '{schema}')"
         revoke_defaults(session, f"SCHEMA {schema}", acl, "current_user::regrole")
     elif not session.holds(f"SELECT nspowner = current_user::regrole FROM pg_namespace WHERE nspname = '{schema}'"):
-        raise CommandFailed(f"there is a schema {schema} that this command has not made: rename it")
+        raise CommandFailed(
+            f"this command needs the schema name {schema}, but another role owns a schema of that name: rename that schema"
+        )
     session.run("".join(f"GRANT USAGE ON SCHEMA {schema} TO {owner};" for owner in sorted(set(owners))))
 
 

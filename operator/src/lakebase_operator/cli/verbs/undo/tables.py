@@ -145,18 +145,18 @@ def read_obstacles(session: Session, oids: Sequence[int]) -> list[str]:
     """Returns why rows of these tables cannot be put back exactly."""
     tables = f"ANY ({oid_array(oids)})"
     return session.texts(f"""
-        SELECT format('%s: trigger %I is enabled ALWAYS or for replicas, so it would fire again', tgrelid::regclass, tgname)
+        SELECT format('%s: trigger %I is enabled ALWAYS or REPLICA, so it would fire again', tgrelid::regclass, tgname)
         FROM pg_trigger WHERE tgrelid = {tables} AND tgenabled IN ('A', 'R')
-        UNION ALL SELECT format('%s: rule %I is enabled ALWAYS or for replicas', ev_class::regclass, rulename)
+        UNION ALL SELECT format('%s: rule %I is enabled ALWAYS or REPLICA, so it would fire again', ev_class::regclass, rulename)
         FROM pg_rewrite WHERE ev_class = {tables} AND ev_enabled IN ('A', 'R')
-        UNION ALL SELECT format('%s: row security is forced on its owner', c.oid::regclass)
+        UNION ALL SELECT format('%s: FORCE ROW LEVEL SECURITY could hide rows from the revert', c.oid::regclass)
         FROM pg_class c JOIN pg_roles r ON r.oid = relowner
         WHERE c.oid IN (SELECT each FROM unnest({oid_array(oids)}) AS each
                         UNION SELECT pg_partition_ancestors(each) FROM unnest({oid_array(oids)}) AS each)
           AND relrowsecurity AND relforcerowsecurity AND NOT rolsuper AND NOT rolbypassrls
-        UNION ALL SELECT format('%s: the deferrable constraint %s cannot be checked', indrelid::regclass, indexrelid::regclass)
+        UNION ALL SELECT format('%s: revert cannot check the deferrable constraint %s', indrelid::regclass, indexrelid::regclass)
         FROM pg_index WHERE indrelid = {tables} AND NOT indimmediate AND (indisexclusion OR indnullsnotdistinct)
-        UNION ALL SELECT format('%s: the foreign key %I has a PERIOD, and cannot be checked', conrelid::regclass, conname)
+        UNION ALL SELECT format('%s: revert cannot check the foreign key %I, which has a PERIOD', conrelid::regclass, conname)
         FROM pg_constraint c
         WHERE contype = 'f' AND to_jsonb(c) ->> 'conperiod' = 'true' AND (conrelid = {tables} OR confrelid = {tables})
     """)

@@ -34,7 +34,9 @@ def written_blocks(
         with PastWal(after) as wal:
             moved = {write.file for stretch in wal.backwards(wal.end, database) for write in stretch.writes()}
     except Unreadable as error:
-        person.remark(f"the transaction's WAL cannot be read, so the search takes longer: {error}")
+        person.remark(
+            f"the transaction's WAL cannot be read, so the tables are searched instead, which is slower: {error}"
+        )
         return None
     return {file: None if file in moved else numbers for file, numbers in blocks.items()}
 
@@ -50,7 +52,7 @@ def blocks_in_log(wal: PastWal, end: End, database: int, bytes_max: int) -> dict
         if commits and commits[0].xid == end.xid and (only_xid is None or not commits[0].subtransactions):
             break
     else:
-        raise Unreadable("the log has another record in the place of the commit")
+        raise Unreadable("the WAL does not have the commit record at the expected position")
     blocks, own = defaultdict[int, set[int]](set), {end.xid, *commits[0].subtransactions}
     for stretch in chain([last], stretches):
         for write in stretch.writes():
