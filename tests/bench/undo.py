@@ -1,4 +1,4 @@
-"""undo: how long `psql --at` and `revert --apply` take in a lakebase that grows from 0.5 to 5 GB, while a client commits."""
+"""undo: how long `psql --at` and `revert --apply` take in one lakebase with tables of 0.5 and 5 GB, while a client commits."""
 
 import os
 import re
@@ -41,9 +41,12 @@ def measure() -> Generator[Row]:
     """The few rows are each in a block of their own, and the many are neighbours."""
     with LocalLakebase() as lakebase:
         load(lakebase, "small", SMALL_ROWS)
-        small = [revert(lakebase, "small", FEW_ROWS, SMALL_ROWS // FEW_ROWS) for _ in range(ROUNDS)]
         load(lakebase, "large", LARGE_ROWS)
-        large = [revert(lakebase, "large", FEW_ROWS, LARGE_ROWS // FEW_ROWS) for _ in range(ROUNDS)]
+        small: list[Revert] = []
+        large: list[Revert] = []
+        for _ in range(ROUNDS):
+            small.append(revert(lakebase, "small", FEW_ROWS, SMALL_ROWS // FEW_ROWS))
+            large.append(revert(lakebase, "large", FEW_ROWS, LARGE_ROWS // FEW_ROWS))
         reads = [first_row_seconds(lakebase, "large") for _ in range(ROUNDS)]
         yield from rows(small, large, reads, revert(lakebase, "large", MANY_ROWS, 1))
 

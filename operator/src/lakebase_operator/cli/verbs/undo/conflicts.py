@@ -21,8 +21,8 @@ def lock_rows(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) 
     for steps in plan:
         if key := steps.key:
             same = equal("t", key.columns, key.operators, "(s.new)", key.columns)
-            rows = f"SELECT FROM ONLY {steps.table.name} t, {steps.name} s WHERE {same} FOR UPDATE OF t"
-            live.run(f"SELECT count(*) FROM ({rows}) AS locked")
+            row = f"SELECT FROM ONLY {steps.table.name} t WHERE {same} FOR UPDATE"
+            live.run(f"SELECT count(*) FROM {steps.name} s, LATERAL ({row}) AS locked WHERE s.became IS NOT NULL")
     _lock_parents(live, plan, keys)
 
 
@@ -41,7 +41,7 @@ def check_written(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKe
     _lock_parents(live, plan, keys)
     for steps, why, condition in _violations(plan, keys, pending=()):
         if live.holds(f"EXISTS (SELECT FROM {steps.name} s WHERE s.conflict IS NULL AND {condition})"):
-            raise CommandFailed(f"a row of {readable(steps.table.name)} cannot go back: {why}")
+            raise CommandFailed(f"a row of {readable(steps.table.name)} cannot be reverted: {why}")
 
 
 def _mark(live: Session, rules: Sequence[tuple[Steps, str, str]]) -> None:
@@ -54,7 +54,10 @@ def _mark(live: Session, rules: Sequence[tuple[Steps, str, str]]) -> None:
     for _ in range(_ROUNDS_MAX):
         if set(live.run(marks)) <= {"0"}:
             return
-    raise CommandFailed(f"conflicts lead to further conflicts, more than {_ROUNDS_MAX} rows deep: use `recover`")
+    raise CommandFailed(
+        f"each skipped row causes another conflict, in a chain of more than {_ROUNDS_MAX} rows: "
+        "use `recover --table` to get a copy of the earlier rows"
+    )
 
 
 def _lock_parents(live: Session, plan: Sequence[Steps], keys: Sequence[ForeignKey]) -> None:
@@ -128,7 +131,10 @@ def _foreign_violations(steps: Steps, key: ForeignKey, pending: Sequence[Steps])
     if steps.table.oid in key.parent_tables:
         index = next((unique for unique in steps.uniques if set(unique.columns) == set(key.parent_columns)), None)
         if index is None:
-            raise CommandFailed(f"{readable(steps.table.name)}: the index for {readable(key.name)} is not valid")
+            raise CommandFailed(
+                f"{readable(steps.table.name)}: the unique index that the foreign key "
+                f"{readable(key.name)} refers to is not valid: rebuild it with REINDEX"
+            )
         columns, operators = index.columns, index.operators
         # Another row may take over the key, as when the mistake has swapped two.
         heir = equal("t", columns, operators, "(s.new)", columns)

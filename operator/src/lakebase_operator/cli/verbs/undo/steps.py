@@ -127,13 +127,17 @@ def carry_out(live: Session, steps: Steps) -> None:
             f'SELECT count(*) FROM (SELECT s.was COLLATE "C" FROM {inserts} EXCEPT ALL TABLE written) AS missing',
         ),
     )
+    # Other joins would read the whole table, and spill the wide steps to disk.
+    live.run("SET enable_hashjoin = off; SET enable_mergejoin = off")
     for rows, statement, count in statements:
         if not live.holds(f"EXISTS (SELECT FROM {rows})"):
             continue
         if missing := int(as_owner(live, table.owner, f"WITH written (result) AS ({statement}) {count}")[0]):
             raise CommandFailed(
-                f"{readable(table.name)}: {missing:,} rows would not be exactly as before, as when a generated column has changed"
+                f"{readable(table.name)}: {missing:,} rows would not get their exact earlier values, for example because "
+                "a generated column now computes other values: skip the table with --except"
             )
+    live.run("RESET enable_hashjoin; RESET enable_mergejoin")
 
 
 def _uncounted(rows: str) -> str:
