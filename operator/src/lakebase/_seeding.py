@@ -11,6 +11,7 @@ from contextlib import contextmanager
 
 import psycopg
 from psycopg import sql
+from psycopg.conninfo import make_conninfo
 
 from lakebase._calls import Calls, Named, outside_event_loop
 from lakebase._databases import TIMEOUT_SECONDS, Branch
@@ -230,7 +231,8 @@ def _set_values(connection: Connection, values: Mapping[object, object]) -> None
 
 
 def _connect(login: Login, database: str = "") -> Connection:
-    return session(login.uri, database or login.dbname or "postgres", _SETTINGS)
+    # Without a `hostaddr`, libpq takes one from PGHOSTADDR or PGSERVICE, and prefers it to the host.
+    return session(make_conninfo(login.uri, hostaddr=""), database or login.dbname or "postgres", _SETTINGS)
 
 
 @contextmanager

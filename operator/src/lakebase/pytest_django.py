@@ -28,7 +28,6 @@ _NOWHERE = {"HOST": "/no-branch", "PORT": "", "NAME": "no-branch", "USER": "", "
 _OPTIONS_OF_THE_SERVER = (
     "service",
     "host",
-    "hostaddr",
     "port",
     "dbname",
     "user",
@@ -188,6 +187,8 @@ class _Switch:
                 configured["OPTIONS"] = {
                     k: v for k, v in configured["OPTIONS"].items() if k not in _OPTIONS_OF_THE_SERVER
                 }
+                # Without a value, libpq takes one from PGHOSTADDR or PGSERVICE, and prefers it to the host.
+                configured["OPTIONS"]["hostaddr"] = ""
         # A flush creates these rows again with other ids, and Django remembers them.
         for app, model in (("contenttypes", "ContentType"), ("sites", "Site")):
             if apps.is_installed(f"django.contrib.{app}"):

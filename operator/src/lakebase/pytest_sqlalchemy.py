@@ -4,7 +4,6 @@ An application's engine and Alembic's `env.py` take their URL from wherever they
 """
 
 import re
-from collections.abc import Mapping
 from typing import Any
 
 import pytest
@@ -39,9 +38,14 @@ _OF_THE_SERVER = (
 def pytest_configure(config: pytest.Config) -> None:
     """Listens until the run ends."""
 
-    def connect(dialect: Dialect, entry: ConnectionPoolEntry, _: object, given: Mapping[str, Any]) -> object:
+    def connect(dialect: Dialect, entry: ConnectionPoolEntry, _: object, given: dict[str, Any]) -> object:
         run = config.stash[RUN]
-        if dialect.name != "postgresql" or run.is_branch_at(given.get("host"), given.get("port")):
+        if dialect.name != "postgresql":
+            return None
+        # Without a value, libpq takes one from PGHOSTADDR or PGSERVICE, and prefers it to the host. Other drivers have none.
+        only_host = {"hostaddr": ""} if dialect.driver.startswith("psycopg") else {}
+        if run.is_branch_at(given.get("host"), given.get("port")):
+            given.update(only_host)
             return None
         if not run.in_use:
             raise lakebase.Error(
@@ -51,7 +55,7 @@ def pytest_configure(config: pytest.Config) -> None:
         branch = entry.info[_BRANCH] = run.in_use[-1]
         arguments, address = dialect.create_connect_args(make_url(branch.dsn))
         return dialect.connect(
-            *arguments, **{k: v for k, v in given.items() if k not in _OF_THE_SERVER} | dict(address)
+            *arguments, **{k: v for k, v in given.items() if k not in _OF_THE_SERVER} | dict(address) | only_host
         )
 
     def connected(_connection: object, entry: ConnectionPoolEntry) -> None:
