@@ -79,6 +79,59 @@ def test_deleting_the_data_spares_the_users_own_files(tmp_path: Path, monkeypatc
     assert sorted(it.name for it in tmp_path.iterdir()) == [".gitignore", "app.py"]
 
 
+def used(root: Path, objects: str = "objects") -> Directory:
+    """A stopped lakebase with a branch, and a file in each of its directories."""
+    directory = Directory(root)
+    directory.create(Settings("demo", Engine("", "", "", ""), f"file://{root}/{objects}"))
+    (directory.certificates / "cluster").write_text("11\n")
+    touch(
+        root, "branches/a/branch.json", "volumes/a-ps-0/identity", "volumes/demo-sk-0/data/wal", f"{objects}/11/layer"
+    )
+    touch(root, "members/demo-lakehouse/log", "certificates/ca.key", "certificates/demo-0.pem", "secrets/roles/reader")
+    touch(root, "logs/operator.log", "jobs/import.json", "endpoints/targets.json", "store/.status.json.7.new")
+    return directory
+
+
+def touch(root: Path, *names: str) -> None:
+    """Makes empty files, and their directories."""
+    for name in names:
+        (root / name).parent.mkdir(parents=True, exist_ok=True)
+        (root / name).touch()
+
+
+@pytest.mark.parametrize("made", ["with --dir .", "by an earlier version", "from outside"])
+def test_deleting_the_data_spares_the_users_files_beside_the_lakebases(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, made: str
+) -> None:
+    """Regression: `logs/` and the like went whole. Without the `.gitignore` of `--dir .`, so did the project."""
+    mine = ["logs/app.log", "secrets/key.json", "store/models.py", "members/views.py", "volumes/pg-1/data"]
+    mine += ["jobs/import.py", "certificates/site.pem", "objects/a.stl", "supervisor/app.conf", "branches/notes"]
+    if made == "with --dir .":
+        monkeypatch.chdir(tmp_path)
+    directory = used(tmp_path)
+    if made == "by an earlier version":
+        (tmp_path / ".gitignore").unlink()
+    if made == "from outside":
+        mine.append("app.py")
+    touch(tmp_path, *mine)
+
+    bring_down(directory, delete=True)
+
+    left = {str(it.relative_to(tmp_path)) for it in tmp_path.rglob("*") if it.is_file()}
+    assert left - {".gitignore"} == set(mine)
+
+
+@pytest.mark.parametrize("objects", ["objects", "my/pages"])
+def test_a_directory_without_files_of_the_user_is_deleted_whole(tmp_path: Path, objects: str) -> None:
+    """The next `up` would refuse a directory in which anything is left. An earlier version wrote no `.gitignore`."""
+    directory = used(tmp_path / "d", objects)
+    (directory.root / ".gitignore").unlink()
+
+    bring_down(directory, delete=True)
+
+    assert not directory.root.exists()
+
+
 @pytest.fixture
 def member(tmp_path: Path) -> Iterator[tuple[Directory, subprocess.Popen[bytes]]]:
     """A directory, and a process of it whose supervisor is gone."""

@@ -17,4 +17,5 @@ def down(directory: Directory, *, delete_data: bool) -> None:
     names = [branch.branch for branch in all_branches(directory) if not is_deleted(branch)]
     bring_down(directory, delete=True)
     branches = f", with the {'branches' if len(names) > 1 else 'branch'} {', '.join(names)}" if names else ""
-    print(f"{directory.root}: removed{branches}")
+    has_others = directory.root.exists() and any(directory.root.iterdir())
+    print(f"{directory.root}: removed{branches}{'; other files in the directory are kept' if has_others else ''}")

@@ -73,7 +73,7 @@ OWN_NAMES = frozenset(
     | {"store", "supervisor", "endpoints", "members", "volumes", "checked-postgres", "certificates", "secrets"}
     | {"jobs", "objects", "objects.new", "logs", "branches"}
 )
-"""All that a lakebase has at the top of its directory."""
+"""All that a lakebase has at the top of its directory. `own_files.py` lists what it has in those directories."""
 # Files that the user may put into the directory before the first `up`.
 _PREPARED = {"places.json", "ports.json"}
 # A longer name of a branch is shortened in the names of its volumes. Existing directories depend on this number.
@@ -203,7 +203,7 @@ class Directory:
         return path.read_text().strip() if path.exists() else ""
 
     def check_unused(self) -> None:
-        """Checks that the directory holds no foreign files, because `down --delete-data` removes it as a whole.
+        """Checks that the directory holds no foreign files, which the lakebase's might replace.
 
         Raises: NotReady.
         """

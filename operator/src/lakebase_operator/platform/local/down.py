@@ -5,7 +5,6 @@ import signal
 import sys
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from shlex import quote
 
@@ -13,11 +12,10 @@ from lakebase_operator.api.status import Bootstrap
 from lakebase_operator.platform import StatusUnreadable
 from lakebase_operator.platform.local import procfs
 from lakebase_operator.platform.local.background import spawn_supervisor
-from lakebase_operator.platform.local.directory import OWN_NAMES, Directory, is_copy
+from lakebase_operator.platform.local.directory import Directory, is_copy
 from lakebase_operator.platform.local.engine import NotReady
-from lakebase_operator.platform.local.files import remove
-from lakebase_operator.platform.local.git_ignore import is_shared_with_user
 from lakebase_operator.platform.local.interrupts import held
+from lakebase_operator.platform.local.own_files import remove_own_files
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor, stop_supervisor
@@ -59,18 +57,7 @@ def bring_down(directory: Directory, *, delete: bool) -> None:
         _remove_objects(directory)
         # Defer Ctrl-C: `down` would not recognize a half-deleted directory as a lakebase.
         with held():
-            _remove_files(directory.root)
-            # A mount point, or a directory in a parent that this user cannot write, stays behind empty.
-            with suppress(OSError):
-                directory.root.rmdir()
-
-
-def _remove_files(root: Path) -> None:
-    """With `--dir .` the directory is the user's project, whose files must stay."""
-    names = {entry.name for entry in root.iterdir()}
-    has_others = is_shared_with_user(root) and not names <= OWN_NAMES
-    for name in names & (OWN_NAMES - {".gitignore"}) if has_others else names:
-        remove(root / name)
+            remove_own_files(directory)
 
 
 def _remove_objects(directory: Directory) -> None:

@@ -11,16 +11,19 @@ _HEADING = "# Written by `lakebase up`: data, keys and passwords do not belong i
 _DRAFTS = "/.*.new"
 
 
-def is_shared_with_user(root: Path) -> bool:
-    """Whether `keep_out_of_git` has found that the user works in this directory, too. Raises: OSError."""
-    path = root / ".gitignore"
-    return path.exists() and _DRAFTS in path.read_text(errors="replace").splitlines()
+def is_all_ignored(root: Path) -> bool:
+    """Whether `keep_out_of_git` has found that the directory is the lakebase's alone. Raises: OSError."""
+    return _lines(root) == [_HEADING, "*"]
+
+
+def has_lines_of_user(root: Path, own: Collection[str]) -> bool:
+    """Whether the `.gitignore` has more than `keep_out_of_git` writes. Raises: OSError."""
+    return not set(_lines(root)) <= {"", _HEADING, "*", _DRAFTS, *(f"/{name}" for name in own)}
 
 
 def keep_out_of_git(root: Path, own: Collection[str]) -> None:
     """Adds to the directory's `.gitignore` what it lacks. own: the names of all that a lakebase puts there. Raises: OSError."""
-    path = root / ".gitignore"
-    before = path.read_text(errors="replace").splitlines() if path.exists() else []
+    path, before = root / ".gitignore", _lines(root)
     if "*" in before:
         return
     # `*` would also hide the files of a user who works in this directory.
@@ -34,3 +37,8 @@ def keep_out_of_git(root: Path, own: Collection[str]) -> None:
         # The user's last line may lack its end.
         with path.open("a") as file:
             file.write("\n".join(["", *lines, ""]))
+
+
+def _lines(root: Path) -> list[str]:
+    path = root / ".gitignore"
+    return path.read_text(errors="replace").splitlines() if path.exists() else []

@@ -1,0 +1,74 @@
+"""Removes a stopped lakebase's files, and none of the user's.
+
+With `--dir .` the directory is the user's project, which may have files of its own in `logs/`, `jobs/` or `secrets/`. There a
+file is removed only if it is known to be the lakebase's.
+"""
+
+import re
+from contextlib import suppress
+from pathlib import Path
+
+from lakebase_operator.platform.local.directory import OWN_NAMES, Directory, owner_of
+from lakebase_operator.platform.local.files import remove
+from lakebase_operator.platform.local.git_ignore import has_lines_of_user, is_all_ignored
+
+_DRAFT = re.compile(r"\..+\.[0-9]+\.new")
+"""What a crash has left of `write_durably` or `publish`."""
+
+
+def remove_own_files(directory: Directory) -> None:
+    """Also removes the directory itself if that empties it. Raises: NotReady, OSError."""
+    root = directory.root
+    entries = list(root.iterdir())
+    own = [it for it in entries if it.name in OWN_NAMES or _DRAFT.fullmatch(it.name)]
+    is_shared = own != entries or not (root.name == ".lakebase" or is_all_ignored(root))
+    mixed = _own_names_below(directory) if is_shared else {}
+    for place, pattern in mixed.items():
+        _remove_from(place, pattern, root)
+    for path in own:
+        if path.is_symlink() or not (path in mixed or path.name == ".gitignore"):
+            remove(path)
+    if [it.name for it in root.iterdir()] == [".gitignore"] and not (is_shared and has_lines_of_user(root, OWN_NAMES)):
+        remove(root / ".gitignore")
+    # A mount point, or a directory in a parent that this user cannot write, stays behind empty.
+    with suppress(OSError):
+        root.rmdir()
+
+
+def _own_names_below(directory: Directory) -> dict[Path, str]:
+    """Returns a regular expression for the lakebase's entries in each directory whose name a project may use, too."""
+    root, settings, cluster = directory.root, directory.settings(), re.escape(directory.cluster())
+    member = rf"{re.escape(settings.name)}(-lake|-lakehouse|(-[a-z]+)*-[0-9]+)"
+    branches = [re.escape(it.parent.name) for it in root.glob("branches/*/branch.json")]
+    disks = [re.escape(it.parent.name) for it in root.glob("volumes/*/identity") if owner_of(it.parent.name)]
+    found = {
+        root / "branches": "|".join([r"\.new", r"\.removed", *branches]),
+        root / "certificates": rf"cluster|(ca|operator|{member})\.(pem|key)",
+        root / "endpoints": r"(targets|forwarded)\.json|(forwarder|branches)\.wake",
+        root / "jobs": r"(import|backup|proof|upgrade)(\.json|\.progress)?",
+        root / "logs": r"(supervisor|operator|forwarder)\.log(\.1)?",
+        root / "members": member,
+        root / "objects": cluster,
+        root / "secrets": r"(app|superuser)\.json|roles",
+        root / "store": r"(status|request)\.(json|lock)",
+        root / "supervisor": r"wanted|states|supervisor\.lock|(supervisor|operator|branches)\.wake",
+        root / "volumes": "|".join([member, r"\..+\.lost", *disks]),
+    }
+    if settings.object_storage_url.startswith("file://"):
+        objects = Path(settings.object_storage_url.removeprefix("file://")).resolve()
+        # `--object-storage` may name any place in the directory.
+        if objects.is_relative_to(root):
+            found[objects] = f"{found.get(objects, '')}|{cluster}"
+    return found
+
+
+def _remove_from(place: Path, pattern: str, root: Path) -> None:
+    """Removes the matching entries, and then the directories below `root` that this has emptied."""
+    if place.is_symlink() or not place.is_dir():
+        return
+    for entry in place.iterdir():
+        if re.fullmatch(pattern, entry.name) or _DRAFT.fullmatch(entry.name):
+            remove(entry)
+    while place != root and not any(place.iterdir()):
+        place.rmdir()
+        place = place.parent
