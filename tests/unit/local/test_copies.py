@@ -74,6 +74,21 @@ def test_a_moved_directory_keeps_its_identity_and_a_copy_gets_a_new_one(
         assert each.supervisor.wanted_members() == {}, "they say how to start members of the place before"
 
 
+def test_a_copy_of_a_project_keeps_the_users_files(tmp_path: Path) -> None:
+    """Regression: `up` emptied `certificates/` and `endpoints/`, which a project may have, too."""
+    first = stopped(tmp_path / "a")
+    mine = ["certificates/site.pem", "certificates/old/site.key", "endpoints/users.py"]
+    own = ["certificates/demo-sk-0.key", "certificates/operator.pem", "endpoints/targets.json"]
+    for name in (*mine, *own):
+        (first.root / name).parent.mkdir(exist_ok=True)
+        (first.root / name).touch()
+    copy = Directory(shutil.copytree(first.root, tmp_path / "copy"))
+
+    begin(copy)
+
+    assert [name for name in (*mine, *own) if (copy.root / name).exists()] == mine
+
+
 def test_a_copy_does_not_write_among_the_backups_of_its_original(tmp_path: Path) -> None:
     """Both have one UUID, so a restore of the original would get the copy's data."""
     first = stopped(tmp_path / "a")

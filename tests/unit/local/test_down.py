@@ -74,6 +74,18 @@ def test_the_directory_stays_when_its_objects_cannot_be_removed(tmp_path: Path) 
     assert directory.exists
 
 
+def test_nobody_is_told_to_remove_a_directory_with_files_of_their_own(tmp_path: Path) -> None:
+    """With `--dir .`, that would be the whole project."""
+    directory = stopped(tmp_path, "s3://bucket", ends="echo denied >&2; exit 1")
+    with pytest.raises(NotReady, match="`rm -r "):
+        bring_down(directory, delete=True)
+
+    (directory.root / "app.py").touch()
+
+    with pytest.raises(NotReady, match=r"tries again$"):
+        bring_down(directory, delete=True)
+
+
 def test_a_bucket_without_objects_is_not_asked(tmp_path: Path) -> None:
     """A first `up` with wrong keys leaves no objects. The directory could once not be removed then."""
     for name, bootstrap, url in (

@@ -9,6 +9,7 @@ from lakebase_operator.plan.model import Certificates
 from lakebase_operator.platform.certificate_validity import lifetime
 from lakebase_operator.platform.local.directory import Directory, Settings
 from lakebase_operator.platform.local.files import below, read_bytes, write_durably
+from lakebase_operator.platform.local.own_files import certificate_files, remove_matching
 from lakebase_operator.platform.programs import ProgramFailed, run
 
 OPERATOR = "operator"
@@ -22,6 +23,7 @@ class Authority:
         self._lakebase_directory = directory
         self._directory = directory.authority
         self._lakebase = settings.engine.lakebase
+        self._name = settings.name
         self._loopback = settings.loopback
         self._lock = lock or asyncio.Lock()
 
@@ -37,9 +39,10 @@ class Authority:
         return Certificates({name: 1000 * it[1] for name, it in found.items() if it is not None}), due
 
     def forget(self) -> None:
-        """Removes the authority and all certificates, but keeps the lakebase's UUID for the next authority."""
-        for file in (*self._directory.iterdir(), *self._lakebase_directory.branches.glob("*/certificates/*")):
-            if file.name != "cluster":
+        """Removes the authority and all certificates, but keeps a user's files, and the UUID for the next authority."""
+        remove_matching(self._directory, certificate_files(self._name))
+        for manifest in self._lakebase_directory.branches.glob("*/branch.json"):
+            for file in manifest.parent.glob("certificates/*"):
                 file.unlink()
 
     async def ensure(self, cluster: str, role: str, name: str, branch: str = "") -> None:

@@ -29,6 +29,7 @@ from lakebase_operator.platform.local.directory import (
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.files import clear, remove
 from lakebase_operator.platform.local.members import MARK, MemberFiles
+from lakebase_operator.platform.local.own_files import ENDPOINT_FILES, remove_matching
 from lakebase_operator.platform.local.passwords import Passwords
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import read_status
@@ -87,8 +88,10 @@ def _settle(directory: Directory, settings: Settings, *, port: int | None, origi
         )
     # These files would start members with the old directory's paths and disks.
     databases = [directory, *all_branches(directory)]
-    for files in (directory.supervisor.wanted, directory.supervisor.states, *(each.endpoints for each in databases)):
+    for files in (directory.supervisor.wanted, directory.supervisor.states):
         clear(files)
+    for each in databases:
+        remove_matching(each.endpoints, ENDPOINT_FILES)
     if is_other:
         Authority(directory, settings).forget()
     for each in databases if is_taken_over else ():

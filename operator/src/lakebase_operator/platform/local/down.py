@@ -15,7 +15,7 @@ from lakebase_operator.platform.local.background import spawn_supervisor
 from lakebase_operator.platform.local.directory import Directory, is_copy
 from lakebase_operator.platform.local.engine import NotReady
 from lakebase_operator.platform.local.interrupts import held
-from lakebase_operator.platform.local.own_files import remove_own_files
+from lakebase_operator.platform.local.own_files import may_have_users_files, remove_own_files
 from lakebase_operator.platform.local.running import left_behind
 from lakebase_operator.platform.local.state_files import read_status
 from lakebase_operator.platform.local.supervisor import running_supervisor, stop_supervisor
@@ -80,9 +80,10 @@ def _remove_objects(directory: Directory) -> None:
         print(asyncio.run(run(command, seconds=_REMOVE_SECONDS)), end="", flush=True)
     except ProgramFailed as error:
         why = str(error).splitlines()[-1]
+        root = directory.root
+        by_hand = "" if may_have_users_files(root) else f", and `rm -r {quote(str(root))}` leaves them there"
         raise NotReady(
-            f"everything has stopped, but its objects stay in {url}: {why}; `down --delete-data` tries again, and "
-            f"`rm -r {quote(str(directory.root))}` leaves them there"
+            f"everything has stopped, but its objects stay in {url}: {why}; `down --delete-data` tries again{by_hand}"
         ) from error
 
 

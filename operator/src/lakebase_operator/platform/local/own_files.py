@@ -14,14 +14,13 @@ from lakebase_operator.platform.local.git_ignore import has_lines_of_user, is_al
 
 _DRAFT = re.compile(r"\..+\.[0-9]+\.new")
 """What a crash has left of `write_durably` or `publish`."""
+ENDPOINT_FILES = r"(targets|forwarded)\.json|(forwarder|branches)\.wake"
 
 
 def remove_own_files(directory: Directory) -> None:
     """Also removes the directory itself if that empties it. Raises: NotReady, OSError."""
     root = directory.root
-    entries = list(root.iterdir())
-    own = [it for it in entries if it.name in OWN_NAMES or _DRAFT.fullmatch(it.name)]
-    is_shared = own != entries or not (root.name == ".lakebase" or is_all_ignored(root))
+    own, is_shared = list(filter(_is_own, root.iterdir())), may_have_users_files(root)
     mixed = _own_names_below(directory) if is_shared else {}
     for place, pattern in mixed.items():
         _remove_from(place, pattern, root)
@@ -35,16 +34,41 @@ def remove_own_files(directory: Directory) -> None:
         root.rmdir()
 
 
+def may_have_users_files(root: Path) -> bool:
+    """Whether the directory is not known to be the lakebase's alone. Raises: OSError."""
+    return not all(map(_is_own, root.iterdir())) or not (root.name == ".lakebase" or is_all_ignored(root))
+
+
+def certificate_files(lakebase: str) -> str:
+    """Returns a regular expression for the certificates and keys that a lakebase of this name has in `certificates/`."""
+    return rf"(ca|operator|{_members(lakebase)})\.(pem|key)"
+
+
+def remove_matching(place: Path, pattern: str) -> None:
+    """Removes the entries of a directory whose names match a regular expression, and drafts. Raises: OSError."""
+    for entry in place.iterdir():
+        if re.fullmatch(pattern, entry.name) or _DRAFT.fullmatch(entry.name):
+            remove(entry)
+
+
+def _is_own(entry: Path) -> bool:
+    return entry.name in OWN_NAMES or _DRAFT.fullmatch(entry.name) is not None
+
+
+def _members(lakebase: str) -> str:
+    return rf"{re.escape(lakebase)}(-lake|-lakehouse|(-[a-z]+)*-[0-9]+)"
+
+
 def _own_names_below(directory: Directory) -> dict[Path, str]:
     """Returns a regular expression for the lakebase's entries in each directory whose name a project may use, too."""
     root, settings, cluster = directory.root, directory.settings(), re.escape(directory.cluster())
-    member = rf"{re.escape(settings.name)}(-lake|-lakehouse|(-[a-z]+)*-[0-9]+)"
+    member = _members(settings.name)
     branches = [re.escape(it.parent.name) for it in root.glob("branches/*/branch.json")]
     disks = [re.escape(it.parent.name) for it in root.glob("volumes/*/identity") if owner_of(it.parent.name)]
     found = {
         root / "branches": "|".join([r"\.new", r"\.removed", *branches]),
-        root / "certificates": rf"cluster|(ca|operator|{member})\.(pem|key)",
-        root / "endpoints": r"(targets|forwarded)\.json|(forwarder|branches)\.wake",
+        root / "certificates": f"cluster|{certificate_files(settings.name)}",
+        root / "endpoints": ENDPOINT_FILES,
         root / "jobs": r"(import|backup|proof|upgrade)(\.json|\.progress)?",
         root / "logs": r"(supervisor|operator|forwarder)\.log(\.1)?",
         root / "members": member,
@@ -66,9 +90,7 @@ def _remove_from(place: Path, pattern: str, root: Path) -> None:
     """Removes the matching entries, and then the directories below `root` that this has emptied."""
     if place.is_symlink() or not place.is_dir():
         return
-    for entry in place.iterdir():
-        if re.fullmatch(pattern, entry.name) or _DRAFT.fullmatch(entry.name):
-            remove(entry)
+    remove_matching(place, pattern)
     while place != root and not any(place.iterdir()):
         place.rmdir()
         place = place.parent
