@@ -104,7 +104,9 @@ def _violations(
             same = equal("t", unique.columns, unique.operators, "(s.old)", unique.columns)
             rows = f"FROM ONLY {steps.table.name} t WHERE {same}"
             taken = f"EXISTS (SELECT {rows} {_stays([steps])})" if pending else f"(SELECT count(*) {rows}) > 1"
-            changes = f"{'NOT s.is_in_place AND ' * (unique == steps.key)}{_changes(unique.columns)}"
+            # The steps of an earlier run may be in place by another key, and only this check guards a deferrable one.
+            is_kept = unique == steps.key and not unique.is_deferrable
+            changes = f"{'NOT s.is_in_place AND ' * is_kept}{_changes(unique.columns)}"
             yield steps, f"another row has its value in {readable(unique.name)}", f"{changes} AND {taken}"
         for key in keys:
             yield from _foreign_violations(steps, key, pending)
