@@ -106,7 +106,8 @@ def killed_in_a_load(scene: Scene) -> Generator[Strike]:
     begun = committed()
     load = f"create table bulk as select repeat('x', 1000) from generate_series(1, {_LOAD_ROWS})"
     with DirectSession(scene.primary_dsn, load):
-        wait_for("a part of the load", lambda: committed() - begun > _LOADED_BYTES)
+        # With a megabyte of shared buffers on busy cores, the load writes only 2 MiB/s.
+        wait_for("a part of the load", lambda: committed() - begun > _LOADED_BYTES, timeout_seconds=300)
         at = kill_tree(scene, scene.primary)
     yield Strike(f"{scene.primary} within a bulk load", at)
 
