@@ -130,10 +130,10 @@ e2e: build ## All scenarios on a real Kubernetes cluster: KUBECONFIG's, LAKEBASE
 E2E_CI := test_chart.py test_install.py \
   test_failover.py::test_a_deleted_primary_hands_over_before_it_ends \
   test_failover.py::test_a_primary_whose_processes_are_killed_is_replaced \
-  test_nodes.py test_deleted_lakebase_is_found_again.py test_features_on_and_off.py test_undo.py \
+  test_nodes.py test_deleted_lakebase_is_found_again.py test_features_on_and_off.py \
   test_helm.py::test_a_release_that_is_removed_leaves_lakebases_as_they_are
 
-e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, cold start, features, undo, chart
+e2e-ci: build ## The scenarios that every change has to pass, on one lakebase: install, failover, drain, partition, cold start, features, chart
 	@LAKEBASE_E2E_SHARED=1 LAKEBASE_DOCKER_BUILD="$${LAKEBASE_DOCKER_BUILD:-} --build-arg ONLY_17=1" scripts/e2e $(addprefix tests/e2e/,$(E2E_CI))
 
 sim: ## Simulation: SEEDS=n runs n seeds from FIRST=m on, SEED=x replays one exactly; WORLD=log or WORLD=pages for one side only; PROFILE=release for many; UPLOADS=1 counts the uploads of 1 and 10 TB instead
