@@ -427,7 +427,7 @@ def test_command_waits_for_a_backup_that_began_after_it(end: str, capsys: pytest
         ({}, ["0/0"], "may lack the newest commits"),
         ({}, [], "but the backup continues"),
         ({"paused": True}, [], "is paused"),
-        ({"backup": None}, [], "no place for backups"),
+        ({"backup": None}, [], "no backup destination"),
     ],
 )
 def test_command_says_why_it_fails(spec: dict[str, object], ends: list[str], message: str) -> None:
